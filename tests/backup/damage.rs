@@ -117,9 +117,7 @@ fn check(mut random: Random) -> Result<()> {
 }
 
 fn check_restore(store: &Store, listed: &Value, (time, expected): &Moment) -> Result<()> {
-    let at = Some(time.parse::<Timestamp>()?);
-    let is_in_gap = |gap: &Value| time_of(&gap["after"]) < at && at < time_of(&gap["before"]);
-    let is_listed = time_of(&listed["earliest"]) <= at && !gaps(listed).any(is_in_gap);
+    let is_listed = is_listed(listed, time.parse()?);
     match store.restore(Some(time)) {
         Ok((directory, _)) => {
             ensure!(is_listed, "{time} can be restored: {listed}");
@@ -129,8 +127,27 @@ fn check_restore(store: &Store, listed: &Value, (time, expected): &Moment) -> Re
                 "{time} has {found:?} instead of {expected:?}"
             );
         }
-        Err(error) => ensure!(!is_listed, "{time} is in no gap of {listed}: {error}"),
+        Err(error) => {
+            ensure!(!is_listed, "{time} is in no gap of {listed}: {error}");
+            check_reason(&error)?;
+        }
     }
+    Ok(())
+}
+
+/// Returns whether the output of `list` promises a time.
+pub(crate) fn is_listed(listed: &Value, time: Timestamp) -> bool {
+    let at = Some(time);
+    let is_in_gap = |gap: &Value| time_of(&gap["after"]) < at && at < time_of(&gap["before"]);
+    let period = time_of(&listed["earliest"])..=time_of(&listed["latest"]);
+    period.contains(&at) && !gaps(listed).any(is_in_gap)
+}
+
+/// Checks that the error of a restore names a damaged object or another time.
+pub(crate) fn check_reason(error: &anyhow::Error) -> Result<()> {
+    let text = error.to_string();
+    let reasons = ["is missing", "does not match its checksum", "Choose "];
+    ensure!(reasons.iter().any(|reason| text.contains(reason)), "{text}");
     Ok(())
 }
 
@@ -153,7 +170,7 @@ fn gaps(listed: &Value) -> impl Iterator<Item = &Value> {
     listed["gaps"].as_array().into_iter().flatten()
 }
 
-fn has_damage(listed: &Value) -> bool {
+pub(crate) fn has_damage(listed: &Value) -> bool {
     gaps(listed).any(|gap| gap["damaged"] == true)
 }
 

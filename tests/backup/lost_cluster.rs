@@ -5,7 +5,8 @@ use serde_json::json;
 use warren_testkit::{Broker, Cluster, Connection, HANG, request_as, wait_until};
 
 use crate::setup::{
-    Node, Store, archived, now, numbers, publish, take_messages, wait_for, wait_for_reason,
+    Node, Store, archived, now, numbers, publish, take_messages, wait_for, wait_for_progress,
+    wait_for_reason,
 };
 
 fn restoring(store: &Store) -> String {
@@ -22,7 +23,23 @@ fn new_broker_waits_beside_a_backup_until_the_destination_is_empty() -> Result<(
     wait_for_reason(&new, "set backup.if_exists")?;
     assert!(Connection::open(new.broker.address).is_err());
     std::fs::rename(store.path("manifests"), store.path("removed"))?;
+    wait_for_reason(&new, "manifests are missing")?;
+    std::fs::remove_file(store.path("heartbeat/writer"))?;
     archived(&new.broker).map(drop)
+}
+
+#[test]
+fn old_backup_at_the_destination_does_not_replace_the_configured_source() -> Result<()> {
+    let east = Store::in_directory()?;
+    let west = Store::in_directory()?;
+    for store in [&east, &west] {
+        archived(&Node::start(&store.backup())?.broker)?;
+    }
+    for promotion in ["", "standby = true\naccept_loss = true"] {
+        let node = Node::start(&format!("{}{}{promotion}", restoring(&east), west.source()))?;
+        wait_for_reason(&node, "To restore the configured source")?;
+    }
+    Ok(())
 }
 
 #[test]
@@ -31,6 +48,8 @@ fn new_broker_restores_and_continues_the_backup_of_a_silent_one() -> Result<()> 
     let old = Node::start(&restoring(&store))?;
     publish(&old.broker, 0..10)?;
     let before = archived(&old.broker)?;
+    let standby = Node::start(&format!("{}standby = true", store.source()))?;
+    wait_for_progress(&standby, |progress| progress["time"].is_string())?;
     let new = Node::start(&restoring(&store))?;
     // The old broker writes more heartbeats than a silent one may miss.
     for _ in 0..6 {
@@ -45,7 +64,10 @@ fn new_broker_restores_and_continues_the_backup_of_a_silent_one() -> Result<()> 
     assert_eq!(state["restored"]["takeover"], "automatic");
     publish(&new.broker, 10..20)?;
     let new = new.restart(&restoring(&store))?;
-    archived(&new.broker)?;
+    let after = archived(&new.broker)?;
+    wait_for_progress(&standby, |it| {
+        it["time"].as_str() >= after["latest"].as_str()
+    })?;
 
     old.broker.resume()?;
     wait_for(&old.broker, |state| state["backup"]["state"] == "refused")?;
@@ -146,4 +168,13 @@ fn restored_node_does_not_lead_beside_the_original_cluster() -> Result<()> {
     crate::setup::wait_for_problem(node, "no_leader", true)?;
     assert!(!node.http("/readyz")?.0.contains("200"));
     Ok(())
+}
+
+#[test]
+fn silence_in_a_store_that_refuses_writes_causes_no_restore() -> Result<()> {
+    let store = Store::in_directory()?;
+    archived(&Node::start(&store.backup())?.broker)?;
+    std::fs::remove_dir_all(store.path("heartbeat"))?;
+    std::fs::write(store.path("heartbeat"), "a file in place of the directory")?;
+    wait_for_reason(&Node::start(&restoring(&store))?, "refuses writes")
 }

@@ -165,3 +165,163 @@ fn restore_stops_at_the_length_limit_and_drops_no_message() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn restore_does_not_push_messages_out_of_a_stream() -> Result<()> {
+    let store = Store::in_directory()?;
+    let node = Node::start(&store.backup())?;
+    let arguments = json!({"x-queue-type": "stream", "x-max-length-bytes": 14_400});
+    let stream = json!({"durable": true, "arguments": arguments});
+    call(&node.broker, "PUT", "/api/queues/%2F/history", &stream)?;
+    for _ in 0..10 {
+        publish_to(&node.broker, "amq.default", "history", &json!({}))?;
+    }
+    let before = archived(&node.broker)?;
+    assert_fails(
+        restore(&node, &before, &["restore-queue", "history", "--append"]),
+        "--skip 3,",
+    );
+    let dropping = ["restore-queue", "history", "--skip", "3", "--accept-loss"];
+    assert_eq!(
+        restore(&node, &before, &dropping)?["queues"][0]["restored"],
+        7
+    );
+    Ok(())
+}
+
+/// Publishes a persistent message of 1,000 bytes.
+fn publish_to(broker: &Broker, exchange: &str, key: &str, headers: &Value) -> Result<()> {
+    let properties = json!({"delivery_mode": 2, "headers": headers});
+    let message = json!({"routing_key": key, "payload": "x".repeat(1_000), "payload_encoding": "string", "properties": properties});
+    call(
+        broker,
+        "POST",
+        &format!("/api/exchanges/%2F/{exchange}/publish"),
+        &message,
+    )
+    .map(drop)
+}
+
+#[test]
+fn queue_that_has_lost_its_dead_letter_route_is_refused() -> Result<()> {
+    let store = Store::in_directory()?;
+    let node = Node::start(&store.backup())?;
+    let broker = &node.broker;
+    let route = json!({"dead-letter-exchange": "", "dead-letter-routing-key": "failed"});
+    let objects = [
+        (
+            "/api/policies/%2F/route",
+            json!({"pattern": "orders", "definition": route}),
+        ),
+        ("/api/queues/%2F/failed", json!({"durable": true})),
+    ];
+    for (path, object) in &objects {
+        call(broker, "PUT", path, object)?;
+    }
+    publish(broker, 0..10)?;
+    let before = archived(broker)?;
+    call(broker, "DELETE", "/api/queues/%2F/orders", &json!({}))?;
+    let command = ["restore-queue", "orders"];
+    for (path, object) in &objects {
+        call(broker, "DELETE", path, &json!({}))?;
+        assert_fails(
+            restore(&node, &before, &command),
+            "lost its dead-letter route",
+        );
+        call(broker, "PUT", path, object)?;
+    }
+    restore(&node, &before, &command)?;
+    assert_eq!(take_messages(broker.address, "orders")?, numbers(0..10));
+    Ok(())
+}
+
+#[test]
+fn messages_of_a_deleted_delayed_exchange_wait_again() -> Result<()> {
+    let store = Store::in_directory()?;
+    let node = Node::start(&store.backup())?;
+    let broker = &node.broker;
+    let exchange = json!({"type": "x-delayed-message", "durable": true, "arguments": {"x-delayed-type": "fanout"}});
+    call(broker, "PUT", "/api/exchanges/%2F/later", &exchange)?;
+    call(
+        broker,
+        "PUT",
+        "/api/queues/%2F/orders",
+        &json!({"durable": true}),
+    )?;
+    call(
+        broker,
+        "POST",
+        "/api/bindings/%2F/e/later/q/orders",
+        &json!({}),
+    )?;
+    publish_to(broker, "later", "", &json!({"x-delay": 3_600_000}))?;
+    let before = archived(broker)?;
+    let command = ["restore-vhost", "/"];
+    call(broker, "DELETE", "/api/exchanges/%2F/later", &json!({}))?;
+    assert_eq!(
+        restore(&node, &before, &command)?["queues"][0]["restored"],
+        1
+    );
+    assert_fails(
+        restore(&node, &before, &command),
+        "'amq.delayed.later' has 1 messages",
+    );
+    assert_eq!(take_messages(broker.address, "orders")?, numbers(0..0));
+    Ok(())
+}
+
+#[test]
+fn virtual_host_of_a_team_is_not_created() -> Result<()> {
+    let store = Store::in_directory()?;
+    let node = Node::start(&store.backup())?;
+    call(
+        &node.broker,
+        "PUT",
+        "/api/vhosts/shop",
+        &json!({"tags": ["predeclared"]}),
+    )?;
+    let before = archived(&node.broker)?;
+    call(&node.broker, "DELETE", "/api/vhosts/shop", &json!({}))?;
+    assert_fails(
+        restore(&node, &before, &["restore-vhost", "shop"]),
+        "Apply the Queues",
+    );
+    Ok(())
+}
+
+#[test]
+fn restore_uploads_its_moment_and_lists_the_bindings_that_it_omits() -> Result<()> {
+    let store = Store::in_directory()?;
+    let node = Node::start(&(store.section("backup", "destination") + "interval_seconds = 3600"))?;
+    let broker = &node.broker;
+    archived(broker)?;
+    publish(broker, 0..10)?;
+    call(
+        broker,
+        "POST",
+        "/api/bindings/%2F/e/amq.fanout/q/orders",
+        &json!({}),
+    )?;
+    // The lag shows that the broker has noted the moment.
+    let bound = broker.metric("warren_backup_lag_seconds")?;
+    broker.wait_for_metric("warren_backup_lag_seconds", |lag| lag >= bound + 2.0)?;
+    let time = k8s_openapi::jiff::Timestamp::from_millisecond(now() as i64 - 1)?.to_string();
+    call(broker, "DELETE", "/api/queues/%2F/orders", &json!({}))?;
+    call(
+        broker,
+        "PUT",
+        "/api/queues/%2F/orders",
+        &json!({"durable": true}),
+    )?;
+
+    let report: Value = serde_json::from_str(&node.run(&[
+        "restore-queue",
+        "orders",
+        "--time",
+        &time,
+        "--json",
+    ])?)?;
+    assert_eq!(report["omitted_bindings"][0]["source"], "amq.fanout");
+    assert_eq!(take_messages(broker.address, "orders")?, numbers(0..10));
+    Ok(())
+}

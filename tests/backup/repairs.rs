@@ -6,8 +6,8 @@ use anyhow::{Context, Result};
 use warren_testkit::{Broker, DataDirectory, HANG, wait_until};
 
 use crate::setup::{
-    Node, Publisher, SMALL_LOG, Store, archived, assert_fails, flip_bit, numbers, publish, text,
-    wait_for, wait_for_problem,
+    Node, Publisher, SMALL_LOG, Store, archived, assert_fails, damage_message, flip_bit, numbers,
+    publish, take_messages, text, wait_for, wait_for_problem,
 };
 
 /// Starts a broker whose backup has 30 messages in at least three manifests.
@@ -119,11 +119,13 @@ fn damage_of_earlier_moments_stays_a_problem() -> Result<()> {
     wait_for(&node.broker, |state| {
         !state["backup"]["last_verified"].is_null()
     })?;
-    // The next leader and `list` know the damage without a download.
+    // The next leader and `list` know the damage without a verification.
     let node = node.restart(&store.backup())?;
     wait_for_problem(&node.broker, "backup_window_broken", true)?;
     assert_fails(node.run(&["status"]), "does not match its checksum");
     assert_eq!(store.run("list", &[])?["gaps"][0]["damaged"], true);
+    flip_bit(&part)?;
+    assert_ne!(store.run("list", &[])?["gaps"][0]["damaged"], true);
     Ok(())
 }
 
@@ -174,7 +176,10 @@ fn next_backup_does_not_count_messages_whose_loss_was_accepted() -> Result<()> {
         }
         let next = Store::in_directory()?;
         archived(&Node::start_on(directory, &next.backup())?.broker)?;
-        assert_eq!(next.restore(None)?.1["messages"], first["messages"]);
+        let directory = DataDirectory::new()?;
+        let flags = ["--accept-loss", "--data-dir", text(directory.path())];
+        assert_fails(next.run("restore", &flags[1..]), "has damaged records");
+        assert_eq!(next.run("restore", &flags)?["messages"], first["messages"]);
         checked += 1;
     }
     assert!(checked > 0, "no checkpoint knows a lost message");
@@ -219,5 +224,40 @@ fn restore_continues_without_a_damaged_object_if_the_loss_is_accepted() -> Resul
         continued > 0,
         "no restore has messages from behind the damage"
     );
+    Ok(())
+}
+
+#[test]
+fn full_copy_keeps_the_messages_that_the_disk_has_damaged_since_their_upload() -> Result<()> {
+    let store = Store::in_directory()?;
+    let node = with_several_parts(&store)?;
+    damage_message(&node.directory.path().join("log"), 30)?;
+    node.run(&["full-copy"])?;
+    assert_eq!(store.messages("orders")?, numbers(0..200));
+    Ok(())
+}
+
+#[test]
+fn restore_of_a_queue_continues_past_damage_and_reports_it() -> Result<()> {
+    let store = Store::in_directory()?;
+    let node = with_several_parts(&store)?;
+    let mut publisher = Publisher::connect(node.broker.address)?;
+    wait_until(HANG, || {
+        Ok(node.directory.path().join("log/checkpoint").exists())
+    })?;
+    publisher.publish("other", 0..1, 100)?;
+    let before = archived(&node.broker)?;
+    publisher.connection.purge_queue("orders")?;
+    damage_message(&store.path("parts"), 30)?;
+
+    let time = before["latest"].as_str().context("a time")?;
+    let command = ["restore-queue", "orders", "--time", time, "--accept-loss"];
+    assert_fails(node.run(&command[..4]), "does not match its checksum");
+    wait_for_problem(&node.broker, "backup_window_broken", true)?;
+    publisher.connection.purge_queue("orders")?;
+    let report = node.run(&command)?;
+    assert!(report.contains("parts/"), "{report}");
+    let found = take_messages(node.broker.address, "orders")?;
+    assert!(!found.contains(&30) && found.contains(&199), "{found:?}");
     Ok(())
 }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -256,10 +257,32 @@ pub(crate) fn take_messages(address: SocketAddr, queue: &str) -> Result<Vec<u64>
 }
 
 pub(crate) fn flip_bit(path: &Path) -> Result<()> {
-    let mut bytes = fs::read(path)?;
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 1;
-    Ok(fs::write(path, bytes)?)
+    flip_bit_at(path, fs::metadata(path)?.len() / 2)
+}
+
+fn flip_bit_at(path: &Path, offset: u64) -> Result<()> {
+    let file = fs::File::options().read(true).write(true).open(path)?;
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, offset)?;
+    Ok(file.write_all_at(&[byte[0] ^ 1], offset)?)
+}
+
+/// Flips a bit of a message of 1,000 bytes in each file of a directory that has it.
+pub(crate) fn damage_message(directory: &Path, number: u64) -> Result<()> {
+    // Compression does not change these random bytes.
+    let wanted = &body(number, 1_000)[100..132];
+    let mut is_found = false;
+    for entry in fs::read_dir(directory)? {
+        let path = entry?.path();
+        // A broker may delete or rename other files meanwhile.
+        let bytes = fs::read(&path).unwrap_or_default();
+        if let Some(offset) = bytes.windows(wanted.len()).position(|it| it == wanted) {
+            flip_bit_at(&path, offset as u64)?;
+            is_found = true;
+        }
+    }
+    ensure!(is_found, "no file has message {number}");
+    Ok(())
 }
 
 pub(crate) fn numbers(range: Range<u64>) -> Vec<u64> {

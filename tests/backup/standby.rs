@@ -8,8 +8,8 @@ use warren_testkit::machine::process::retry;
 use warren_testkit::{Broker, Cluster, Connection, HANG, request_as};
 
 use crate::setup::{
-    Node, Publisher, SMALL_LOG, Store, archived, numbers, publish, take_messages, wait_for,
-    wait_for_progress, wait_for_reason,
+    Node, Publisher, SMALL_LOG, Store, archived, damage_message, numbers, publish, take_messages,
+    wait_for, wait_for_progress, wait_for_reason,
 };
 
 const DEMOTION: &str = "/api/warren/backup/demotion";
@@ -189,4 +189,56 @@ fn standby_reports_a_silent_writer() -> Result<()> {
     wait_for_reason(&standby, "has been silent")?;
     primary.broker.resume()?;
     wait_for_progress(&standby, |progress| progress["problem"].is_null())
+}
+
+#[test]
+fn standby_repairs_its_volume_before_it_takes_over() -> Result<()> {
+    let store = Store::in_directory()?;
+    let following = format!("{}standby = true\n", store.source());
+    let primary = Node::start(&format!("{SMALL_LOG}{}", store.backup()))?;
+    publish(&primary.broker, 0..2_000)?;
+    let token = primary.run(&["demote"])?;
+    let standby = Node::start(&following)?;
+    wait_for_reason(&standby, "has been demoted for more than")?;
+    let files = standby.directory.path().join("restoring");
+    damage_message(&files, 30)?;
+    fs::remove_file(files.join("wal-00000001"))?;
+
+    let standby = standby.restart(&format!("{following}promotion_token = {token:?}"))?;
+    wait_for(&standby.broker, |state| state["restored"].is_object())?;
+    assert_eq!(
+        take_messages(standby.broker.address, "orders")?,
+        numbers(0..2_000)
+    );
+    Ok(())
+}
+
+#[test]
+fn standby_reports_a_copy_of_the_bucket_that_gets_only_heartbeats() -> Result<()> {
+    let store = Store::in_directory()?;
+    let copy = Store::in_directory()?;
+    let primary = Node::start(&store.backup())?;
+    archived(&primary.broker)?;
+    fs::create_dir_all(copy.path("manifests"))?;
+    let first = "manifests/00000000000000000001";
+    fs::copy(store.path(first), copy.path(first))?;
+    for directory in ["parts", "heartbeat"] {
+        std::os::unix::fs::symlink(store.path(directory), copy.path(directory))?;
+    }
+    publish(&primary.broker, 0..10)?;
+    let standby = Node::start(&format!("{}standby = true", copy.source()))?;
+    wait_for_reason(&standby, "have not arrived")
+}
+
+#[test]
+fn standby_does_not_take_over_beside_a_backup_at_its_own_destination() -> Result<()> {
+    let east = Store::in_directory()?;
+    let west = Store::in_directory()?;
+    let token = Node::start(&east.backup())?.run(&["demote"])?;
+    archived(&Node::start(&west.backup())?.broker)?;
+    let following = format!("{}{}standby = true\n", west.backup(), east.source());
+    let standby = Node::start(&following)?;
+    wait_for_reason(&standby, "own destination")?;
+    let standby = standby.restart(&format!("{following}promotion_token = {token:?}"))?;
+    wait_for_reason(&standby, "own destination")
 }

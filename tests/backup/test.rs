@@ -1,6 +1,7 @@
 //! Backups of real broker processes, in a directory and in a real S3 server.
 
 mod damage;
+mod damage_without_writer;
 mod lost_cluster;
 mod measure;
 mod moments;
@@ -26,7 +27,9 @@ fn commands_list_verify_and_restore_a_backup() -> Result<()> {
     // With this interval, only the shutdown uploads the messages.
     let config = store.section("backup", "destination") + "interval_seconds = 3600";
     let node = Node::start(&config)?;
-    archived(&node.broker)?;
+    wait_for(&node.broker, |it| {
+        it["backup"]["last_checked"].is_string() && it["backup"]["state"] == "archiving"
+    })?;
     assert!(node.run(&["status"])?.contains("archiving"));
     // These messages fit into the first segment, whose end would cause an upload, too.
     publish(&node.broker, 900..1_100)?;
@@ -232,8 +235,20 @@ fn shovels_of_a_restored_broker_wait_for_an_administrator() -> Result<()> {
     assert_eq!(status, 201);
     archived(&original.broker)?;
 
-    let restored = Node::start_on(store.restore(None)?.0, "")?;
-    let restored = restored.restart("")?;
+    let next = Store::in_directory()?;
+    let copy = Node::start_on(store.restore(None)?.0, "")?.restart(&next.backup())?;
+    let shovels = copy.broker.api("/api/shovels")?.to_string();
+    assert!(shovels.contains("stopped after a restore"), "{shovels}");
+
+    // A planned swap does not start them either.
+    let token = copy.run(&["demote"])?;
+    let restored = Node::start(&format!(
+        "{}standby = true\npromotion_token = {token:?}",
+        next.source()
+    ))?;
+    wait_for(&restored.broker, |it| {
+        it["restored"]["takeover"] == "planned"
+    })?;
     let broker = &restored.broker;
     let shovels = broker.api("/api/shovels")?;
     let reason = shovels[0]["reason"].to_string();

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{info, warn};
 use warren_config::BackupConfig;
@@ -73,6 +74,7 @@ pub fn start_archiver(
         demotion: parameters.demotion.clone(),
         parameters,
         concurrency: (process_memory_limit()? / MEMORY_PER_UPLOAD).clamp(1, UPLOADS_MAX) as usize,
+        heartbeat: Arc::new(Mutex::new(Heartbeat::new(backup.config.interval_seconds))),
         bucket: None,
         progress: None,
     };
@@ -95,6 +97,7 @@ struct Archiver {
     /// The id of the cluster's demotion, after which the backup ends.
     demotion: Option<String>,
     concurrency: usize,
+    heartbeat: Arc<Mutex<Heartbeat>>,
     /// `None`: the next attempt reads the credentials again.
     bucket: Option<Bucket>,
     /// `None`: the next attempt reads the last manifest.
@@ -132,10 +135,9 @@ impl Archiver {
     /// Writes a manifest twice in each interval, so that an upload may take half of it. Ends after a demotion.
     async fn run(mut self) {
         let period = Duration::from_secs(self.backup.config.interval_seconds) / 2;
-        let mut heartbeat = Heartbeat::new(self.backup.config.interval_seconds);
         loop {
             let next = Instant::now() + period;
-            match catch_panic(self.round(&mut heartbeat, next)).await {
+            match catch_panic(self.round(next)).await {
                 Ok(()) if self.demotion.is_some() => {
                     self.backup.succeeded();
                     return info!("the backup has all messages of this demoted broker");
@@ -166,9 +168,10 @@ impl Archiver {
     }
 
     /// Uploads the new records, and continues a full copy until `next`.
-    async fn round(&mut self, heartbeat: &mut Heartbeat, next: Instant) -> anyhow::Result<()> {
+    async fn round(&mut self, next: Instant) -> anyhow::Result<()> {
         let bucket = self.open_bucket()?;
         let backup = Arc::clone(&self.backup);
+        let heartbeat = Arc::clone(&self.heartbeat);
         let uploads = async {
             self.archive(&bucket).await?;
             self.continue_full_copy(&bucket, next).await
@@ -179,7 +182,7 @@ impl Archiver {
                 sleep(RETRY_DELAY).await;
                 if backup.is_accepted() {
                     // The call below reports a failure.
-                    let _ = heartbeat.write_if_due(&bucket).await;
+                    let _ = heartbeat.lock().await.write_if_due(&bucket).await;
                 }
             }
         };
@@ -187,7 +190,7 @@ impl Archiver {
             uploaded = uploads => uploaded?,
             () = beats => {}
         }
-        heartbeat.write_if_due(&bucket).await
+        heartbeat.lock().await.write_if_due(&bucket).await
     }
 
     /// Begins a full copy if one is due. Uploads at least one of its segments, and further ones until `end`.
@@ -386,9 +389,20 @@ impl Archiver {
             return Ok(false);
         };
         self.backup.metrics.backup.uploaded(len);
+        // The report lets a stopping process end.
+        self.announce(bucket, &manifest).await;
         self.report(&manifest, progress);
         progress.finish(manifest);
         Ok(true)
+    }
+
+    /// Writes the end of a new manifest to the heartbeat.
+    async fn announce(&self, bucket: &Bucket, manifest: &Manifest) {
+        let is_last = self.backup.is_stopping() || self.demotion.is_some();
+        let mut heartbeat = self.heartbeat.lock().await;
+        heartbeat.set_written(&manifest.end, is_last);
+        // The end of the round tries again, and reports a failure.
+        let _ = heartbeat.write_if_due(bucket).await;
     }
 
     /// Returns a moment with all records that the snapshots of the current checkpoint contain.
@@ -452,7 +466,8 @@ impl Archiver {
             !progress.has_gap && last.is_some_and(|last| last.end.index < moment.index)
         });
         // The search for a time needs their order, also if the clock of the last leader was ahead.
-        let mut time = last.map_or(0, |last| last.end.time);
+        // The full copy of an idle broker gets a time of its own, so that a restore can choose the copy that is intact.
+        let mut time = last.map_or(0, |last| last.end.time.saturating_add(1));
         for moment in earlier.iter_mut().chain([&mut end]) {
             time = time.max(moment.time);
             moment.time = time;
@@ -467,6 +482,7 @@ impl Archiver {
             format: FORMAT,
             release: env!("CARGO_PKG_VERSION").to_owned(),
             cluster: self.backup.cluster.clone(),
+            predecessor: last.and_then(|last| last.predecessor_of(&self.backup.cluster)),
             number,
             base: number,
             origin: shared.map_or(number, |last| last.origin),

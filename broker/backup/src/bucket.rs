@@ -22,7 +22,7 @@ pub(crate) const MANIFESTS: &str = "manifests";
 /// Directory of the parts.
 pub(crate) const PARTS: &str = "parts";
 
-/// Directory with the names of the parts that the last scheduled verification has found damaged.
+/// Directory with the names of the parts that a leader has found damaged.
 pub(crate) const DAMAGED: &str = "damaged";
 
 /// Directory with the time of the last scheduled verification.
@@ -31,8 +31,11 @@ pub(crate) const VERIFIED: &str = "verified";
 /// Directory and name of the heartbeat.
 const HEARTBEAT: (&str, &str) = ("heartbeat", "writer");
 
-/// Maximum length of the heartbeat in bytes.
-const HEARTBEAT_BYTES: u64 = 4 << 10;
+/// Directory and name of the object with the number of the oldest manifest that has not expired.
+const WINDOW_START: (&str, &str) = ("window", "start");
+
+/// Maximum length of each of these two objects in bytes.
+const NOTE_BYTES: u64 = 4 << 10;
 
 /// Bytes at the start of a part that show whether compression is worth its time.
 const SAMPLE_BYTES: usize = 64 << 10;
@@ -63,6 +66,8 @@ pub(crate) struct Bucket {
     store: Arc<dyn ObjectStore>,
     /// Notified after each successful read.
     reads: Arc<Notify>,
+    /// See [`Self::reporting_damage`].
+    damage: Option<Arc<Notify>>,
     /// Maximum length of a manifest for the memory of this process, in bytes.
     pub(crate) manifest_bytes: u64,
 }
@@ -81,6 +86,7 @@ impl Bucket {
         Ok(Self {
             store: location.open()?,
             reads: Arc::default(),
+            damage: None,
             manifest_bytes: MANIFEST_BYTES.min(process_memory_limit()? / MANIFEST_SHARE),
         })
     }
@@ -88,6 +94,14 @@ impl Bucket {
     /// Notifies `reads` after each successful read.
     pub(crate) fn notifying(self, reads: Arc<Notify>) -> Self {
         Self { reads, ..self }
+    }
+
+    /// Marks each damaged or missing part that a download meets, and then notifies `damage`. Only for the writer of the backup.
+    pub(crate) fn reporting_damage(self, damage: Arc<Notify>) -> Self {
+        Self {
+            damage: Some(damage),
+            ..self
+        }
     }
 
     /// Lists the objects of a directory in any order. Skips those that Warren has not written.
@@ -242,6 +256,18 @@ impl Bucket {
 
     /// Downloads the bytes of a part, and verifies their checksum.
     pub(crate) async fn part(&self, part: &Part) -> anyhow::Result<Bytes> {
+        let download = self.download_part(part).await;
+        if let Some(damage) = &self.damage
+            && download.as_ref().is_err_and(anyhow::Error::is::<Damaged>)
+        {
+            // The archiver reports a store that refuses writes, and a restore must work with one.
+            let _ = self.put(DAMAGED, &part.object, Vec::new()).await;
+            damage.notify_one();
+        }
+        download
+    }
+
+    async fn download_part(&self, part: &Part) -> anyhow::Result<Bytes> {
         let name = &part.object;
         let object = self.get(PARTS, name, PART_BYTES).await?;
         let mut bytes =
@@ -275,7 +301,33 @@ impl Bucket {
     }
 
     pub(crate) async fn heartbeat(&self) -> anyhow::Result<Option<Bytes>> {
-        match self.get(HEARTBEAT.0, HEARTBEAT.1, HEARTBEAT_BYTES).await {
+        self.note(HEARTBEAT).await
+    }
+
+    /// Checks that the store accepts writes.
+    pub(crate) async fn check_writes(&self) -> anyhow::Result<()> {
+        self.put(HEARTBEAT.0, "probe", vec![0]).await
+    }
+
+    /// Records that the manifests before `number` have expired, so that their absence is no damage.
+    pub(crate) async fn put_window_start(&self, number: u64) -> anyhow::Result<()> {
+        self.put(
+            WINDOW_START.0,
+            WINDOW_START.1,
+            number.to_string().into_bytes(),
+        )
+        .await
+    }
+
+    /// Returns the number of the oldest manifest that the backup should have.
+    pub(crate) async fn window_start(&self) -> anyhow::Result<u64> {
+        let bytes = self.note(WINDOW_START).await?.unwrap_or_default();
+        Ok(serde_json::from_slice(&bytes).unwrap_or(1))
+    }
+
+    /// Returns a small object that the writer replaces, or `None` if it is missing or too long.
+    async fn note(&self, (directory, name): (&str, &str)) -> anyhow::Result<Option<Bytes>> {
+        match self.get(directory, name, NOTE_BYTES).await {
             Err(error) if error.is::<Damaged>() => Ok(None),
             found => found,
         }

@@ -27,6 +27,8 @@ pub(crate) struct Catalog {
     pub(crate) listed: Vec<u64>,
     /// The number of the oldest manifest. It is lower than all `numbers` if one is missing.
     pub(crate) oldest: u64,
+    /// See [`Bucket::window_start`].
+    pub(crate) window_start: u64,
     /// Length of all manifests in bytes.
     pub(crate) bytes: u64,
 }
@@ -116,6 +118,8 @@ impl Catalog {
             numbers: first..=last,
             listed: numbers,
             oldest,
+            // The maintenance writes it before it deletes manifests, so it has to be read after the listing.
+            window_start: bucket.window_start().await?,
             bytes,
         }))
     }

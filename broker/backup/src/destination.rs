@@ -2,24 +2,30 @@
 
 use std::time::Duration;
 
-use tokio::time::sleep;
+use anyhow::Context;
+use tokio::time::{sleep, timeout};
 use warren_config::{BackupConfig, IfExists, RestoreConfig};
+use warren_platform::wall_clock::rfc3339;
 
 use crate::bucket::Bucket;
 use crate::catalog::{last_intact, last_number};
-use crate::heartbeat::WriterWatch;
+use crate::heartbeat::{WriterWatch, Written};
 use crate::location::Location;
+use crate::manifest::Manifest;
 use crate::status::{catch_panic, reason};
 
 /// Time between two looks at the destination, unless the interval of the backup is shorter.
 const POLL_SECONDS: u64 = 5;
 
+/// Maximum time for a look at the store of a region that may be lost.
+const LOOK_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The destination of a broker whose data directory is empty.
 #[derive(Clone)]
 pub(crate) struct Destination {
     config: BackupConfig,
-    /// True if the section `[restore]` asks for a certain moment, which the latest one of this backup must not replace.
-    has_other_moment: bool,
+    /// The section `[restore]`. This backup must not replace the moment that it asks for.
+    restore: Option<RestoreConfig>,
     watch: WriterWatch,
 }
 
@@ -38,7 +44,7 @@ impl Destination {
     pub(crate) fn new(config: &BackupConfig, restore: Option<&RestoreConfig>) -> Self {
         Self {
             config: config.clone(),
-            has_other_moment: restore.is_some_and(|restore| restore.time.is_some()),
+            restore: restore.cloned(),
             watch: WriterWatch::default(),
         }
     }
@@ -50,7 +56,7 @@ impl Destination {
             Err(error) => {
                 self.watch = WriterWatch::default();
                 Finding::Blocked(format!(
-                    "this new broker serves no clients until it knows whether {} has a backup: {}",
+                    "this new broker serves no clients until it knows whether {} has a backup to restore: {}",
                     self.config.destination,
                     reason(&error)
                 ))
@@ -77,29 +83,74 @@ impl Destination {
         location.create()?;
         let bucket = Bucket::open(&location)?;
         let Some(number) = last_number(&bucket).await? else {
-            return Ok(Finding::Empty);
+            if Written::read(&bucket).await?.is_none() {
+                return Ok(Finding::Empty);
+            }
+            return Ok(self.blocked(
+                "Its manifests are missing. Recover them, or choose an empty destination",
+            ));
         };
-        let remedy = if last_intact(&bucket, number).await?.demotion.is_some() {
+        let last = last_intact(&bucket, number).await?;
+        let remedy = if last.demotion.is_some() {
             "Its writer was demoted, so a standby may have the messages now. Choose an empty destination, and make this \
              broker a standby or restore the backup"
                 .to_owned()
-        } else if self.has_other_moment {
-            "To get the moment in restore.time, choose an empty destination. To get the latest moment of this backup, \
-             remove the settings of the restore"
-                .to_owned()
+        } else if self.prefers_source(&last).await {
+            format!(
+                "It ends at {}. To restore it, remove the settings of the restore or standby. To restore the configured \
+                 source instead, choose an empty destination",
+                rfc3339(last.end.time)
+            )
         } else if self.config.if_exists == IfExists::Wait {
             "To restore it, set backup.if_exists = \"restore\" (spec.backup.ifExists: Restore). To begin without its \
              messages, choose an empty destination"
                 .to_owned()
-        } else if self.watch.is_silent(&bucket).await? {
+        } else if self.is_writer_silent(&bucket).await? {
             return Ok(Finding::Abandoned);
         } else {
             let seconds = self.watch.silence().as_secs();
             format!("The broker restores it after its writer has been silent for {seconds} s")
         };
-        Ok(Finding::Blocked(format!(
+        Ok(self.blocked(&remedy))
+    }
+
+    /// Returns whether the section `[restore]` asks for other messages than those of the `last` manifest of the destination.
+    async fn prefers_source(&self, last: &Manifest) -> bool {
+        let Some(restore) = &self.restore else {
+            return false;
+        };
+        if !restore.standby {
+            return restore.time.is_some() || restore.source != self.config.destination;
+        }
+        // The settings of a promotion often stay for long. The broker's own backup is then newer than its source.
+        let source = last_manifest_if_readable(&Location::of_restore(restore)).await;
+        source.is_some_and(|source| source.end.time > last.end.time)
+    }
+
+    async fn is_writer_silent(&mut self, bucket: &Bucket) -> anyhow::Result<bool> {
+        bucket
+            .check_writes()
+            .await
+            .context("the store refuses writes, so a running writer would be silent, too")?;
+        self.watch.is_silent(bucket).await
+    }
+
+    fn blocked(&self, remedy: &str) -> Finding {
+        Finding::Blocked(format!(
             "this new broker serves no clients, because {} has a backup. {remedy}",
             self.config.destination
-        )))
+        ))
     }
+}
+
+/// Returns the last manifest of a backup, or `None` if it has none or cannot be read soon.
+pub(crate) async fn last_manifest_if_readable(location: &Location) -> Option<Manifest> {
+    let read = async {
+        let bucket = Bucket::open(location)?;
+        match last_number(&bucket).await? {
+            Some(number) => last_intact(&bucket, number).await.map(Some),
+            None => Ok(None),
+        }
+    };
+    timeout(LOOK_TIMEOUT, catch_panic(read)).await.ok()?.ok()?
 }

@@ -1,5 +1,7 @@
 //! Shows readers of a backup that its writer is alive. An idle broker writes no other objects.
 //!
+//! The heartbeat also names the last uploaded moment. Without it, a backup that has lost its newest manifests would look complete.
+//!
 //! A reader compares no clocks. It measures the time for which the heartbeat stays the same.
 
 use std::time::Duration;
@@ -9,6 +11,7 @@ use tokio::time::Instant;
 use warren_platform::random::random;
 
 use crate::bucket::Bucket;
+use crate::manifest::Moment;
 
 /// Number of the backup's intervals between two heartbeats.
 const INTERVALS_PER_BEAT: u64 = 3;
@@ -22,6 +25,9 @@ const DEFAULT_SECONDS: u64 = 30;
 /// Period in seconds for the longest interval.
 const SECONDS_MAX: u64 = 3_600 * INTERVALS_PER_BEAT;
 
+/// Minimum time between two heartbeats for new moments. Google's store limits the changes of an object to this rate.
+const SPACING: Duration = Duration::from_secs(1);
+
 /// The content of the object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Beat {
@@ -29,13 +35,47 @@ struct Beat {
     id: u64,
     /// Seconds until the next one.
     period_seconds: u64,
+    /// `None`: the first upload is running.
+    written: Option<Written>,
+}
+
+impl Beat {
+    /// Returns `None` if the backup has no valid heartbeat.
+    async fn read(bucket: &Bucket) -> anyhow::Result<Option<Self>> {
+        let bytes = bucket.heartbeat().await?.unwrap_or_default();
+        Ok(serde_json::from_slice(&bytes).ok())
+    }
+}
+
+/// The end of a manifest that the store has accepted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Written {
+    /// Index of its last record.
+    index: u64,
+    /// Milliseconds since 1970.
+    pub(crate) time: u64,
+}
+
+impl Written {
+    /// Returns the moment in the heartbeat. Call this before reading the manifests, because they are written first.
+    pub(crate) async fn read(bucket: &Bucket) -> anyhow::Result<Option<Self>> {
+        Ok(Beat::read(bucket).await?.and_then(|beat| beat.written))
+    }
+
+    pub(crate) fn is_after(self, moment: &Moment) -> bool {
+        self.index > moment.index
+    }
 }
 
 /// Writes the heartbeats of a leader.
 pub(crate) struct Heartbeat {
     period: Duration,
     /// The time of the next one.
-    pub(crate) due: Instant,
+    due: Instant,
+    /// The earliest time of one for a new moment.
+    earliest: Instant,
+    /// `None`: this leader has written no manifest yet.
+    written: Option<Written>,
 }
 
 impl Heartbeat {
@@ -44,19 +84,40 @@ impl Heartbeat {
         Self {
             period: Duration::from_secs(interval_seconds * INTERVALS_PER_BEAT),
             due: Instant::now(),
+            earliest: Instant::now(),
+            written: None,
         }
+    }
+
+    /// Makes a heartbeat with the end of a new manifest due. `is_last`: the archiver may end now.
+    pub(crate) fn set_written(&mut self, end: &Moment, is_last: bool) {
+        self.written = Some(Written {
+            index: end.index,
+            time: end.time,
+        });
+        self.due = if is_last {
+            Instant::now()
+        } else {
+            self.earliest
+        };
     }
 
     pub(crate) async fn write_if_due(&mut self, bucket: &Bucket) -> anyhow::Result<()> {
         if Instant::now() < self.due {
             return Ok(());
         }
+        let written = match self.written {
+            Some(own) => Some(own),
+            None => Written::read(bucket).await?,
+        };
         let beat = Beat {
             id: random() as u64,
             period_seconds: self.period.as_secs(),
+            written,
         };
         bucket.put_heartbeat(serde_json::to_vec(&beat)?).await?;
         self.due = Instant::now() + self.period;
+        self.earliest = Instant::now() + SPACING;
         Ok(())
     }
 }
@@ -84,8 +145,7 @@ impl WriterWatch {
             Some(known) if known.last.elapsed() < known.period() / 2 => known,
             known => {
                 let last = Instant::now();
-                let bytes = bucket.heartbeat().await?.unwrap_or_default();
-                let beat = serde_json::from_slice(&bytes).ok();
+                let beat = Beat::read(bucket).await?;
                 let first = match known {
                     Some(known) if known.beat == beat => known.first,
                     _ => Instant::now(),
@@ -98,6 +158,11 @@ impl WriterWatch {
             .saturating_duration_since(observation.first);
         self.0 = Some(observation);
         Ok(unchanged >= self.silence())
+    }
+
+    /// Returns the moment in the last heartbeat that [`Self::is_silent`] has read.
+    pub(crate) fn written(&self) -> Option<Written> {
+        self.0.as_ref()?.beat?.written
     }
 
     /// Returns the time without a heartbeat after which the writer is silent.

@@ -128,6 +128,7 @@ impl Location {
     pub(crate) fn open(&self) -> anyhow::Result<Arc<dyn ObjectStore>> {
         match BackupUrl::parse(&self.url).map_err(|reason| anyhow!("the URL {reason}"))? {
             BackupUrl::Directory(directory) => {
+                self.check_no_settings()?;
                 let store = LocalFileSystem::new_with_prefix(directory).with_context(|| {
                     format!("cannot open the directory {}", directory.display())
                 })?;
@@ -197,6 +198,20 @@ impl Location {
         })
     }
 
+    /// Refuses settings for a directory, where even a key for encryption would have no effect.
+    fn check_no_settings(&self) -> anyhow::Result<()> {
+        let Some(directory) = &self.credentials else {
+            return Ok(());
+        };
+        for name in SETTINGS {
+            ensure!(
+                !directory.join(name).exists(),
+                "{name} in the credentials has no effect for a file:// URL. Remove it"
+            );
+        }
+        Ok(())
+    }
+
     fn authorities(&self) -> Authorities {
         let file = self
             .credentials
@@ -247,11 +262,14 @@ impl Location {
 
 /// Refuses a file that would have no effect. The volume of a Secret also has entries that begin with a dot.
 fn check_name(name: &str, prefix: &str) -> anyhow::Result<()> {
-    let known = SETTINGS.into_iter().filter(|name| name.starts_with(prefix));
+    let known: Vec<_> = SETTINGS
+        .into_iter()
+        .filter(|name| name.starts_with(prefix))
+        .collect();
     ensure!(
-        name.starts_with('.') || name == CA_FILE || SETTINGS.contains(&name),
-        "the entry {name} in the credentials is unknown. Remove it, or use one of {}, {CA_FILE}",
-        known.collect::<Vec<_>>().join(", ")
+        name.starts_with('.') || name == CA_FILE || known.contains(&name),
+        "the entry {name} in the credentials is unknown to this kind of store. Remove it, or use one of {}, {CA_FILE}",
+        known.join(", ")
     );
     Ok(())
 }
@@ -363,6 +381,10 @@ mod tests {
             let value = "YWJjZGVmZ2hpamtsbW5vcHFyc3R1dnd4eXphYmNkZWY=";
             let error = refusal("s3://a", &[(key, value)]);
             assert!(error.ends_with(mode), "{error}");
+            for url in ["gs://a", "az://a", "file:///a"] {
+                let error = refusal(url, &[(key, value)]);
+                assert!(error.contains(key), "{url}: {error}");
+            }
             let settings = [
                 (key, value),
                 ("AWS_SERVER_SIDE_ENCRYPTION", mode),
@@ -375,8 +397,18 @@ mod tests {
     #[test]
     fn endpoint_needs_a_key() {
         let server = "https://example.com:9000\n";
-        for (url, name) in ["s3://a", "gs://a", "az://a"].into_iter().zip(ENDPOINTS) {
-            let error = refusal(url, &[(name, server), ("AZURE_CLIENT_ID", "a")]);
+        for (url, settings) in [
+            (
+                "s3://a",
+                vec![("AWS_ENDPOINT_URL", server), ("AWS_ACCESS_KEY_ID", "a")],
+            ),
+            ("gs://a", vec![("GOOGLE_BASE_URL", server)]),
+            (
+                "az://a",
+                vec![("AZURE_STORAGE_ENDPOINT", server), ("AZURE_CLIENT_ID", "a")],
+            ),
+        ] {
+            let error = refusal(url, &settings);
             assert!(error.contains("but no key"), "{url}: {error}");
         }
         let keys = KEYS
@@ -386,6 +418,7 @@ mod tests {
             let mut settings = ENDPOINTS.map(|name| (name, server)).to_vec();
             settings.push(("AZURE_STORAGE_ACCOUNT_NAME", "a"));
             settings.extend(names.iter().map(|name| (*name, "YWI=")));
+            settings.retain(|(name, _)| name.starts_with(azure.map_or("AWS_", |_| "AZURE_")));
             let url = azure.map_or("s3://a", |_| "az://a");
             assert_eq!(refusal(url, &settings), "", "{names:?}");
         }

@@ -120,6 +120,9 @@ async fn delete_old_objects(backup: &Backup, bucket: &Bucket) -> anyhow::Result<
     };
     backup.set_oldest_kept(base.end.time);
     // In this order, an interruption leaves no hole and no manifest without its parts.
+    if base.number != catalog.window_start {
+        bucket.put_window_start(base.number).await?;
+    }
     for number in catalog
         .listed
         .iter()
@@ -158,7 +161,14 @@ impl Window {
         // A leader whose clock is ahead would otherwise delete the whole window.
         let start = now.min(stored).saturating_sub(keep);
         let base = catalog.base_for(start).await;
-        if let Some(number) = catalog.missing()
+        let mut missing = catalog.missing();
+        if base
+            .as_ref()
+            .is_ok_and(|base| base.number > catalog.window_start)
+        {
+            missing.get_or_insert(catalog.window_start);
+        }
+        if let Some(number) = missing
             && !base.as_ref().is_ok_and(|base| base.end.time <= start)
         {
             let problem = format!(
@@ -223,7 +233,7 @@ async fn verify_on_schedule(backup: &Backup) {
                 let reason = reason(&error);
                 let message = format!(
                     "the verification of the backup at {destination} failed: {reason}. The broker replaces damaged objects. \
-                     If the problem remains, choose an empty destination for a new backup"
+                     If records are damaged, check its volume with `warren-broker doctor`, and run `warren-broker backup full-copy`"
                 );
                 problems.set(ProblemKind::BackupUnverified, message);
                 sleep(period.min(VERIFICATION_RETRY)).await;
@@ -265,7 +275,7 @@ async fn verify_if_due(backup: &Backup, period: Duration) -> anyhow::Result<Dura
     Ok(period)
 }
 
-/// Replaces the marks of damaged parts, so that later leaders and `backup list` know them without a download.
+/// Replaces the marks of damaged parts, so that later leaders and `backup list` find them without downloading all parts.
 async fn mark_damaged_parts(bucket: &Bucket, parts: &BTreeSet<String>) -> anyhow::Result<()> {
     for name in parts {
         bucket.put(DAMAGED, name, Vec::new()).await?;
@@ -310,6 +320,19 @@ mod tests {
         assert_eq!(base, None);
         assert!(problem.contains("lacks manifest 3"), "{problem}");
         assert_eq!(window(&bucket, 170, 80).await, (Some(5), String::new()));
+    }
+
+    #[tokio::test]
+    async fn oldest_manifest_is_missed_until_its_moments_expire() {
+        let (_directory, bucket) = backup().await;
+        bucket.delete(MANIFESTS, &[numbered(1)]).await.unwrap();
+        let (base, problem) = window(&bucket, 100, 80).await;
+        assert_eq!(base, None);
+        assert!(problem.contains("lacks manifest 1"), "{problem}");
+        assert_eq!(window(&bucket, 110, 80).await, (Some(3), String::new()));
+        // A longer period does not miss the manifests that have expired under the shorter one.
+        bucket.put_window_start(3).await.unwrap();
+        assert_eq!(window(&bucket, 110, 100).await, (Some(3), String::new()));
     }
 
     #[tokio::test]

@@ -1,10 +1,12 @@
-//! The format of a backup. No object except the heartbeat changes after it is written.
+//! The format of a backup. No manifest and no part changes after it is written.
 //!
 //! ```text
 //! manifests/<number>        JSON of a `Manifest`, then a line with its crc32c. Numbers count from 1 without holes
 //! parts/<number>-<random>   up to 4 MiB of a file of the log, uploaded for the manifest with this number
-//! damaged/<part>            empty; the last scheduled verification has found this part damaged
+//! damaged/<part>            empty; a leader has found this part damaged
 //! heartbeat/writer          JSON that the leader replaces regularly, see `heartbeat`
+//! heartbeat/probe           one byte from a new broker that waits for the silence of the writer
+//! window/start              the number of the oldest manifest that has not expired; absent for 1
 //! verified/<time>           empty; the time of the last scheduled verification in milliseconds since 1970
 //! ```
 //!
@@ -48,6 +50,8 @@ pub(crate) struct Manifest {
     pub(crate) release: String,
     /// Id of the cluster, in hexadecimal digits.
     pub(crate) cluster: String,
+    /// The lost cluster whose backup this one has restored and continues.
+    pub(crate) predecessor: Option<Predecessor>,
     pub(crate) number: u64,
     /// Number of the newest base, which may be this manifest.
     pub(crate) base: u64,
@@ -74,6 +78,13 @@ pub(crate) struct Manifest {
     pub(crate) appended: Segments,
     /// Only in a base: all files for `end`.
     pub(crate) contents: Option<Contents>,
+}
+
+/// The last record in the backup of a lost cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Predecessor {
+    pub(crate) cluster: String,
+    pub(crate) index: u64,
 }
 
 /// The end of the committed log at one time.
@@ -167,6 +178,17 @@ impl Manifest {
                 .all(|part| part.object.len() <= PART_NAME_BYTES);
         ensure!(is_consistent, Damaged(invalid()));
         Ok(manifest)
+    }
+
+    /// Returns the predecessor in the next manifest, if `cluster` writes it.
+    pub(crate) fn predecessor_of(&self, cluster: &str) -> Option<Predecessor> {
+        if self.cluster == cluster {
+            return self.predecessor.clone();
+        }
+        Some(Predecessor {
+            cluster: self.cluster.clone(),
+            index: self.end.index,
+        })
     }
 
     fn parts(&self) -> impl Iterator<Item = &Part> {
@@ -324,6 +346,7 @@ pub(crate) mod tests {
             format: FORMAT,
             release: "1.2.3".to_owned(),
             cluster: cluster_name(7),
+            predecessor: None,
             number,
             base,
             origin: 1,

@@ -3,6 +3,7 @@
 //! Each value contains the id of its cluster. So it has no effect in a cluster that has restored or imported it.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -23,7 +24,7 @@ use warren_platform::random::random;
 use warren_platform::wall_clock::wall_clock_ms;
 
 use crate::files::{remove_if_present, replace_file};
-use crate::manifest::{Manifest, cluster_name};
+use crate::manifest::{Manifest, Predecessor, cluster_name};
 
 /// The parameter with [`Restored`].
 const RESTORED: &str = "warren_restored";
@@ -39,13 +40,17 @@ const RESTORED_FILE: &str = "restored.json";
 
 /// Reason why the shovels of a restored cluster do not run.
 pub const SHOVELS_STOPPED_REASON: &str = "shovels are stopped after a restore, because those of the original broker may \
-     still run. To start them, run `warren-broker backup start-shovels`";
+     still run. If it does, delete the restored shovels first, or they take its messages. Then run \
+     `warren-broker backup start-shovels`";
 
 /// The origin of a restored cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Restored {
     /// Id of the new cluster.
     pub(crate) cluster: String,
+    /// Id of the cluster that wrote the restored moment.
+    #[serde(default)]
+    pub(crate) original: String,
     pub(crate) source: String,
     /// The restored moment, in RFC 3339.
     pub(crate) time: String,
@@ -53,13 +58,6 @@ pub(crate) struct Restored {
     /// The end of the backup that this cluster continues. `None`: it needs an empty destination.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) predecessor: Option<Predecessor>,
-}
-
-/// The last record in the backup of a lost cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Predecessor {
-    pub(crate) cluster: String,
-    pub(crate) index: u64,
 }
 
 /// The reason why a cluster began with the messages of another one.
@@ -84,10 +82,12 @@ impl Restored {
     /// Returns `None` unless this is the first start after a restore.
     fn read(data_dir: &Path) -> anyhow::Result<Option<Self>> {
         let path = data_dir.join(RESTORED_FILE);
-        let Ok(bytes) = fs::read(&path) else {
-            return Ok(None);
-        };
-        serde_json::from_slice(&bytes).with_context(|| format!("cannot read {}", path.display()))
+        let unreadable = || format!("cannot read {}", path.display());
+        match fs::read(&path) {
+            Ok(bytes) => serde_json::from_slice(&bytes).with_context(unreadable),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error).with_context(unreadable),
+        }
     }
 }
 
@@ -153,7 +153,9 @@ impl Parameters {
         let topology = self.topology.load_full();
         let mut shovels = topology.vhosts().flat_map(Vhost::shovels);
         let moves_messages = shovels.next().is_some() || topology.migration().is_some();
-        if moves_messages && restored.takeover != Takeover::Planned {
+        let were_stopped = u128::from_str_radix(&restored.original, 16)
+            .is_ok_and(|original| find(&topology, SHOVELS_STOPPED, original).is_some());
+        if moves_messages && (restored.takeover != Takeover::Planned || were_stopped) {
             let value = json!({"cluster": restored.cluster});
             self.change(put(SHOVELS_STOPPED, &value)).await?;
             warn!("{SHOVELS_STOPPED_REASON}");
@@ -176,6 +178,7 @@ impl Parameters {
         let mut value = find(topology, RESTORED, self.cluster_id)?;
         let fields = value.as_object_mut()?;
         fields.remove("cluster");
+        fields.remove("original");
         fields.remove("predecessor");
         Some(value)
     }

@@ -22,20 +22,24 @@ use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tokio::task::block_in_place;
 use tokio_util::task::AbortOnDropHandle;
+use tracing::warn;
 use warren_node::alarms::memory_limit::process_memory_limit;
 use warren_node::cluster::found_with_log;
+use warren_node::lifecycle::raise_file_limit;
 use warren_node::node_log::data_directory;
+use warren_platform::blocking;
 use warren_platform::random::random;
 use warren_platform::wall_clock::rfc3339;
 use warren_storage::segment::file_name;
-use warren_storage::{Disk, FileDisk, Files, change_owner, checkpoint, inspect};
+use warren_storage::{Disk, FileDisk, Files, ReadOnlyDirectory, change_owner, checkpoint};
 
 use crate::bucket::Bucket;
 use crate::catalog::RestorePoint;
+use crate::downloaded_log::DownloadedLog;
 use crate::files::{remove_if_present, replace_file};
 use crate::location::Location;
-use crate::manifest::{Moment, Part, StoredFile, cluster_name};
-use crate::parameters::{Predecessor, Restored, Takeover};
+use crate::manifest::{Manifest, Moment, Part, Predecessor, StoredFile, cluster_name};
+use crate::parameters::{Restored, Takeover};
 use crate::salvage;
 use crate::verify::{Verified, replay};
 
@@ -67,15 +71,25 @@ pub async fn restore(
         "{} is the data directory of a broker, and a restore never replaces messages. Choose an empty directory",
         data_dir.display()
     );
+    // All segments are open at once.
+    raise_file_limit();
     let bucket = Bucket::open(location)?;
-    let salvaged = salvage::find(&bucket, time, accepts_loss).await?;
+    let mut salvaged = salvage::find(&bucket, time, accepts_loss).await?;
     let mut directory = RestoredDirectory::open(data_dir)?;
     directory.download(&bucket, &salvaged.point).await?;
+    if salvaged.losses.is_empty()
+        && let Some(damage) = directory.check(&bucket, &salvaged.point).await?
+    {
+        ensure!(
+            accepts_loss,
+            "{damage}. Choose another time, or add --accept-loss"
+        );
+        salvaged.losses.push(damage);
+    }
     block_in_place(|| {
         let cluster_id = directory.finish(location, Takeover::Restore)?;
         let log = FileDisk::open(data_dir.join("log"))?;
-        let has_faults = !salvaged.losses.is_empty() || !inspect(&log)?.faults.is_empty();
-        replay(log, cluster_id, &salvaged, has_faults)
+        replay(log, cluster_id, &salvaged)
     })
 }
 
@@ -104,6 +118,8 @@ pub(crate) struct RestoredDirectory {
     state: Option<State>,
     /// Objects that were written to the files since the last complete moment.
     written: BTreeSet<String>,
+    /// Damaged files that were downloaded again in vain, with the [full copy](Manifest::copied) of that time.
+    damaged_in_backup: BTreeMap<String, u64>,
     /// The unfinished download in [`REPLACEMENT_DIRECTORY`].
     replacement: Option<Box<Self>>,
 }
@@ -112,7 +128,7 @@ pub(crate) struct RestoredDirectory {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct State {
     cluster: String,
-    /// See [`Manifest::origin`](crate::manifest::Manifest::origin).
+    /// See [`Manifest::origin`].
     origin: u64,
     moment: Moment,
     /// Name of the file with the checkpoint.
@@ -132,6 +148,7 @@ impl RestoredDirectory {
             disk,
             state: State::read(data_dir)?,
             written: BTreeSet::new(),
+            damaged_in_backup: BTreeMap::new(),
             replacement: None,
         };
         if is_continued {
@@ -154,9 +171,15 @@ impl RestoredDirectory {
         self.state.as_ref().map(|state| state.moment)
     }
 
-    /// Returns the cluster whose files the directory has.
-    pub(crate) fn cluster(&self) -> Option<&str> {
-        self.state.as_ref().map(|state| state.cluster.as_str())
+    /// Returns whether the directory has records of another cluster that the writer of `manifest` has not restored.
+    pub(crate) fn is_unrelated_to(&self, manifest: &Manifest) -> bool {
+        let Some(state) = &self.state else {
+            return false;
+        };
+        match &manifest.predecessor {
+            Some(lost) if lost.cluster == state.cluster => state.moment.index > lost.index,
+            _ => state.cluster != manifest.cluster,
+        }
     }
 
     /// Returns the number of parts that were downloaded for the next moment.
@@ -165,7 +188,7 @@ impl RestoredDirectory {
         self.written.len() + replacement.map_or(0, |directory| directory.written.len())
     }
 
-    /// Like [`download`](Self::download), but always keeps the last moment until `point` is complete.
+    /// Like [`download`](Self::download), but always keeps the last moment until `point` is complete, and never goes back.
     pub(crate) async fn follow(
         &mut self,
         bucket: &Bucket,
@@ -173,6 +196,14 @@ impl RestoredDirectory {
     ) -> anyhow::Result<()> {
         self.adopt_replacement()?;
         let (next, _) = State::of(point);
+        if let Some(own) = self.moment() {
+            ensure!(
+                own.index <= next.moment.index,
+                "it has lost the manifests after {}. This standby keeps its later moment, {}",
+                rfc3339(next.moment.time),
+                rfc3339(own.time)
+            );
+        }
         if self
             .state
             .as_ref()
@@ -256,6 +287,62 @@ impl RestoredDirectory {
         self.save(Some(next))
     }
 
+    /// Verifies all records of `point`, which is downloaded, and downloads damaged files again. Returns the damage that remains.
+    pub(crate) async fn check(
+        &mut self,
+        bucket: &Bucket,
+        point: &RestorePoint,
+    ) -> anyhow::Result<Option<String>> {
+        let (state, files) = State::of(point);
+        let copied = point.manifest.copied;
+        loop {
+            let log = DownloadedLog {
+                directory: ReadOnlyDirectory::open(self.disk.path())?,
+                moment: state.moment,
+                checkpoint: state.checkpoint.clone(),
+                used: state.used.clone(),
+            };
+            let mut damaged = blocking::run(move || log.damaged_files()).await??;
+            let Some(first) = damaged.values().next().cloned() else {
+                self.damaged_in_backup.clear();
+                return Ok(None);
+            };
+            damaged.retain(|name, _| self.damaged_in_backup.get(name) != Some(&copied));
+            if damaged.is_empty() {
+                return Ok(Some(format!(
+                    "the log in the backup has damaged records ({first})"
+                )));
+            }
+            for (name, reason) in damaged {
+                if let Some((_, stored)) = files.iter().find(|(other, _)| *other == name) {
+                    warn!(reason, "downloading a damaged file of the log again");
+                    self.download_again(bucket, &name, stored)
+                        .await
+                        .context(reason)?;
+                }
+                self.damaged_in_backup.insert(name, copied);
+            }
+        }
+    }
+
+    /// Replaces a file when its new copy is complete.
+    async fn download_again(
+        &self,
+        bucket: &Bucket,
+        name: &str,
+        stored: &StoredFile,
+    ) -> anyhow::Result<()> {
+        let unfinished = format!("{name}.new");
+        let file = Arc::new(self.disk.create(&unfinished, stored.len)?);
+        for part in &stored.parts {
+            let (download, bytes) = Download::new(&file, part, 0).run(bucket.clone()).await?;
+            block_in_place(|| download.write(&bytes))?;
+        }
+        block_in_place(|| file.sync_data())?;
+        self.disk.rename(&unfinished, name)?;
+        Ok(self.disk.sync_dir()?)
+    }
+
     fn open_file(&self, name: &str, len: u64) -> anyhow::Result<Arc<File>> {
         let file = match self.disk.open(name) {
             Ok(file) if self.disk.len(&file)? == len => Ok(file),
@@ -322,6 +409,7 @@ impl RestoredDirectory {
         change_owner(&self.disk, cluster_id)?;
         let restored = Restored {
             cluster: cluster_name(cluster_id),
+            original: state.cluster.clone(),
             source: source.url.clone(),
             time: rfc3339(state.moment.time),
             takeover,
@@ -431,8 +519,8 @@ mod tests {
     use super::*;
     use crate::bucket::PARTS;
     use crate::catalog::tests::empty_bucket;
+    use crate::manifest::Contents;
     use crate::manifest::tests::manifest;
-    use crate::manifest::{Contents, Manifest};
 
     /// Returns a moment with a new origin. Its time is `origin`, like each byte of its two segments.
     async fn point(bucket: &Bucket, origin: u8) -> RestorePoint {
@@ -471,7 +559,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn standby_keeps_its_moment_until_a_new_origin_is_complete() {
+    async fn standby_keeps_its_moment_until_a_later_origin_is_complete() {
         let ((_store, bucket), data) = (empty_bucket(), tempfile::tempdir().unwrap());
         let mut directory = RestoredDirectory::open(data.path()).unwrap();
         directory
@@ -487,6 +575,9 @@ mod tests {
             .follow(&bucket, &point(&bucket, 3).await)
             .await
             .unwrap();
+        assert_has(&directory, 3);
+        let earlier = point(&bucket, 2).await;
+        directory.follow(&bucket, &earlier).await.unwrap_err();
         assert_has(&directory, 3);
         assert!(!data.path().join(REPLACEMENT_DIRECTORY).exists());
     }

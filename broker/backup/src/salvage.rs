@@ -10,6 +10,7 @@ use warren_platform::wall_clock::rfc3339;
 
 use crate::bucket::{Bucket, PARTS};
 use crate::catalog::{Catalog, RestorePoint, apply};
+use crate::heartbeat::Written;
 use crate::manifest::{Contents, Damaged, Manifest, Part};
 
 /// Maximum number of manifests by which a restore goes back to find an intact end.
@@ -34,7 +35,7 @@ pub(crate) async fn find(
     };
     // The time of the wanted moment, if its manifests are intact.
     let mut wanted = None;
-    let mut point = match RestorePoint::find(bucket, time).await {
+    let mut point = match find_complete(bucket, time).await {
         Ok(point) if !accepts_loss => {
             return Ok(Salvaged {
                 point,
@@ -53,6 +54,11 @@ pub(crate) async fn find(
     for _ in 0..STEPS_MAX {
         let Some(part) = salvage.damaged_essential_part(&point).await? else {
             salvage.omit_damaged_parts(&mut point.contents).await?;
+            if !salvage.losses.is_empty() {
+                let queues =
+                    "any queue that only these objects declare, also with its later messages";
+                salvage.losses.push(queues.to_owned());
+            }
             if wanted != Some(point.moment.time) {
                 salvage
                     .losses
@@ -72,6 +78,27 @@ pub(crate) async fn find(
     anyhow::bail!(
         "the last {STEPS_MAX} manifests lack their checkpoint or their last records. Choose an earlier time"
     )
+}
+
+/// Like [`RestorePoint::find`], but fails for the latest moment if the bucket has lost its newest manifests.
+async fn find_complete(bucket: &Bucket, time: Option<u64>) -> anyhow::Result<RestorePoint> {
+    if time.is_some() {
+        return RestorePoint::find(bucket, time).await;
+    }
+    let written = Written::read(bucket).await?;
+    let point = RestorePoint::find(bucket, None).await?;
+    if let Some(written) = written {
+        ensure!(
+            !written.is_after(&point.moment),
+            Damaged(format!(
+                "manifest {} is missing, so the backup lacks the changes up to {}. Choose the time {}, or accept the loss",
+                point.manifest.number + 1,
+                rfc3339(written.time),
+                rfc3339(point.moment.time)
+            ))
+        );
+    }
+    Ok(point)
 }
 
 struct Salvage<'a> {

@@ -35,12 +35,14 @@ use warren_platform::wall_clock::rfc3339;
 
 use crate::bucket::Bucket;
 use crate::catalog::{RestorePoint, last_number};
-use crate::destination::{Destination, Finding};
-use crate::heartbeat::WriterWatch;
+use crate::destination::{Destination, Finding, last_manifest_if_readable};
+use crate::heartbeat::{WriterWatch, Written};
 use crate::location::Location;
+use crate::manifest::Damaged;
 use crate::parameters::Takeover;
 use crate::restore::{RestoredDirectory, has_data, is_download_from, is_unfinished};
 use crate::salvage::{self, Salvaged};
+use crate::scheduled_check::ScheduledCheck;
 use crate::status::{catch_panic, reason};
 
 /// Time between two searches for the last manifest. A listing costs more than a read.
@@ -66,6 +68,8 @@ pub struct Standby {
     config: RestoreConfig,
     /// The broker's own backup, if that is the source.
     destination: Option<Destination>,
+    /// The place of the backup that the broker will write.
+    next_backup: Option<Location>,
     /// True until the broker knows whether it restores its own backup.
     is_waiting: AtomicBool,
     metrics: Metrics,
@@ -83,6 +87,16 @@ struct Source {
     point: RestorePoint,
     /// Earliest time of the next search for manifests behind a missing one.
     next_search: Instant,
+}
+
+/// The checks that accompany the downloads. A promotion starts the process again, so all of them are due then.
+#[derive(Default)]
+struct Checks {
+    volume: ScheduledCheck,
+    next_backup: ScheduledCheck,
+    writer: WriterWatch,
+    /// A moment that the writer has uploaded, with the time since which that is known.
+    awaited: Option<(Written, Instant)>,
 }
 
 impl Standby {
@@ -105,7 +119,8 @@ impl Standby {
         if has_data(data_dir) && (founds || data_dir.join("log").exists()) {
             ensure!(
                 !restore.is_some_and(RestoreConfig::is_waiting),
-                "restore.standby is true, but {shown} is the data directory of a broker. A standby needs an empty directory"
+                "restore.standby is true, but {shown} is the data directory of a broker. If this cluster has taken over, remove \
+                 the section [restore]. A new standby needs an empty directory"
             );
             return Ok(None);
         }
@@ -124,7 +139,7 @@ impl Standby {
                 credentials: backup.credentials.clone(),
                 ..RestoreConfig::default()
             };
-            return Ok(Some(Self::new(own, Some(destination), metrics)));
+            return Ok(Some(Self::new(own, Some(destination), None, metrics)));
         }
         let Some(restore) = restore else {
             ensure!(
@@ -134,18 +149,21 @@ impl Standby {
             );
             return Ok(None);
         };
-        Ok(founds.then(|| Self::new(restore.clone(), None, metrics)))
+        let next_backup = config.backup.as_ref().map(Location::of_backup);
+        Ok(founds.then(|| Self::new(restore.clone(), None, next_backup, metrics)))
     }
 
     fn new(
         config: RestoreConfig,
         destination: Option<Destination>,
+        next_backup: Option<Location>,
         metrics: &Metrics,
     ) -> Arc<Self> {
         Arc::new(Self {
             config,
             is_waiting: AtomicBool::new(destination.is_some()),
             destination,
+            next_backup,
             metrics: metrics.clone(),
             time: Mutex::new(None),
             problem_since: Mutex::new(Instant::now()),
@@ -224,16 +242,16 @@ impl Standby {
     async fn follow(&self, directory: &mut RestoredDirectory) -> Takeover {
         let mut source = None;
         let mut delay = POLL_INTERVAL;
-        let mut watch = WriterWatch::default();
+        let mut checks = Checks::default();
         loop {
-            let downloaded = self.download(directory, &mut source).await;
-            match downloaded.and_then(|token| self.takeover(token.as_deref())) {
+            match catch_panic(self.step(directory, &mut source, &mut checks)).await {
                 Ok(Some(takeover)) => return takeover,
-                Ok(None) => match catch_panic(check_writer(source.as_ref(), &mut watch)).await {
-                    Ok(()) => self.metrics.problems.clear(ProblemKind::RestoreFailed),
-                    Err(error) => self.failed(&error),
-                },
+                Ok(None) => self.metrics.problems.clear(ProblemKind::RestoreFailed),
                 Err(error) => self.failed(&error),
+            }
+            // Only a standby continues with later moments.
+            if !self.config.standby {
+                source = None;
             }
             delay = match source {
                 Some(_) => POLL_INTERVAL,
@@ -241,6 +259,69 @@ impl Standby {
             };
             sleep(delay).await;
         }
+    }
+
+    /// Downloads and checks the next moment. Returns whether this broker may serve clients.
+    async fn step(
+        &self,
+        directory: &mut RestoredDirectory,
+        source: &mut Option<Source>,
+        checks: &mut Checks,
+    ) -> anyhow::Result<Option<Takeover>> {
+        let source = self.download(directory, source).await?;
+        let takeover = self.takeover(source.point.manifest.token().as_deref())?;
+        checks.next_backup.run(self.check_next_backup()).await?;
+        checks
+            .volume
+            .run(self.check_volume(directory, source))
+            .await?;
+        if takeover.is_none() {
+            checks.check_writer(source).await?;
+        }
+        Ok(takeover)
+    }
+
+    /// Fails if the downloaded log has damage that the backup cannot repair, unless the user accepts the loss.
+    async fn check_volume(
+        &self,
+        directory: &mut RestoredDirectory,
+        source: &Source,
+    ) -> anyhow::Result<()> {
+        if let Some(damage) = directory.check(&source.bucket, &source.point).await? {
+            ensure!(
+                self.config.accept_loss,
+                "{damage}. {}",
+                self.remedy_for_damage()
+            );
+            log_loss(&damage);
+        }
+        Ok(())
+    }
+
+    fn remedy_for_damage(&self) -> &'static str {
+        if self.config.standby {
+            "Cancel a demotion of the writer, and let it make a full copy. Or promote this standby with accept_loss \
+             (acceptLoss) and without a token"
+        } else if self.destination.is_some() {
+            "To choose a time or accept the loss, create a broker with this URL as restore.source, and with an empty destination"
+        } else {
+            "Set restore.time or restore.accept_loss (acceptLoss)"
+        }
+    }
+
+    /// Fails if this broker's own destination has a backup. A store that fails does not prevent a promotion.
+    async fn check_next_backup(&self) -> anyhow::Result<()> {
+        if let Some(location) = &self.next_backup
+            && let Some(last) = last_manifest_if_readable(location).await
+        {
+            bail!(
+                "this broker's own destination, {}, has a backup up to {}. If an earlier broker with these settings has \
+                 taken over, remove those of the standby to restore that backup. Otherwise choose an empty destination",
+                location.url,
+                rfc3339(last.end.time)
+            );
+        }
+        Ok(())
     }
 
     /// Downloads the latest moment. If the source fails, the last downloaded one is sufficient.
@@ -251,7 +332,12 @@ impl Standby {
             let limit = directory.moment().map_or(Duration::MAX, |_| FORCED_TIMEOUT);
             let parts = directory.pending_parts();
             match while_reading(&self.reads, limit, self.download(directory, &mut source)).await {
-                Some(Ok(_)) => return,
+                Some(Ok(source)) => {
+                    if let Err(error) = self.check_volume(directory, source).await {
+                        log_loss(&reason(&error));
+                    }
+                    return;
+                }
                 Some(Err(error)) => {
                     self.failed(&error);
                     let has_advanced = directory.pending_parts() > parts;
@@ -273,32 +359,27 @@ impl Standby {
         }
     }
 
-    /// Downloads the configured moment, or the latest one. Returns the token of its manifest.
-    async fn download(
+    /// Downloads the configured moment, or the latest one. `known` has this moment afterwards, or none after an error.
+    async fn download<'a>(
         &self,
         directory: &mut RestoredDirectory,
-        known: &mut Option<Source>,
-    ) -> anyhow::Result<Option<String>> {
-        let token = catch_panic(self.download_next(directory, known)).await;
+        known: &'a mut Option<Source>,
+    ) -> anyhow::Result<&'a Source> {
+        let source = catch_panic(self.download_next(directory, known.take())).await;
         self.report(directory);
-        token
+        Ok(known.insert(source?))
     }
 
     async fn download_next(
         &self,
         directory: &mut RestoredDirectory,
-        known: &mut Option<Source>,
-    ) -> anyhow::Result<Option<String>> {
-        let source = match known.take() {
+        known: Option<Source>,
+    ) -> anyhow::Result<Source> {
+        let source = match known {
             Some(source) => source.advance().await?,
             None => Source::open(&self.config, &self.reads).await?,
         };
-        let manifest = &source.point.manifest;
-        if self.config.standby
-            && directory
-                .cluster()
-                .is_some_and(|own| own != manifest.cluster)
-        {
+        if self.config.standby && directory.is_unrelated_to(&source.point.manifest) {
             bail!(
                 "the source now has the backup of another cluster. This standby keeps its messages. To follow the other \
                  cluster, start it with an empty volume"
@@ -309,9 +390,7 @@ impl Standby {
         } else {
             directory.download(&source.bucket, &source.point).await?;
         }
-        let token = manifest.token();
-        *known = Some(source);
-        Ok(token)
+        Ok(source)
     }
 
     /// Returns whether this broker may serve clients. `token`: that of the last manifest, which is downloaded.
@@ -341,10 +420,11 @@ impl Standby {
 
     fn failed(&self, error: &anyhow::Error) {
         let source = &self.config.source;
-        self.set_problem(format!(
-            "cannot restore the backup at {source}: {}",
-            reason(error)
-        ));
+        let mut message = format!("cannot restore the backup at {source}: {}", reason(error));
+        if error.is::<Damaged>() && !self.config.accept_loss {
+            message = format!("{message}. {}", self.remedy_for_damage());
+        }
+        self.set_problem(message);
     }
 
     /// Each change of the problem is logged, and reasons contain durations and ids of requests. So it changes only now and then.
@@ -366,15 +446,17 @@ impl Standby {
 impl Source {
     async fn open(config: &RestoreConfig, reads: &Arc<Notify>) -> anyhow::Result<Self> {
         let bucket = Bucket::open(&Location::of_restore(config))?.notifying(Arc::clone(reads));
-        let accepts_loss = config.accept_loss && !config.standby;
-        let Salvaged { point, losses } =
-            salvage::find(&bucket, config.time_ms(), accepts_loss).await?;
-        for lost in losses {
-            warn!(
-                lost,
-                "the restore continues without a damaged part of the backup"
-            );
-        }
+        let point = if config.standby {
+            // In a copy of the bucket, the heartbeat can arrive before the last manifests.
+            RestorePoint::find(&bucket, None).await?
+        } else {
+            let Salvaged { point, losses } =
+                salvage::find(&bucket, config.time_ms(), config.accept_loss).await?;
+            for lost in losses {
+                log_loss(&lost);
+            }
+            point
+        };
         Ok(Self {
             bucket,
             point,
@@ -425,19 +507,46 @@ impl Source {
     }
 }
 
-/// Fails if the writer of the source has stopped, or if its objects do not arrive in this copy of the bucket.
-async fn check_writer(source: Option<&Source>, watch: &mut WriterWatch) -> anyhow::Result<()> {
-    // A demoted broker writes no heartbeats.
-    let Some(source) = source.filter(|source| source.point.manifest.demotion.is_none()) else {
-        return Ok(());
-    };
-    ensure!(
-        !watch.is_silent(&source.bucket).await?,
-        "its writer has been silent for more than {} s, so this standby may lack recent messages. Check the other broker, \
-         and the replication of the bucket",
-        watch.silence().as_secs()
+impl Checks {
+    /// Fails if the writer of the source has stopped, or if its objects do not arrive in this copy of the bucket.
+    async fn check_writer(&mut self, source: &Source) -> anyhow::Result<()> {
+        let is_silent = self.writer.is_silent(&source.bucket).await?;
+        let patience = self.writer.silence();
+        let seconds = patience.as_secs();
+        if is_silent && source.point.manifest.demotion.is_some() {
+            bail!(
+                "its writer has been demoted for more than {seconds} s, and serves no clients. Give this standby the token, \
+                 or cancel the demotion"
+            );
+        }
+        ensure!(
+            !is_silent,
+            "its writer has been silent for more than {seconds} s, so this standby may lack recent messages. Check the other \
+             broker, and the replication of the bucket"
+        );
+        match self.awaited {
+            Some((written, since)) if written.is_after(&source.point.moment) => ensure!(
+                since.elapsed() < patience,
+                "the manifests up to {} have not arrived for more than {seconds} s, so this standby lacks messages. Check the \
+                 replication of the bucket",
+                rfc3339(written.time)
+            ),
+            _ => {
+                self.awaited = self
+                    .writer
+                    .written()
+                    .map(|written| (written, Instant::now()))
+            }
+        }
+        Ok(())
+    }
+}
+
+fn log_loss(lost: &str) {
+    warn!(
+        lost,
+        "the restore continues without a damaged part of the backup"
     );
-    Ok(())
 }
 
 /// Returns the result of `work`, or `None` if `reads` is not notified for `limit`.

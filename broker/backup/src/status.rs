@@ -49,7 +49,7 @@ pub struct Backup {
     /// Notified when the log has begun a segment, or when the node stops.
     pub(crate) urgent: Notify,
     /// Notified when the last survey is outdated.
-    pub(crate) has_new_gaps: Notify,
+    pub(crate) has_new_gaps: Arc<Notify>,
     state: watch::Sender<State>,
 }
 
@@ -98,23 +98,32 @@ impl Backup {
             metrics: node.metrics.clone(),
             needs: node.backup_needs.clone(),
             urgent: Notify::new(),
-            has_new_gaps: Notify::new(),
+            has_new_gaps: Arc::default(),
             state: watch::Sender::default(),
         }
     }
 
-    /// Waits until the bucket has all committed records, or until an upload fails. Returns whether it has them. Call this
+    /// Waits until the bucket has all committed records, or until an upload fails again. Returns whether it has them. Call this
     /// only when the node stops or has resigned.
     pub async fn flush(&self) -> bool {
-        let end = self.note_moment();
         self.state.send_modify(|state| state.is_stopping = true);
+        self.upload_now().await
+    }
+
+    /// Like [`Self::flush`], for a node that continues.
+    pub(crate) async fn upload_now(&self) -> bool {
+        let end = self.note_moment();
         self.urgent.notify_one();
         let is_archived = |state: &State| {
             state.archived.is_some_and(|last| last.index >= end.index) || state.token.is_some()
         };
         let mut updates = self.state.subscribe();
+        // The store may have recovered since an earlier failure.
+        let earlier = updates.borrow().last_failure.clone();
         let state = updates
-            .wait_for(|state| is_archived(state) || state.failing.is_some())
+            .wait_for(|state| {
+                is_archived(state) || state.is_refused || state.last_failure != earlier
+            })
             .await;
         state.is_ok_and(|state| is_archived(&state))
     }
@@ -165,6 +174,7 @@ impl Backup {
             "last_checked": state.surveyed.map(rfc3339),
             "gaps": state.gaps,
             "damage": state.damage,
+            "problem": self.metrics.problems.message(&[ProblemKind::BackupFailed, ProblemKind::BackupUnverified]),
             "demotion_token": state.token,
         })
     }

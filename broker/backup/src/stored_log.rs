@@ -32,6 +32,8 @@ struct Reader {
     cache: Mutex<VecDeque<(String, Bytes)>>,
     /// The objects that were read.
     read: Mutex<BTreeSet<String>>,
+    /// The reason of the last failed download.
+    failure: Mutex<Option<String>>,
 }
 
 pub(crate) struct OpenFile {
@@ -61,6 +63,7 @@ impl StoredLog {
             files,
             cache: Mutex::default(),
             read: Mutex::default(),
+            failure: Mutex::default(),
         }))
     }
 
@@ -68,9 +71,18 @@ impl StoredLog {
         Ok(u128::from_str_radix(&self.0.point.manifest.cluster, 16)?)
     }
 
+    /// Replaces an error of the log, which blames a disk, by the failed download that has caused it.
+    pub(crate) fn explain(&self, error: anyhow::Error) -> anyhow::Error {
+        self.0
+            .failure
+            .lock()
+            .take()
+            .map_or(error, anyhow::Error::msg)
+    }
+
     /// Verifies the checksums of all parts and records.
     pub(crate) fn inspect(&self) -> anyhow::Result<()> {
-        let found = inspect(self)?;
+        let found = inspect(self).map_err(|error| self.explain(error.into()))?;
         // A restore also needs the parts that have no records, and an unreadable part is the cause of other faults.
         for part in self.0.point.contents.parts() {
             if !self.0.read.lock().contains(&part.object) {
@@ -101,7 +113,10 @@ impl Reader {
         let bytes = self
             .runtime
             .block_on(self.bucket.part(part))
-            .map_err(|error| io::Error::other(reason(&error)))?;
+            .map_err(|error| {
+                *self.failure.lock() = Some(reason(&error));
+                io::Error::other(reason(&error))
+            })?;
         cache.truncate(CACHED_PARTS - 1);
         cache.push_front((part.object.clone(), bytes.clone()));
         self.read.lock().insert(part.object.clone());
@@ -117,6 +132,11 @@ impl Files for StoredLog {
     }
 
     fn open(&self, name: &str) -> io::Result<Self::File> {
+        // A log that accepts loss would write a missing second copy of its checkpoint.
+        let name = match name {
+            checkpoint::COPY_NAME => checkpoint::FILE_NAME,
+            name => name,
+        };
         let file = self.0.files.get(name).ok_or(ErrorKind::NotFound)?;
         Ok(Arc::clone(file))
     }

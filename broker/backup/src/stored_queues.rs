@@ -1,8 +1,11 @@
 //! Reads the messages of some queues from a backup, so that a running broker can publish them again.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use tokio::time::timeout;
 use warren_config::LimitsConfig;
 use warren_core::command::Message;
 use warren_core::queue::StoredMessage;
@@ -15,6 +18,7 @@ use warren_storage::LogReader;
 
 use crate::bucket::Bucket;
 use crate::location::Location;
+use crate::manifest::Damaged;
 use crate::salvage::{self, Salvaged};
 use crate::status::Backup;
 use crate::stored_log::StoredLog;
@@ -25,6 +29,9 @@ const SNAPSHOT_GROWTH: u64 = 16;
 
 /// Memory in bytes for the parts that are downloaded and cached.
 const DOWNLOAD_BYTES: u64 = 20 << 20;
+
+/// Maximum time for which a restore waits for the upload of the newest records.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A moment in the bucket of a running broker.
 pub struct StoredMoment {
@@ -45,8 +52,19 @@ impl StoredMoment {
     /// # Errors
     /// The backup has no such moment, or cannot be read.
     pub async fn find(backup: &Backup, time: u64, accepts_loss: bool) -> anyhow::Result<Self> {
-        let bucket = Bucket::open(&Location::of_backup(&backup.config))?;
-        let salvaged = salvage::find(&bucket, Some(time), accepts_loss).await?;
+        // Right after an accident, the moment may still wait for its upload. The search reports it if the upload fails.
+        let _ = timeout(UPLOAD_TIMEOUT, backup.upload_now()).await;
+        let bucket = Bucket::open(&Location::of_backup(&backup.config))?
+            .reporting_damage(Arc::clone(&backup.has_new_gaps));
+        let found = salvage::find(&bucket, Some(time), accepts_loss).await;
+        let has_damage = match &found {
+            Ok(salvaged) => !salvaged.losses.is_empty(),
+            Err(error) => error.is::<Damaged>(),
+        };
+        if has_damage {
+            backup.has_new_gaps.notify_one();
+        }
+        let salvaged = found?;
         Ok(Self {
             files: StoredLog::new(&bucket, salvaged.point.clone()),
             salvaged,
@@ -85,7 +103,8 @@ impl StoredMoment {
             self.files.cluster()?,
             accepts_loss,
             &mut replay,
-        )?;
+        )
+        .map_err(|error| self.files.explain(error))?;
         let expected = self.salvaged.point.moment.last();
         ensure!(
             log.last() == expected,

@@ -10,6 +10,7 @@ use warren_platform::wall_clock::rfc3339;
 
 use crate::bucket::{Bucket, DAMAGED, PARTS};
 use crate::catalog::{Catalog, FOLLOWS_GAP, FOLLOWS_RESTART};
+use crate::heartbeat::Written;
 use crate::location::Location;
 use crate::manifest::{Manifest, Moment, Part};
 
@@ -51,7 +52,7 @@ pub struct Gap {
 /// The check of the parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Depth {
-    /// Finds missing parts in a listing, and those that a scheduled verification has marked as damaged.
+    /// Finds missing parts in a listing, and downloads only those that are marked as damaged.
     Listing,
     /// Also downloads each part once, and finds damaged ones.
     Download,
@@ -73,7 +74,7 @@ pub(crate) struct Survey {
     pub(crate) bytes: u64,
 }
 
-/// Returns the moments that a backup can restore. It downloads no parts, so only a verification finds changed ones.
+/// Returns the moments that a backup can restore. It downloads only marked parts, so only a verification finds other changed ones.
 ///
 /// # Errors
 /// There is no backup, or it cannot be read.
@@ -100,13 +101,22 @@ impl Survey {
             bytes: 0,
         };
         loop {
+            let written = Written::read(bucket).await?;
             let catalog = Catalog::read(bucket).await?;
             // Parts are written before their manifest, so this listing has those of all listed manifests.
             parts.list().await?;
             let mut walk = Walk::default();
+            if catalog.oldest > catalog.window_start {
+                walk.lose_manifest(catalog.window_start);
+            }
             let mut manifests = bucket.intact_manifests(catalog.listed.clone().into_iter());
             while let Some((number, manifest)) = manifests.try_next().await? {
                 walk.add(number, manifest, &mut parts).await?;
+            }
+            if let Some((written, last)) = written.zip(walk.previous.as_ref())
+                && written.is_after(&last.end)
+            {
+                walk.lose_manifest(last.number + 1);
             }
             let Timeline { period, gaps, .. } = walk.timeline.finish();
             // Objects that the maintenance has deleted meanwhile look like damage.
@@ -160,7 +170,7 @@ impl std::fmt::Display for Gap {
 struct Parts<'a> {
     bucket: &'a Bucket,
     depth: Depth,
-    /// `None`: the part is not downloaded yet. Otherwise whether it is intact.
+    /// Whether each part counts as intact. `None`: it needs a download.
     known: BTreeMap<u64, Option<bool>>,
     /// Names of the damaged ones that were needed.
     damaged: BTreeSet<String>,
@@ -182,14 +192,19 @@ impl Parts<'_> {
                 "the directory {PARTS} has more than {limit} objects. Increase the memory limit, or shorten the period `keep`"
             );
             let key = hash(&part.name);
-            self.known.insert(key, earlier.get(&key).copied().flatten());
+            let state = match self.depth {
+                Depth::Listing => Some(true),
+                Depth::Download => earlier.get(&key).copied().flatten(),
+            };
+            self.known.insert(key, state);
             self.bytes = self.bytes.saturating_add(part.bytes);
         }
         if self.depth == Depth::Listing {
             let mut marks = self.bucket.list(DAMAGED);
             while let Some(mark) = marks.try_next().await? {
                 if let Some(state) = self.known.get_mut(&hash(&mark.name)) {
-                    *state = Some(false);
+                    // An administrator may have recovered the part since.
+                    *state = None;
                 }
             }
         }
@@ -202,7 +217,7 @@ impl Parts<'_> {
         let Some(state) = self.known.get_mut(&hash(name)) else {
             return Ok(Some(format!("the object {PARTS}/{name} is missing")));
         };
-        if state.is_none() && self.depth == Depth::Download {
+        if state.is_none() {
             *state = Some(self.bucket.has_intact_part(part).await?);
         }
         if *state != Some(false) {
@@ -468,9 +483,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn manifests_that_the_maintenance_has_deleted_are_no_damage() {
+    async fn missing_oldest_manifests_are_damage_unless_they_have_expired() {
         let (_directory, bucket) = crate::catalog::tests::backup().await;
         bucket.delete(MANIFESTS, &[numbered(1)]).await.unwrap();
+        let survey = Survey::of(&bucket, Depth::Listing).await.unwrap();
+        assert!(survey.damage().unwrap().contains("manifest 1 is missing"));
+        bucket.put_window_start(3).await.unwrap();
         let survey = Survey::of(&bucket, Depth::Listing).await.unwrap();
         assert_eq!(survey.period, Some((30, 90)));
         assert_eq!(survey.damage(), None);

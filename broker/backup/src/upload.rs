@@ -1,6 +1,7 @@
 //! Uploads the bytes of the log that the bucket lacks.
 
 use std::io::Read;
+use std::pin::pin;
 
 use anyhow::Context;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
@@ -8,7 +9,7 @@ use warren_node::observability::metrics::BackupMetrics;
 use warren_storage::{FileDisk, Position, RecoveryFiles, Retention};
 
 use crate::bucket::Bucket;
-use crate::manifest::{Contents, Moment, PART_BYTES, Part, StoredCheckpoint, StoredFile};
+use crate::manifest::{Contents, Damaged, Moment, PART_BYTES, Part, StoredCheckpoint, StoredFile};
 
 /// Parts below this length in bytes are small.
 const SMALL_BYTES: u32 = 128 << 10;
@@ -60,7 +61,11 @@ impl Upload<'_> {
         let mut base = staged.clone();
         base.segments.retain(|seq, _| needed.contains(seq));
         for (seq, file) in &mut base.segments {
-            if self.log.segment_len(*seq).is_ok() && remove_small_parts(file) {
+            if let Some(first) = first_part_to_merge(file)
+                && self.log.segment_len(*seq).is_ok()
+                && self.log.is_intact(*seq)
+            {
+                file.parts.truncate(first);
                 self.segment(*seq, file).await?;
             }
         }
@@ -83,9 +88,28 @@ impl Upload<'_> {
             return Ok(false);
         };
         let mut renewed = StoredFile::default();
+        if !self.log.is_intact(*seq) {
+            // The bucket may have received the segment before the disk damaged it.
+            match self.copy_in_bucket(file).await {
+                Err(error) if error.is::<Damaged>() => {}
+                copy => renewed = copy?,
+            }
+        }
         self.segment(*seq, &mut renewed).await?;
         *file = renewed;
         Ok(true)
+    }
+
+    /// Copies the parts of a file to new objects.
+    async fn copy_in_bucket(&self, file: &StoredFile) -> anyhow::Result<StoredFile> {
+        let mut copy = StoredFile {
+            len: file.len,
+            parts: Vec::new(),
+        };
+        let chunks = stream::iter(&file.parts)
+            .then(async |part| Ok((part.offset, self.bucket.part(part).await?.to_vec())));
+        self.parts(&mut copy, pin!(chunks)).await?;
+        Ok(copy)
     }
 
     async fn segment(&self, segment: u32, file: &mut StoredFile) -> anyhow::Result<()> {
@@ -164,8 +188,8 @@ fn ranges(mut start: u64, end: u64) -> impl Iterator<Item = (u64, u64)> {
     })
 }
 
-/// Removes the parts from the first small one on, if there are many small ones. Returns whether it has.
-fn remove_small_parts(file: &mut StoredFile) -> bool {
+/// Returns the index of the first small part, if there are many small ones.
+fn first_part_to_merge(file: &StoredFile) -> Option<usize> {
     let mut small = Vec::new();
     for (index, part) in file.parts.iter().enumerate() {
         if part.len < SMALL_BYTES && begins_between_records(part) {
@@ -173,10 +197,9 @@ fn remove_small_parts(file: &mut StoredFile) -> bool {
         }
     }
     if small.len() <= SMALL_PARTS_MAX {
-        return false;
+        return None;
     }
-    file.parts.truncate(small[0]);
-    true
+    Some(small[0])
 }
 
 /// Returns whether this node may upload a segment again from the start of `part`.

@@ -47,7 +47,7 @@ pub async fn verify(location: &Location, time: Option<u64>) -> anyhow::Result<Ve
     let files = StoredLog::new(&bucket, whole.point.clone());
     let verified = blocking::run(move || {
         files.inspect()?;
-        replay(files.clone(), files.cluster()?, &whole, false)
+        replay(files.clone(), files.cluster()?, &whole)
     })
     .await??;
     if time.is_none()
@@ -68,13 +68,12 @@ pub(crate) async fn inspect_latest(bucket: &Bucket) -> anyhow::Result<u64> {
     Ok(bytes)
 }
 
-/// Replays the log of a moment in `disk`, and counts its queues and messages. `has_faults`: the log has damaged places, so
-/// only messages that can be read count.
+/// Replays the log of a moment in `disk`, and counts its queues and messages. After a loss, only
+/// messages that can be read count.
 pub(crate) fn replay(
     disk: impl Disk,
     cluster_id: u128,
     salvaged: &Salvaged,
-    has_faults: bool,
 ) -> anyhow::Result<Verified> {
     let Salvaged { point, losses } = salvaged;
     let mut state = RecoveredState::empty(&LimitsConfig::default(), u64::MAX, false);
@@ -93,7 +92,7 @@ pub(crate) fn replay(
         bytes: log_bytes(point),
         lost: losses.clone(),
     };
-    if has_faults {
+    if !losses.is_empty() {
         let reader = log.reader();
         let is_intact = |at| read_message(&reader, at).is_ok_and(|found| found.is_some());
         count_lost_messages(&state, is_intact, &mut verified);

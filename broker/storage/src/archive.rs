@@ -5,12 +5,13 @@
 //! bytes of another node only between two records.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use crate::checkpoint::{self, CheckpointReader, FILE_NAME, Head, UNFINISHED_NAME};
 use crate::disk::Disk;
 use crate::error::{LogError, OpenError};
 use crate::log_files::LogFile;
-use crate::reader::ReadError;
+use crate::reader::{LogReader, ReadError};
 use crate::recovery::{read_header, repair_header, sequence_numbers};
 use crate::retention::Retention;
 use crate::segment::{
@@ -60,6 +61,14 @@ impl<D: Disk> Retention<D> {
             Some(found) => Ok(found.len),
             None => Err(ReadError::Deleted { segment }),
         }
+    }
+
+    /// Returns whether all records of a segment can be read, and match their checksums. Reads the whole segment.
+    pub fn is_intact(&self, segment: u32) -> bool {
+        let reader = LogReader::new(Arc::clone(self.directory()));
+        reader
+            .damaged_parts(segment)
+            .is_ok_and(|parts| parts.is_empty())
     }
 
     /// Returns bytes of a segment's file without verifying them.

@@ -16,8 +16,10 @@ pub(crate) struct Report {
     pub(super) handled: u64,
     /// The queues that had messages.
     pub(super) queues: Vec<RestoredQueue>,
-    /// Damaged objects, and messages that cannot be restored.
+    /// The damaged objects that are omitted.
     pub(super) lost: Vec<String>,
+    /// The first bindings of the moment that stay missing, because both of their ends exist.
+    pub(super) omitted_bindings: Vec<serde_json::Value>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -49,6 +51,7 @@ impl Report {
             handled: skipped,
             queues: Vec::new(),
             lost: Vec::new(),
+            omitted_bindings: Vec::new(),
         }
     }
 

@@ -54,7 +54,8 @@ pub struct QueueRestore {
     /// Omit this number of messages, to continue an interrupted restore. Implies --append.
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     skip: u64,
-    /// Continue without damaged objects of the backup, and list the loss.
+    /// Continue without damaged objects of the backup, and list the loss. Also restore queues that have lost their dead-letter
+    /// route, and let full streams drop their oldest messages.
     #[arg(long)]
     accept_loss: bool,
     #[command(flatten)]
@@ -113,8 +114,10 @@ impl QueueRestore {
         self.print(&report)?;
         if let Some(reason) = report["reason"].as_str() {
             let hint = match report["handled"].as_u64().unwrap_or_default() {
-                0 => ERRORS.to_owned(),
-                handled => format!("to continue, repeat the command with --skip {handled}"),
+                handled if handled == self.skip => ERRORS.to_owned(),
+                handled => format!(
+                    "to continue, repeat the command with --skip {handled}, unless the restored messages were deleted meanwhile"
+                ),
             };
             return Err(CommandError::new(purpose, 1, reason, &hint).into());
         }
@@ -129,21 +132,11 @@ impl QueueRestore {
             let hint = "all others are restored, so do not repeat the command";
             return Err(CommandError::new("the restore is incomplete", 1, reason, hint).into());
         }
-        if !self.accept_loss
-            && report["lost"]
-                .as_array()
-                .is_some_and(|lost| !lost.is_empty())
-        {
-            let reason = "it cannot bring back the messages of delayed exchanges";
-            let hint = "restore the whole backup to another broker";
-            return Err(CommandError::new("the restore is incomplete", 1, reason, hint).into());
-        }
         Ok(())
     }
 
     fn print(&self, report: &Value) -> anyhow::Result<()> {
-        let fields =
-            json!({"time": report["time"], "queues": report["queues"], "lost": report["lost"]});
+        let fields = json!({"time": report["time"], "queues": report["queues"], "lost": report["lost"], "omitted_bindings": report["omitted_bindings"]});
         print(&self.output, &fields)
     }
 }
@@ -204,10 +197,15 @@ pub fn status(output: &OutputFlags, client: &ManagementClient) -> anyhow::Result
         .into());
     }
     let kinds = ["backup_failed", UNVERIFIED, "backup_window_broken"];
-    match problem(client, &kinds)? {
+    let damage = backup["damage"].as_str().map(String::from);
+    match problem(client, &kinds)?.or(damage) {
         Some(reason) => Err(CommandError::unhealthy(reason, ERRORS).into()),
         None if backup["state"] == "starting" => {
             let reason = "it has not completed an upload since its start".to_owned();
+            Err(CommandError::unhealthy(reason, "repeat the command").into())
+        }
+        None if backup["last_checked"].is_null() => {
+            let reason = "it has not checked the objects of its backup since its start".to_owned();
             Err(CommandError::unhealthy(reason, "repeat the command").into())
         }
         None => Ok(()),
@@ -287,13 +285,11 @@ impl Demote {
     fn check_backup(&self, purpose: &str) -> Result<(), CommandError> {
         let answer = response_json(&self.client.call(&Call::get(purpose, PATH, MANAGEMENT))?);
         let backup = &answer["backup"];
-        let refusal = if backup["state"] == "refused" {
-            backup["last_failure_reason"].as_str().map(String::from)
-        } else {
-            None
-        };
-        let unverified = problem(&self.client, &[UNVERIFIED])?;
-        match refusal.or(unverified) {
+        if backup["state"] == "refused" || backup["state"] == "failing" {
+            let reason = backup["last_failure_reason"].as_str().unwrap_or_default();
+            return Err(CommandError::new(purpose, 1, reason, ERRORS));
+        }
+        match problem(&self.client, &[UNVERIFIED])? {
             Some(reason) => Err(CommandError::new(purpose, 1, reason, ERRORS)),
             None => Ok(()),
         }

@@ -91,6 +91,27 @@ impl Topology {
         queues
     }
 
+    /// Returns whether the dead letters of a queue can reach another one. Ignores the keys of bindings.
+    pub fn has_dead_letter_route(&self, queue: &QueueRecord) -> bool {
+        let Some(vhost) = self.vhost(&queue.vhost) else {
+            return false;
+        };
+        let mut seen = BTreeSet::new();
+        let mut pending = Vec::from_iter(self.next_step(queue));
+        while let Some(step) = pending.pop() {
+            if !seen.insert(step.clone()) {
+                continue;
+            }
+            match step {
+                Step::AnyQueue => return true,
+                Step::Queue(name) if vhost.queue(&name).is_some() => return true,
+                Step::Queue(_) => {}
+                Step::Exchange(name) => self.add_destinations(&name, vhost, &mut pending),
+            }
+        }
+        false
+    }
+
     /// Returns a copy in which no name and no binding leads to the `closed` queues. Their dead letters still find their routes.
     ///
     /// The copy has the same version, so call [`Self::invalidate_routes`] first if the queues are others than last time.

@@ -24,7 +24,7 @@ use ports::{Ports, PortsTls, Servers};
 use reload::ReloadedSettings;
 
 pub use handles::Handles;
-pub use startup::{Recovered, Startup};
+pub use startup::{Recovered, Startup, raise_file_limit};
 
 /// A node whose tasks run.
 pub struct Node {

@@ -325,7 +325,7 @@ pub(super) fn log_ports(ports: &Ports, started: Instant, message: &str) {
 
 /// Raises the limit of open files to its maximum. Each connection needs a file descriptor, and the
 /// usual limit of 1,024 is meant for programs that use `select`.
-fn raise_file_limit() {
+pub fn raise_file_limit() {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     let raised = rustix::process::Rlimit {
         current: limit.maximum,

@@ -14,7 +14,7 @@ use crate::disk::{Disk, is_no_space, read_around_bad_sectors, write_synced};
 use crate::error::{LogError, OpenError};
 
 /// Name of the copy in the log directory.
-pub(crate) const COPY_NAME: &str = "checkpoint.copy";
+pub const COPY_NAME: &str = "checkpoint.copy";
 
 /// Number of bytes that are copied between two syncs.
 const STEP: usize = 1 << 20;

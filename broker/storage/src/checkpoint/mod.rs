@@ -57,6 +57,8 @@ mod combine;
 pub(crate) mod copy;
 mod reader;
 
+pub use copy::COPY_NAME;
+
 pub(crate) use reader::{CheckpointReader, RestoredCheckpoint, read};
 
 /// Name of the checkpoint file in the log directory.

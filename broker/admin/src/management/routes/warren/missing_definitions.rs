@@ -1,9 +1,14 @@
 //! The objects that a restore of queues has to declare again.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value as Json, json};
 use warren_core::topology::{Topology, Vhost};
 
 use crate::management::routes::{bindings, definitions, permissions, policies, queues};
+
+/// Maximum number of omitted bindings in a report.
+const SHOWN_BINDINGS: usize = 100;
 
 /// Returns a definitions document with the objects of `stored` that `current` lacks.
 ///
@@ -53,6 +58,35 @@ pub(super) fn missing_definitions(
         add_vhost(&mut document, old, stored, current);
     }
     document
+}
+
+/// Returns the first bindings of a queue, or of a virtual host, that `stored` has and `current` lacks.
+pub(super) fn omitted_bindings(
+    stored: &Topology,
+    current: &Topology,
+    vhost: &str,
+    queue: Option<&str>,
+) -> Vec<Json> {
+    let existing: BTreeSet<String> = selected_bindings(current, vhost, queue)
+        .map(|it| it.to_string())
+        .collect();
+    selected_bindings(stored, vhost, queue)
+        .filter(|binding| !existing.contains(&binding.to_string()))
+        .take(SHOWN_BINDINGS)
+        .collect()
+}
+
+fn selected_bindings(
+    topology: &Topology,
+    vhost: &str,
+    queue: Option<&str>,
+) -> impl Iterator<Item = Json> {
+    topology
+        .vhost(vhost)
+        .into_iter()
+        .flat_map(|vhost| bindings::explicit(vhost, topology))
+        .filter(move |it| queue.is_none_or(|name| it.to_queue && it.destination == name))
+        .map(|binding| definitions::binding(&binding))
 }
 
 /// Adds a virtual host with its policies and permissions.

@@ -15,7 +15,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::runtime::Handle;
 use tracing::{info, warn};
-use warren_amqp::{BasicProperties, Header, Table, content, queue};
+use warren_amqp::{BasicProperties, Header, Table, TableBuilder, content, queue};
 use warren_backup::{Backup, StoredMoment, StoredQueues};
 use warren_config::parse_time;
 use warren_core::command::Message;
@@ -27,9 +27,9 @@ use warren_node::authentication::Authenticated;
 use warren_node::observability::audit_log;
 use warren_platform::blocking;
 use warren_platform::random::random;
-use warren_platform::wall_clock::rfc3339;
+use warren_platform::wall_clock::{rfc3339, wall_clock_ms};
 
-use super::missing_definitions::missing_definitions;
+use super::missing_definitions::{missing_definitions, omitted_bindings};
 use crate::amqp_client::{AmqpClient, CHANNEL, ClientError, ClientLogin, durable_queue};
 use crate::definitions;
 use crate::management::ApiHandles;
@@ -64,6 +64,9 @@ const NAME: &str = "restore";
 /// Maximum number of messages and of their bytes that wait for their confirms.
 const BATCH_MESSAGES: u64 = 1_000;
 const BATCH_BYTES: usize = 4 << 20;
+
+/// Bytes by which the record of a restored message can be longer than the original one.
+const RECORD_GROWTH: u64 = 64;
 
 /// Time between two attempts to reserve the memory for a message.
 const MEMORY_RETRY: Duration = Duration::from_millis(200);
@@ -186,6 +189,9 @@ impl Restore {
             "cannot skip {skipped} messages, because the moment has {all}"
         );
         self.declare(&stored)?;
+        if !self.selection.accept_loss {
+            self.check_dead_letter_routes(&stored, &queues)?;
+        }
         for queue in &queues {
             let messages = stored.messages(queue).count() as u64;
             let skip = skipped.min(messages);
@@ -205,7 +211,8 @@ impl Restore {
         let vhost =
             vhost.with_context(|| format!("the broker had no virtual host '{name}' at {time}"))?;
         let mut queues: Vec<_> = vhost.queues().cloned().collect();
-        queues.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        // Delayed messages that are due by now belong behind those that their queues had.
+        queues.sort_by_key(|queue| (queue.delayed_exchange().is_some(), Arc::clone(&queue.name)));
         if let Some(wanted) = &self.selection.queue {
             queues.retain(|queue| *queue.name == **wanted);
             ensure!(
@@ -225,10 +232,7 @@ impl Restore {
         let topology = self.handles.topology.load_full();
         for queue in queues {
             let exists = topology.queue(&queue.vhost, &queue.name).is_some();
-            if !exists
-                || queue.delayed_exchange().is_some()
-                || stored.messages(queue).next().is_none()
-            {
+            if !exists || stored.messages(queue).next().is_none() {
                 continue;
             }
             let waiting = self.statistics(queue)?.messages.waiting();
@@ -246,6 +250,16 @@ impl Restore {
     fn declare(&self, stored: &StoredQueues<'_>) -> anyhow::Result<()> {
         let Selection { vhost, queue, .. } = &self.selection;
         let current = self.handles.topology.load_full();
+        // The operator would not know that the restored policies and bindings are its own, and could never remove them.
+        let is_of_team = stored
+            .topology()
+            .vhost(vhost)
+            .is_some_and(|it| it.belongs_to_team());
+        ensure!(
+            !is_of_team || current.vhost(vhost).is_some(),
+            "the virtual host '{vhost}' belongs to a team, so only the operator creates it. Apply the Queues and \
+             QueueAccesses of the team first"
+        );
         let document = missing_definitions(stored.topology(), &current, vhost, queue.as_deref());
         let missing = definitions::read(document.to_string().as_bytes(), None)?;
         let importer = &self.handles.importer;
@@ -257,6 +271,33 @@ impl Restore {
             "some objects cannot be declared: {}",
             definitions::report(&skipped).join("; ")
         );
+        let declared = self.handles.topology.load_full();
+        let omitted = omitted_bindings(stored.topology(), &declared, vhost, queue.as_deref());
+        self.report(|report| report.omitted_bindings = omitted);
+        Ok(())
+    }
+
+    /// Refuses queues that would drop expired and rejected messages now, and did not at the moment.
+    fn check_dead_letter_routes(
+        &self,
+        stored: &StoredQueues<'_>,
+        queues: &[Arc<QueueRecord>],
+    ) -> anyhow::Result<()> {
+        let topology = self.handles.topology.load_full();
+        for queue in queues {
+            if stored.messages(queue).next().is_none()
+                || !stored.topology().has_dead_letter_route(queue)
+            {
+                continue;
+            }
+            let current = topology.queue(&queue.vhost, &queue.name);
+            ensure!(
+                current.is_none_or(|current| topology.has_dead_letter_route(current)),
+                "queue '{}' has lost its dead-letter route, so it would drop the messages that expire or are rejected. \
+                 Create its policy or Queue, its dead-letter exchange and the next queue again, or add --accept-loss",
+                queue.name
+            );
+        }
         Ok(())
     }
 
@@ -272,16 +313,6 @@ impl Restore {
         if messages.peek().is_none() {
             return Ok(());
         }
-        if let Some(exchange) = queue.delayed_exchange() {
-            let count = messages.count() as u64;
-            self.report(|report| {
-                report.handled += count;
-                report.lost.push(format!(
-                    "{count} waiting messages of the delayed exchange '{exchange}'"
-                ));
-            });
-            return Ok(());
-        }
         let mut client = self.runtime.block_on(self.connect(queue))?;
         self.report(|report| report.queues.push(RestoredQueue::new(&queue.name)));
         while messages.peek().is_some() {
@@ -293,24 +324,30 @@ impl Restore {
             let mut bytes = 0;
             while sent < room
                 && bytes < BATCH_BYTES
-                && let Some(next) = messages.next()
+                && let Some(&next) = messages.peek()
             {
                 let _memory = self.reserve(next.location.len.into())?;
                 let Some(message) = stored.read(next.location)? else {
+                    messages.next();
                     damaged += 1;
                     continue;
                 };
-                let Some(left) = room_bytes.checked_sub(message.body().len() as u64) else {
-                    is_full = true;
+                let len = match settings.kind {
+                    // A stream counts the bytes in the log.
+                    QueueKind::Stream => u64::from(next.location.len) + RECORD_GROWTH,
+                    _ => message.body().len() as u64,
+                };
+                let Some(left) = room_bytes.checked_sub(len) else {
+                    is_full = sent == 0;
                     break;
                 };
+                messages.next();
                 room_bytes = left;
-                let ttl = next
-                    .deadline_ms
-                    .map(|deadline| deadline.saturating_sub(time));
-                let header = header_frame(&message, ttl)?;
+                let header = restored_header_frame(&message, queue, next.deadline_ms, time)?;
                 let publish = client.send_message(
-                    message.exchange(),
+                    queue
+                        .delayed_exchange()
+                        .unwrap_or_else(|| message.exchange()),
                     message.short_routing_key(),
                     &header,
                     message.body(),
@@ -333,7 +370,8 @@ impl Restore {
             self.report(|report| report.count(sent, damaged));
             ensure!(
                 !is_full,
-                "it has reached its length limit. Raise the limit, or wait for its consumers"
+                "it has reached its length limit. Raise the limit, or wait for its consumers. With --accept-loss, a stream \
+                 drops its oldest messages instead"
             );
         }
         Ok(self.runtime.block_on(client.close())?)
@@ -341,11 +379,17 @@ impl Restore {
 
     /// Returns the number of messages and bytes for the next batch. A full queue would refuse more, or drop older ones.
     fn room(&self, queue: &QueueRecord, settings: &QueueSettings) -> anyhow::Result<(u64, u64)> {
-        // A stream is always at its limit.
+        let statistics = self.statistics(queue)?;
+        let Amount {
+            messages,
+            mut bytes,
+        } = statistics.length;
         if settings.kind == QueueKind::Stream {
-            return Ok((BATCH_MESSAGES, u64::MAX));
+            if self.selection.accept_loss {
+                return Ok((BATCH_MESSAGES, u64::MAX));
+            }
+            bytes = statistics.stored_bytes;
         }
-        let Amount { messages, bytes } = self.statistics(queue)?.length;
         let left =
             |limit: Option<u64>, used| limit.map_or(u64::MAX, |limit| limit.saturating_sub(used));
         Ok((
@@ -414,23 +458,28 @@ impl Restore {
             revocable: None,
             pod: None,
         };
+        // The internal queue of a delayed exchange only gets messages through this exchange.
+        let is_delayed = queue.delayed_exchange().is_some();
+        // Consumers may have received any message between the moment and the accident.
+        let options = format!("{KEEP_ADDRESSES}{ALL_REDELIVERED}");
         let login = ClientLogin {
             user: NAME,
             vhost: &queue.vhost,
             name: NAME,
-            // Consumers may have received any message between the moment and the accident.
-            channel_options: &format!("{KEEP_ADDRESSES}{ALL_REDELIVERED}"),
+            channel_options: if is_delayed { "" } else { &options },
             ..ClientLogin::INSIDE
         };
         let peer = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let (stream, _) = connect_inside(&self.handles.amqp, user, peer);
         let mut client = AmqpClient::open(stream, &login).await?;
-        // The declaration selects the queue.
-        let declare = queue::Declare {
-            passive: true,
-            ..durable_queue(&queue.name, Table::EMPTY)
-        };
-        client.declare_queue(declare).await?;
+        if !is_delayed {
+            // The declaration selects the queue.
+            let declare = queue::Declare {
+                passive: true,
+                ..durable_queue(&queue.name, Table::EMPTY)
+            };
+            client.declare_queue(declare).await?;
+        }
         client.confirm_publishes().await?;
         Ok(client)
     }
@@ -442,6 +491,20 @@ impl Restore {
     }
 }
 
+/// Returns the header frame for a message of `queue` that had this deadline at `time`.
+fn restored_header_frame(
+    message: &Message,
+    queue: &QueueRecord,
+    deadline_ms: Option<u64>,
+    time: u64,
+) -> anyhow::Result<Vec<u8>> {
+    match deadline_ms {
+        Some(due) if queue.delayed_exchange().is_some() => delayed_header_frame(message, due),
+        Some(deadline) => header_frame(message, Some(deadline.saturating_sub(time))),
+        None => header_frame(message, None),
+    }
+}
+
 /// Returns the header frame of a message with this time to live in milliseconds.
 fn header_frame(message: &Message, ttl: Option<u64>) -> anyhow::Result<Vec<u8>> {
     let original = Header::decode(message.header())?;
@@ -449,6 +512,25 @@ fn header_frame(message: &Message, ttl: Option<u64>) -> anyhow::Result<Vec<u8>> 
     let changed = BasicProperties {
         headers: original.properties.headers()?,
         expiration: expiration.as_deref(),
+        ..BasicProperties::default()
+    };
+    let mut frame = Vec::new();
+    content::encode_changed_header(CHANNEL, &original, &changed, false, &mut frame)?;
+    Ok(frame)
+}
+
+/// Returns the header frame of a message that a delayed exchange routes at `due`, in milliseconds since 1970.
+fn delayed_header_frame(message: &Message, due: u64) -> anyhow::Result<Vec<u8>> {
+    let original = Header::decode(message.header())?;
+    let others = original.properties.headers()?.unwrap_or(Table::EMPTY);
+    let delay = i64::try_from(due.saturating_sub(wall_clock_ms()).max(1))?;
+    let headers = TableBuilder::build(|table| {
+        table
+            .copy(others, |name| name != "x-delay")
+            .put("x-delay", delay);
+    });
+    let changed = BasicProperties {
+        headers: Some(Table::new(&headers)),
         ..BasicProperties::default()
     };
     let mut frame = Vec::new();

@@ -1,0 +1,99 @@
+//! Reads the files of an unfinished restore as the directory of a log, to verify their checksums.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, ErrorKind};
+
+use warren_storage::segment::file_name;
+use warren_storage::{Files, ReadOnlyDirectory, checkpoint, inspect};
+
+use crate::manifest::Moment;
+
+/// The files of a downloaded moment.
+pub(crate) struct DownloadedLog {
+    pub(crate) directory: ReadOnlyDirectory,
+    pub(crate) moment: Moment,
+    /// Name of the file with the checkpoint.
+    pub(crate) checkpoint: Option<String>,
+    /// Number of bytes of the moment in each file. Later ones read as zeros.
+    pub(crate) used: BTreeMap<String, u64>,
+}
+
+pub(crate) struct OpenFile {
+    file: File,
+    used: u64,
+}
+
+impl DownloadedLog {
+    /// Returns the names of damaged files, each with a reason. Further damage can hide behind them. Blocks the thread.
+    pub(crate) fn damaged_files(&self) -> anyhow::Result<BTreeMap<String, String>> {
+        let mut damaged = BTreeMap::new();
+        for name in self.used.keys() {
+            if let Err(error) = self.directory.open(name) {
+                damaged.insert(name.clone(), format!("{name} cannot be opened: {error}"));
+            }
+        }
+        if !damaged.is_empty() {
+            return Ok(damaged);
+        }
+        let found = inspect(self)?;
+        for fault in found.faults {
+            let name = self.name_on_disk(&fault.file);
+            let reason = format!(
+                "{name} is damaged at byte {}: {}",
+                fault.offset, fault.reason
+            );
+            damaged.entry(name.to_owned()).or_insert(reason);
+        }
+        // Damage to the last records looks like an interrupted write.
+        let expected = self.moment.last();
+        if damaged.is_empty() && found.tail.and_then(|tail| tail.last) != Some(expected) {
+            let name = file_name(self.moment.segment);
+            let reason = format!("{name} does not end with record {expected}");
+            damaged.insert(name, reason);
+        }
+        Ok(damaged)
+    }
+
+    fn name_on_disk<'a>(&'a self, name: &'a str) -> &'a str {
+        match &self.checkpoint {
+            Some(stored) if name == checkpoint::FILE_NAME => stored,
+            _ => name,
+        }
+    }
+}
+
+impl Files for DownloadedLog {
+    type File = OpenFile;
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for name in self.used.keys() {
+            if self.checkpoint.as_ref() == Some(name) {
+                names.push(checkpoint::FILE_NAME.to_owned());
+            } else {
+                names.push(name.clone());
+            }
+        }
+        Ok(names)
+    }
+
+    fn open(&self, name: &str) -> io::Result<OpenFile> {
+        let name = self.name_on_disk(name);
+        Ok(OpenFile {
+            used: *self.used.get(name).ok_or(ErrorKind::NotFound)?,
+            file: self.directory.open(name)?,
+        })
+    }
+
+    fn len(&self, open: &OpenFile) -> io::Result<u64> {
+        self.directory.len(&open.file)
+    }
+
+    fn read_at(&self, open: &OpenFile, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        let len = open.used.saturating_sub(offset).min(buf.len() as u64);
+        let (used, later) = buf.split_at_mut(len as usize);
+        later.fill(0);
+        self.directory.read_at(&open.file, used, offset)
+    }
+}
