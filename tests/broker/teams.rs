@@ -307,6 +307,18 @@ fn team_cannot_raise_its_own_limits_or_permissions() -> Result<()> {
 }
 
 #[test]
+fn limit_of_an_operator_policy_drops_no_message_of_a_team() -> Result<()> {
+    let mut teams = TwoTeams::start()?;
+    let queue = json!({"durable": true, "arguments": {"x-queue-type": "classic", "x-overflow": "drop-head"}});
+    teams.broker.put("/api/queues/hidden/recent", &queue)?;
+    let connection = &mut teams.connection;
+    connection.publish_all([b"1", b"2"].map(|body| (to_queue("recent"), true, body.to_vec())))?;
+    let first = connection.get("recent")?.context("a message")?;
+    assert_eq!(first.body, b"1");
+    Ok(())
+}
+
+#[test]
 fn misspelt_argument_is_refused_on_request() -> Result<()> {
     let directory = DataDirectory::new()?;
     let broker = Broker::start(&directory)?;

@@ -12,6 +12,7 @@ use super::queue_arguments::{
 };
 use super::queue_type::QueueType;
 use super::records::QueueRecord;
+use super::vhost::Vhost;
 use crate::limits;
 use crate::queue_settings::{DeadLettering, Overflow, QueueKind, QueueSettings};
 
@@ -41,6 +42,13 @@ impl Topology {
             {
                 apply(&mut settings, value);
             }
+        }
+        // The argument `x-overflow` of a classic queue precedes all policies, but a team has chosen it for its own limit.
+        if settings.kind == QueueKind::Classic
+            && options.has_limit_of_operator(&settings)
+            && self.vhost(&queue.vhost).is_some_and(Vhost::belongs_to_team)
+        {
+            settings.overflow = Overflow::RejectPublish;
         }
         resolve_dependencies(&mut settings);
         settings
@@ -85,6 +93,21 @@ impl QueueOptions<'_> {
         argument
             .precedence
             .select(self.queue_type, declared, policy)
+    }
+
+    /// Returns whether a length limit in `settings` is that of the operator policy.
+    fn has_limit_of_operator(&self, settings: &QueueSettings) -> bool {
+        let Some(policy) = &self.policy.operator else {
+            return false;
+        };
+        let limits = [
+            ("max-length", settings.max_length),
+            ("max-length-bytes", settings.max_length_bytes),
+        ];
+        limits.into_iter().any(|(key, effective)| {
+            let limit = policy.get(key).and_then(|value| value.as_integer());
+            limit.is_some_and(|limit| u64::try_from(limit).ok() == effective)
+        })
     }
 
     fn text(&self, name: &str) -> Option<&str> {
