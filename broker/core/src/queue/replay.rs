@@ -241,7 +241,7 @@ impl Shard {
             }
             Command::PostponeExpiry(id, millis) => {
                 if let Some(queue) = self.queues.get_mut(&id) {
-                    queue.store.postpone_expiry(millis);
+                    queue.postpone_expiry(millis);
                 }
             }
             Command::Attach(id) => {

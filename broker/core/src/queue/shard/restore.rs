@@ -6,8 +6,8 @@ use super::Shard;
 use crate::command;
 use crate::identity::QueueId;
 use crate::location::Location;
-use crate::queue::QueueKind;
 use crate::queue::store::Body;
+use crate::queue::{Queue, QueueKind};
 
 /// A message in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,16 +48,30 @@ impl Shard {
     /// Gives messages the time to live that they had `millis` ago, and logs this. Call it after [`Self::become_leader`] and
     /// before the first input.
     ///
-    /// Delays and the times in streams are not affected, because applications use them as times of day.
+    /// Delays, and the times in streams without a maximum age, are not affected, because applications use them as times of day.
     pub fn postpone_expiry(&mut self, millis: u64) {
         let mut changed = Vec::new();
         for (id, queue) in &mut self.queues {
-            if queue.settings.kind != QueueKind::Delayed && queue.store.postpone_expiry(millis) {
+            if queue.postpone_expiry(millis) {
+                queue.count_memory(&mut self.memory_use);
                 changed.push(*id);
             }
         }
         for id in changed {
             self.log_command(|commands| command::encode_postpone_expiry(id, millis, commands));
         }
+    }
+}
+
+impl Queue {
+    /// See [`Shard::postpone_expiry`]. Returns whether any message may have changed.
+    pub(in crate::queue) fn postpone_expiry(&mut self, millis: u64) -> bool {
+        if let Some(stream) = &mut self.stream
+            && self.settings.max_age.is_some()
+        {
+            stream.messages.postpone(millis);
+            return true;
+        }
+        self.settings.kind != QueueKind::Delayed && self.store.postpone_expiry(millis)
     }
 }

@@ -131,14 +131,27 @@ impl Chunk {
     /// Updates the locations of messages that compaction has moved. `moved` is ascending by offset.
     /// Returns the base for the next record.
     pub(super) fn set_location(&mut self, moved: &[(u64, Location)]) -> DeltaBase {
+        self.rewrite(|offset, record| {
+            if let Ok(at) = moved.binary_search_by_key(&offset, |(offset, _)| *offset) {
+                record.location = moved[at].1;
+            }
+        })
+    }
+
+    /// Adds `millis` to the times of all messages. Returns the base for the next record.
+    pub(super) fn postpone(&mut self, millis: u64) -> DeltaBase {
+        self.oldest_ms = self.oldest_ms.saturating_add(millis);
+        self.newest_ms = self.newest_ms.saturating_add(millis);
+        self.rewrite(|_, record| record.time_ms = record.time_ms.saturating_add(millis))
+    }
+
+    /// Encodes all records again, after `change` has got each one with its offset.
+    fn rewrite(&mut self, change: impl Fn(u64, &mut Record)) -> DeltaBase {
         let mut records = Vec::with_capacity(self.records.len());
         let mut base = DeltaBase::default();
-        for (offset, record) in self.messages() {
-            let moved = moved
-                .binary_search_by_key(&offset, |(offset, _)| *offset)
-                .map(|at| moved[at].1);
-            let location = moved.unwrap_or(record.location);
-            base.encode(&Record { location, ..record }, &mut records);
+        for (offset, mut record) in self.messages() {
+            change(offset, &mut record);
+            base.encode(&record, &mut records);
         }
         self.records = Arc::new(records);
         base

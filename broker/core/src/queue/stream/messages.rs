@@ -290,6 +290,19 @@ impl Messages {
         }
     }
 
+    /// Adds `millis` to the times of all messages.
+    pub(in crate::queue) fn postpone(&mut self, millis: u64) {
+        for chunk in &mut self.chunks {
+            self.index_bytes -= chunk.index_bytes();
+            self.end = chunk.postpone(millis);
+            self.index_bytes += chunk.index_bytes();
+        }
+        if let Some(first) = self.chunks.front() {
+            self.front = first.cursor_at(self.first_offset);
+        }
+        self.rewrites = self.rewrites.wrapping_add(1);
+    }
+
     /// Returns the offset of the first message for a consumer that starts at `from`.
     pub(super) fn offset_of(&self, from: StreamOffset, now_ms: u64) -> u64 {
         match from {

@@ -325,6 +325,29 @@ fn retention_drops_messages_permanently() {
 }
 
 #[test]
+fn restored_stream_keeps_its_messages_for_the_time_that_they_had_left() {
+    let settings = QueueSettings {
+        max_age: Some(8_000),
+        ..stream()
+    };
+    let mut world = World::with(settings.clone());
+    world.append(&["a"]);
+    world.tick(NOW + 5_000);
+    world.append(&["b"]);
+    world.commit();
+    let mut world = world.restarted();
+    world.shard.postpone_expiry(60_000);
+    world.commit();
+    for mut world in world.after_restarts() {
+        world.handle(create_queue(settings.clone()));
+        for (millis, ready) in [(67_999, 2), (68_000, 1), (73_000, 0)] {
+            world.tick(NOW + millis);
+            assert_eq!(world.shard.totals().messages.ready, ready, "{millis}");
+        }
+    }
+}
+
+#[test]
 fn max_age_drops_messages_of_an_idle_stream() {
     let mut world = World::with(QueueSettings {
         max_age: Some(8_000),
