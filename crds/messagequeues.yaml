@@ -4173,6 +4173,12 @@ spec:
                 description: Origin of a restored MessageQueue, or progress of a standby.
                 nullable: true
                 properties:
+                  damage:
+                    description: >-
+                      The first damage that acceptLoss has skipped. Messages from before the restored
+                      moment may be missing.
+                    nullable: true
+                    type: string
                   source:
                     description: The backup.
                     type: string

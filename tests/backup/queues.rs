@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use warren_testkit::{Broker, Connection, HANG, request_as, wait_until};
 
 use crate::setup::{
-    Node, Publisher, SMALL_LOG, Store, archived, assert_fails, now, numbers, publish, take_messages,
+    Node, Publisher, SMALL_LOG, Store, archived, assert_fails, now, numbers, publish,
+    take_messages, wait_for,
 };
 
 fn call(broker: &Broker, method: &str, path: &str, body: &Value) -> Result<Value> {
@@ -294,7 +295,7 @@ fn restore_uploads_its_moment_and_lists_the_bindings_that_it_omits() -> Result<(
     let store = Store::in_directory()?;
     let node = Node::start(&(store.section("backup", "destination") + "interval_seconds = 3600"))?;
     let broker = &node.broker;
-    archived(broker)?;
+    wait_for(broker, |it| it["backup"]["state"] == "archiving")?;
     publish(broker, 0..10)?;
     call(
         broker,

@@ -261,3 +261,36 @@ fn restore_of_a_queue_continues_past_damage_and_reports_it() -> Result<()> {
     assert!(!found.contains(&30) && found.contains(&199), "{found:?}");
     Ok(())
 }
+
+#[test]
+fn records_that_are_damaged_before_their_upload_are_reported() -> Result<()> {
+    let store = Store::in_directory()?;
+    let node = Node::start(&(store.section("backup", "destination") + "interval_seconds = 3600"))?;
+    wait_for(&node.broker, |it| it["backup"]["state"] == "archiving")?;
+    publish(&node.broker, 0..50)?;
+    damage_message(&node.directory.path().join("log"), 30)?;
+    assert_fails(node.run(&["full-copy"]), "damaged records");
+    assert_fails(node.run(&["demote"]), "damaged records");
+    wait_for_problem(&node.broker, "backup_failed", true)?;
+    let gaps = store.run("list", &[])?["gaps"].to_string();
+    assert!(gaps.contains("on the writer's disk"), "{gaps}");
+    assert_fails(store.restore(None), "damaged records");
+    Ok(())
+}
+
+#[test]
+fn demoted_broker_fills_an_emptied_destination_again() -> Result<()> {
+    let store = Store::in_directory()?;
+    let node = with_backup(&store, &store.backup())?;
+    let token = node.run(&["demote"])?;
+    fs::rename(store.path("manifests"), store.path("removed"))?;
+    wait_for_repair(&store)?;
+    let standby = Node::start(&format!(
+        "{}standby = true\npromotion_token = {token:?}",
+        store.source()
+    ))?;
+    wait_for(&standby.broker, |it| {
+        it["restored"]["takeover"] == "planned"
+    })
+    .map(drop)
+}

@@ -242,3 +242,28 @@ fn standby_does_not_take_over_beside_a_backup_at_its_own_destination() -> Result
     let standby = standby.restart(&format!("{following}promotion_token = {token:?}"))?;
     wait_for_reason(&standby, "own destination")
 }
+
+#[test]
+fn forced_standby_without_a_bucket_reports_the_damage_of_its_volume() -> Result<()> {
+    let store = Store::in_directory()?;
+    let following = format!("{}standby = true\n", store.source());
+    let primary = Node::start(&store.backup())?;
+    publish(&primary.broker, 0..1_500)?;
+    primary.broker.stop()?;
+    let latest = store.run("list", &[])?["latest"].take();
+    let standby = Node::start(&following)?;
+    wait_for_progress(&standby, |progress| progress["time"] == latest)?;
+    fs::remove_dir_all(store.path(""))?;
+    fs::remove_file(standby.directory.path().join("restoring/wal-00000001"))?;
+
+    let standby = standby.restart(&format!("{following}accept_loss = true"))?;
+    let state = wait_for(&standby.broker, |state| state["restored"].is_object())?;
+    let damage = state["restored"]["damage"].to_string();
+    assert!(damage.contains("wal-00000001"), "{state}");
+    assert!(
+        Connection::with_channel(standby.broker.address)?
+            .get("orders")?
+            .is_some()
+    );
+    Ok(())
+}

@@ -237,6 +237,12 @@ fn shovels_of_a_restored_broker_wait_for_an_administrator() -> Result<()> {
 
     let next = Store::in_directory()?;
     let copy = Node::start_on(store.restore(None)?.0, "")?.restart(&next.backup())?;
+    let mut publisher = Publisher::connect(copy.broker.address)?;
+    publisher.publish("rescued", 0..5, 100)?;
+    publisher.publish("target", 5..6, 100)?;
+    let mut command = Broker::command(&["move", "rescued", "target", "--all", "--data-dir"])?;
+    let moved = command.arg(copy.directory.path()).output()?;
+    assert!(moved.status.success(), "{moved:?}");
     let shovels = copy.broker.api("/api/shovels")?.to_string();
     assert!(shovels.contains("stopped after a restore"), "{shovels}");
 

@@ -132,16 +132,12 @@ struct FullCopy {
 }
 
 impl Archiver {
-    /// Writes a manifest twice in each interval, so that an upload may take half of it. Ends after a demotion.
+    /// Writes a manifest twice in each interval, so that an upload may take half of it.
     async fn run(mut self) {
         let period = Duration::from_secs(self.backup.config.interval_seconds) / 2;
         loop {
             let next = Instant::now() + period;
             match catch_panic(self.round(next)).await {
-                Ok(()) if self.demotion.is_some() => {
-                    self.backup.succeeded();
-                    return info!("the backup has all messages of this demoted broker");
-                }
                 Ok(()) => {
                     self.backup.succeeded();
                     if self
@@ -299,7 +295,7 @@ impl Archiver {
             return Ok(Progress::after_gap(last));
         }
         let end = async {
-            // A token promises that a standby can take over, and no upload follows it.
+            // A token promises that a standby can take over.
             if self.demotion.is_some() && self.token(&last).is_none() {
                 find_missing_objects(bucket, number).await?;
             }
@@ -312,6 +308,8 @@ impl Archiver {
             }
             point => point?.contents,
         };
+        self.backup
+            .set_damaged_records(staged.has_damaged_records());
         self.backup.continues(&last, self.token(&last));
         Ok(Progress {
             last: Some(last),
@@ -518,7 +516,13 @@ impl Archiver {
         if !progress.shares_parts || manifest.follows_gap || manifest.follows_restart {
             self.backup.has_new_gaps.notify_one();
         }
+        let contents = manifest.contents.as_ref().unwrap_or(&progress.staged);
+        self.backup
+            .set_damaged_records(contents.has_damaged_records());
         self.backup.continues(manifest, manifest.token());
+        if manifest.demotion.is_some() && !contents.has_damaged_records() {
+            info!("the backup has all messages of this demoted broker");
+        }
     }
 }
 

@@ -247,6 +247,7 @@ impl Bucket {
             len: bytes.len() as u32,
             crc32c: crc32c::crc32c(&bytes),
             lz4: compressed.is_some(),
+            has_damaged_records: false,
         };
         let object = compressed.unwrap_or(bytes);
         let len = object.len() as u64;

@@ -534,6 +534,7 @@ pub(crate) mod tests {
             len: 0,
             crc32c: 0,
             lz4: false,
+            has_damaged_records: false,
         };
         for number in 1..=6 {
             let mut next = manifest(number, 1, &[number]);

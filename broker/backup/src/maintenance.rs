@@ -27,8 +27,9 @@ const DELETIONS_PER_SURVEY: u32 = 24;
 /// Maximum time after a failed deletion until the next attempt.
 const DELETION_RETRY: Duration = Duration::from_secs(60);
 
-/// Maximum time after a failed verification until the next attempt. Each of them downloads all objects.
-const VERIFICATION_RETRY: Duration = Duration::from_secs(600);
+/// Time after a failed verification until the next attempt. It doubles, because each attempt can download all objects.
+const VERIFICATION_RETRY_MIN: Duration = Duration::from_secs(10);
+const VERIFICATION_RETRY_MAX: Duration = Duration::from_secs(600);
 
 /// Number of parts that one request deletes.
 const DELETED_AT_ONCE: usize = 1_000;
@@ -95,8 +96,8 @@ async fn keep_window(backup: &Backup) {
 /// Reports the gaps of the backup, and has the log uploaded again if the latest moment is damaged.
 async fn survey(backup: &Backup, bucket: &Bucket, depth: Depth) -> anyhow::Result<Survey> {
     let survey = Survey::of(bucket, depth).await?;
-    if let Some(gap) = survey.damaged_end() {
-        backup.set_damaged(survey.last_number, &anyhow!("{}", gap.reason));
+    if let Some(damage) = &survey.damaged_end {
+        backup.set_damaged(survey.last_number, &anyhow!("{damage}"));
     }
     backup.set_surveyed(&survey);
     Ok(survey)
@@ -221,11 +222,13 @@ async fn verify_on_schedule(backup: &Backup) {
         return;
     };
     let problems = &backup.metrics.problems;
+    let mut retry = VERIFICATION_RETRY_MIN;
     loop {
         backup.owns_backup().await;
         match catch_panic(verify_if_due(backup, period)).await {
             Ok(rest) => {
                 problems.clear(ProblemKind::BackupUnverified);
+                retry = VERIFICATION_RETRY_MIN;
                 sleep(rest).await;
             }
             Err(error) => {
@@ -236,7 +239,13 @@ async fn verify_on_schedule(backup: &Backup) {
                      If records are damaged, check its volume with `warren-broker doctor`, and run `warren-broker backup full-copy`"
                 );
                 problems.set(ProblemKind::BackupUnverified, message);
-                sleep(period.min(VERIFICATION_RETRY)).await;
+                let next_period = Instant::now() + period;
+                sleep(period.min(retry)).await;
+                // Another download would only find the same records.
+                while backup.has_damaged_records() && Instant::now() < next_period {
+                    sleep(VERIFICATION_RETRY_MIN).await;
+                }
+                retry = VERIFICATION_RETRY_MAX.min(2 * retry);
             }
         }
     }

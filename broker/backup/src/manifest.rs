@@ -36,6 +36,9 @@ const PART_NAME_BYTES: usize = 37;
 /// Maximum number of manifests after a base. A restore reads all of them.
 pub(crate) const MANIFESTS_PER_BASE: u64 = 256;
 
+/// The reason why a restore needs an accepted loss although all objects are intact.
+pub(crate) const DAMAGED_RECORDS: &str = "some records were already damaged on the writer's disk";
+
 /// An object is missing or differs from what was written. Unlike a failure of the store, this does not pass.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -137,6 +140,9 @@ pub(crate) struct Part {
     pub(crate) crc32c: u32,
     /// True if the object is a block of LZ4.
     pub(crate) lz4: bool,
+    /// True if some of the bytes were already damaged on the leader's disk.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_damaged_records: bool,
 }
 
 /// The fields that all formats have.
@@ -217,6 +223,13 @@ impl Manifest {
     pub(crate) fn token(&self) -> Option<String> {
         Some(format!("{}-{}", self.number, self.demotion.as_ref()?))
     }
+
+    /// Returns whether this manifest ends the demotion of a token. After a repair, it has another number than the token.
+    pub(crate) fn accepts_token(&self, token: &str) -> bool {
+        token
+            .split_once('-')
+            .is_some_and(|(_, id)| self.demotion.as_deref() == Some(id))
+    }
 }
 
 impl Moment {
@@ -291,6 +304,11 @@ impl Contents {
             file.parts.retain(|part| part.offset >= point.offset.into());
         }
         later
+    }
+
+    /// Returns whether the leader has uploaded damaged records of these files.
+    pub(crate) fn has_damaged_records(&self) -> bool {
+        self.parts().any(|part| part.has_damaged_records)
     }
 
     pub(crate) fn parts(&self) -> impl Iterator<Item = &Part> {

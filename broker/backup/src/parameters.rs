@@ -17,7 +17,7 @@ use warren_config::parse_time;
 use warren_contract::names::SHOVELS_STOPPED;
 use warren_core::ConnectionId;
 use warren_core::session::MetadataRequest;
-use warren_core::topology::{Action, Administration, Identity, Request, Topology, Vhost};
+use warren_core::topology::{Action, Administration, Identity, Request, Shovel, Topology, Vhost};
 use warren_node::lifecycle::Handles;
 use warren_node::mailbox::metadata::MetadataHandle;
 use warren_platform::random::random;
@@ -55,6 +55,9 @@ pub(crate) struct Restored {
     /// The restored moment, in RFC 3339.
     pub(crate) time: String,
     pub(crate) takeover: Takeover,
+    /// The first damage whose loss was accepted. Messages from before `time` may be missing, too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) damage: Option<String>,
     /// The end of the backup that this cluster continues. `None`: it needs an empty destination.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) predecessor: Option<Predecessor>,
@@ -153,10 +156,15 @@ impl Parameters {
         let topology = self.topology.load_full();
         let mut shovels = topology.vhosts().flat_map(Vhost::shovels);
         let moves_messages = shovels.next().is_some() || topology.migration().is_some();
+        // A restored move cannot be told from a new one.
+        let has_move = topology
+            .vhosts()
+            .flat_map(Vhost::shovels)
+            .any(|it| is_move(it));
         let were_stopped = u128::from_str_radix(&restored.original, 16)
             .is_ok_and(|original| find(&topology, SHOVELS_STOPPED, original).is_some());
         if moves_messages && (restored.takeover != Takeover::Planned || were_stopped) {
-            let value = json!({"cluster": restored.cluster});
+            let value = json!({"cluster": restored.cluster, "permits_moves": !has_move});
             self.change(put(SHOVELS_STOPPED, &value)).await?;
             warn!("{SHOVELS_STOPPED_REASON}");
         }
@@ -173,7 +181,7 @@ impl Parameters {
             .is_some_and(|it| it.cluster == manifest.cluster && it.index == manifest.end.index)
     }
 
-    /// Returns the origin of a restored cluster: `source`, `time` and `takeover`.
+    /// Returns the origin of a restored cluster: `source`, `time`, `takeover`, and any accepted `damage`.
     pub fn restored(&self, topology: &Topology) -> Option<Json> {
         let mut value = find(topology, RESTORED, self.cluster_id)?;
         let fields = value.as_object_mut()?;
@@ -183,10 +191,21 @@ impl Parameters {
         Some(value)
     }
 
-    /// Returns whether shovels and the migration must not run.
+    /// Returns whether the migration must not run. See [`Self::may_run`] for each shovel.
     pub fn are_shovels_stopped(&self) -> bool {
         let topology = self.topology.load();
         self.demotion.is_some() || find(&topology, SHOVELS_STOPPED, self.cluster_id).is_some()
+    }
+
+    /// Returns whether a shovel may run. A user can move messages out of a restored copy without starting its other shovels.
+    pub fn may_run(&self, shovel: &Shovel) -> bool {
+        if self.demotion.is_some() {
+            return false;
+        }
+        match find(&self.topology.load(), SHOVELS_STOPPED, self.cluster_id) {
+            Some(stop) => stop["permits_moves"] == true && is_move(shovel),
+            None => true,
+        }
     }
 
     /// Returns the change that begins a demotion.
@@ -248,6 +267,13 @@ impl Parameters {
         })?;
         Ok(())
     }
+}
+
+/// Returns whether a shovel empties a queue of this broker once, like those of `warren-broker move`.
+fn is_move(shovel: &Shovel) -> bool {
+    let definition: Json = serde_json::from_str(&shovel.definition.0).unwrap_or_default();
+    let source = definition["src-uri"].as_str().unwrap_or_default();
+    source.starts_with("amqp:///") && definition["src-delete-after"] == "queue-length"
 }
 
 /// Returns the id of the cluster's demotion.

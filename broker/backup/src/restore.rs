@@ -53,6 +53,8 @@ const MEMORY_PER_DOWNLOAD: u64 = 64 << 20;
 
 const DOWNLOADS_MAX: u64 = 8;
 
+const NO_MOMENT: &str = "no moment of the backup is downloaded yet";
+
 /// Restores the last moment up to `time`, or the latest one, to a data directory without a log. Needs a runtime with several
 /// threads.
 ///
@@ -87,7 +89,11 @@ pub async fn restore(
         salvaged.losses.push(damage);
     }
     block_in_place(|| {
-        let cluster_id = directory.finish(location, Takeover::Restore)?;
+        let cluster_id = directory.finish(
+            location,
+            Takeover::Restore,
+            salvaged.losses.first().cloned(),
+        )?;
         let log = FileDisk::open(data_dir.join("log"))?;
         replay(log, cluster_id, &salvaged)
     })
@@ -293,16 +299,10 @@ impl RestoredDirectory {
         bucket: &Bucket,
         point: &RestorePoint,
     ) -> anyhow::Result<Option<String>> {
-        let (state, files) = State::of(point);
+        let (_, files) = State::of(point);
         let copied = point.manifest.copied;
         loop {
-            let log = DownloadedLog {
-                directory: ReadOnlyDirectory::open(self.disk.path())?,
-                moment: state.moment,
-                checkpoint: state.checkpoint.clone(),
-                used: state.used.clone(),
-            };
-            let mut damaged = blocking::run(move || log.damaged_files()).await??;
+            let mut damaged = self.damaged_files().await?;
             let Some(first) = damaged.values().next().cloned() else {
                 self.damaged_in_backup.clear();
                 return Ok(None);
@@ -323,6 +323,18 @@ impl RestoredDirectory {
                 self.damaged_in_backup.insert(name, copied);
             }
         }
+    }
+
+    /// Verifies all records of the last complete moment. Returns the names of damaged files, each with a reason.
+    pub(crate) async fn damaged_files(&self) -> anyhow::Result<BTreeMap<String, String>> {
+        let state = self.state.clone().context(NO_MOMENT)?;
+        let log = DownloadedLog {
+            directory: ReadOnlyDirectory::open(self.disk.path())?,
+            moment: state.moment,
+            checkpoint: state.checkpoint,
+            used: state.used,
+        };
+        blocking::run(move || log.damaged_files()).await?
     }
 
     /// Replaces a file when its new copy is complete.
@@ -392,18 +404,24 @@ impl RestoredDirectory {
     }
 
     /// Makes the last complete moment the log of a new cluster, whose only member this node is. Returns the cluster's id.
-    pub(crate) fn finish(mut self, source: &Location, takeover: Takeover) -> anyhow::Result<u128> {
+    ///
+    /// `damage`: the first damage whose loss the user has accepted.
+    pub(crate) fn finish(
+        mut self,
+        source: &Location,
+        takeover: Takeover,
+        damage: Option<String>,
+    ) -> anyhow::Result<u128> {
         self.adopt_replacement()?;
         self.remove_replacement()?;
-        let state = self
-            .state
-            .as_ref()
-            .context("no moment of the backup is downloaded yet")?;
+        let state = self.state.as_ref().context(NO_MOMENT)?;
         self.remove_other_files()?;
         self.erase_after(&state.moment)?;
         let staging = self.disk.path();
         if let Some(name) = &state.checkpoint {
-            fs::copy(staging.join(name), staging.join(checkpoint::FILE_NAME))?;
+            fs::copy(staging.join(name), staging.join(checkpoint::FILE_NAME)).with_context(
+                || format!("cannot copy {name}, without which the log cannot be read"),
+            )?;
         }
         let cluster_id = random().max(1);
         change_owner(&self.disk, cluster_id)?;
@@ -413,6 +431,7 @@ impl RestoredDirectory {
             source: source.url.clone(),
             time: rfc3339(state.moment.time),
             takeover,
+            damage,
             predecessor: (takeover == Takeover::Automatic).then(|| Predecessor {
                 cluster: state.cluster.clone(),
                 index: state.moment.index,
@@ -434,7 +453,11 @@ impl RestoredDirectory {
     /// Replaces the records after a moment by zeros.
     fn erase_after(&self, moment: &Moment) -> io::Result<()> {
         static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
-        let file = self.disk.open(&file_name(moment.segment))?;
+        let file = match self.disk.open(&file_name(moment.segment)) {
+            // A forced promotion continues without a lost segment.
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            file => file?,
+        };
         let len = self.disk.len(&file)?;
         for offset in (u64::from(moment.offset)..len).step_by(ZEROS.len()) {
             let count = (len - offset).min(ZEROS.len() as u64);

@@ -20,6 +20,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::get;
+use futures::TryStreamExt;
 use serde_json::json;
 use tokio::sync::Notify;
 use tokio::task::block_in_place;
@@ -34,19 +35,19 @@ use warren_platform::sync::Mutex;
 use warren_platform::wall_clock::rfc3339;
 
 use crate::bucket::Bucket;
-use crate::catalog::{RestorePoint, last_number};
+use crate::catalog::RestorePoint;
 use crate::destination::{Destination, Finding, last_manifest_if_readable};
 use crate::heartbeat::{WriterWatch, Written};
 use crate::location::Location;
-use crate::manifest::Damaged;
+use crate::manifest::{DAMAGED_RECORDS, Damaged, Manifest};
 use crate::parameters::Takeover;
 use crate::restore::{RestoredDirectory, has_data, is_download_from, is_unfinished};
 use crate::salvage::{self, Salvaged};
 use crate::scheduled_check::ScheduledCheck;
 use crate::status::{catch_panic, reason};
 
-/// Time between two searches for the last manifest. A listing costs more than a read.
-const SEARCH_PERIOD: Duration = Duration::from_secs(60);
+/// Time between two searches for later manifests. A listing costs more than a read.
+const SEARCH_PERIOD: Duration = Duration::from_secs(20);
 
 /// Maximum time between two failing attempts. Each of them reads all manifests after the last base.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(16);
@@ -75,6 +76,8 @@ pub struct Standby {
     metrics: Metrics,
     /// Time of the last downloaded moment, in milliseconds since 1970.
     time: Mutex<Option<u64>>,
+    /// The first damage whose loss is accepted.
+    damage: Mutex<Option<String>>,
     /// The time at which the problem was set.
     problem_since: Mutex<Instant>,
     /// Notified after each successful request to the source.
@@ -85,6 +88,8 @@ pub struct Standby {
 struct Source {
     bucket: Bucket,
     point: RestorePoint,
+    /// The damaged objects that `point` omits.
+    losses: Vec<String>,
     /// Earliest time of the next search for manifests behind a missing one.
     next_search: Instant,
 }
@@ -97,6 +102,8 @@ struct Checks {
     writer: WriterWatch,
     /// A moment that the writer has uploaded, with the time since which that is known.
     awaited: Option<(Written, Instant)>,
+    /// The time since which the backup ends with a demotion.
+    demoted: Option<Instant>,
 }
 
 impl Standby {
@@ -166,6 +173,7 @@ impl Standby {
             next_backup,
             metrics: metrics.clone(),
             time: Mutex::new(None),
+            damage: Mutex::new(None),
             problem_since: Mutex::new(Instant::now()),
             reads: Arc::default(),
         })
@@ -220,7 +228,8 @@ impl Standby {
             }
             break (directory, takeover);
         };
-        block_in_place(|| directory.finish(&Location::of_restore(&self.config), takeover))?;
+        let damage = self.damage.lock().take();
+        block_in_place(|| directory.finish(&Location::of_restore(&self.config), takeover, damage))?;
         let source = &self.config.source;
         let time = self.time.lock().map(rfc3339);
         match takeover {
@@ -269,13 +278,17 @@ impl Standby {
         checks: &mut Checks,
     ) -> anyhow::Result<Option<Takeover>> {
         let source = self.download(directory, source).await?;
-        let takeover = self.takeover(source.point.manifest.token().as_deref())?;
+        let takeover = self.takeover(&source.point.manifest)?;
         checks.next_backup.run(self.check_next_backup()).await?;
         checks
             .volume
             .run(self.check_volume(directory, source))
             .await?;
         if takeover.is_none() {
+            ensure!(
+                !source.point.contents.has_damaged_records(),
+                "{DAMAGED_RECORDS}. `warren-broker backup status` there shows the remedy"
+            );
             checks.check_writer(source).await?;
         }
         Ok(takeover)
@@ -287,15 +300,26 @@ impl Standby {
         directory: &mut RestoredDirectory,
         source: &Source,
     ) -> anyhow::Result<()> {
+        for lost in &source.losses {
+            self.accept_loss(lost.clone());
+        }
         if let Some(damage) = directory.check(&source.bucket, &source.point).await? {
             ensure!(
                 self.config.accept_loss,
                 "{damage}. {}",
                 self.remedy_for_damage()
             );
-            log_loss(&damage);
+            self.accept_loss(damage);
         }
         Ok(())
+    }
+
+    fn accept_loss(&self, lost: String) {
+        warn!(
+            lost,
+            "the restore continues past damage, so messages from before its moment may be missing"
+        );
+        self.damage.lock().get_or_insert(lost);
     }
 
     fn remedy_for_damage(&self) -> &'static str {
@@ -334,7 +358,7 @@ impl Standby {
             match while_reading(&self.reads, limit, self.download(directory, &mut source)).await {
                 Some(Ok(source)) => {
                     if let Err(error) = self.check_volume(directory, source).await {
-                        log_loss(&reason(&error));
+                        self.accept_loss(reason(&error));
                     }
                     return;
                 }
@@ -356,6 +380,10 @@ impl Standby {
                 }
             }
             sleep(POLL_INTERVAL).await;
+        }
+        match directory.damaged_files().await {
+            Ok(damaged) => damaged.into_values().for_each(|it| self.accept_loss(it)),
+            Err(error) => self.accept_loss(reason(&error)),
         }
     }
 
@@ -393,18 +421,18 @@ impl Standby {
         Ok(source)
     }
 
-    /// Returns whether this broker may serve clients. `token`: that of the last manifest, which is downloaded.
-    fn takeover(&self, token: Option<&str>) -> anyhow::Result<Option<Takeover>> {
+    /// Returns whether this broker may serve clients. `last`: the last manifest, which is downloaded.
+    fn takeover(&self, last: &Manifest) -> anyhow::Result<Option<Takeover>> {
         if self.destination.is_some() {
             return Ok(Some(Takeover::Automatic));
         }
         if !self.config.standby {
             return Ok(Some(Takeover::Restore));
         }
-        match (self.config.token(), token) {
-            (None, _) => Ok(None),
-            (Some(given), Some(token)) if given == token => Ok(Some(Takeover::Planned)),
-            (Some(given), _) => bail!(
+        match self.config.token() {
+            None => Ok(None),
+            Some(given) if last.accepts_token(given) => Ok(Some(Takeover::Planned)),
+            Some(given) => bail!(
                 "the backup does not end with the promotion token {given}. Demote the other broker, and use its current \
                  token. If the bucket is a copy of another one, wait for its last objects"
             ),
@@ -446,20 +474,19 @@ impl Standby {
 impl Source {
     async fn open(config: &RestoreConfig, reads: &Arc<Notify>) -> anyhow::Result<Self> {
         let bucket = Bucket::open(&Location::of_restore(config))?.notifying(Arc::clone(reads));
-        let point = if config.standby {
+        let Salvaged { point, losses } = if config.standby {
             // In a copy of the bucket, the heartbeat can arrive before the last manifests.
-            RestorePoint::find(&bucket, None).await?
-        } else {
-            let Salvaged { point, losses } =
-                salvage::find(&bucket, config.time_ms(), config.accept_loss).await?;
-            for lost in losses {
-                log_loss(&lost);
+            Salvaged {
+                point: RestorePoint::find(&bucket, None).await?,
+                losses: Vec::new(),
             }
-            point
+        } else {
+            salvage::find(&bucket, config.time_ms(), config.accept_loss).await?
         };
         Ok(Self {
             bucket,
             point,
+            losses,
             next_search: Instant::now() + SEARCH_PERIOD,
         })
     }
@@ -478,7 +505,11 @@ impl Source {
             return Ok(false);
         }
         self.next_search = Instant::now() + SEARCH_PERIOD;
-        Ok(last_number(&self.bucket).await? > Some(self.point.manifest.number))
+        let number = self.point.manifest.number;
+        let listed = self.bucket.list_manifests_after(number);
+        listed
+            .try_any(|it| std::future::ready(it.number > number))
+            .await
     }
 
     /// Continues with the last manifest.
@@ -513,7 +544,9 @@ impl Checks {
         let is_silent = self.writer.is_silent(&source.bucket).await?;
         let patience = self.writer.silence();
         let seconds = patience.as_secs();
-        if is_silent && source.point.manifest.demotion.is_some() {
+        if source.point.manifest.demotion.is_none() {
+            self.demoted = None;
+        } else if self.demoted.get_or_insert_with(Instant::now).elapsed() >= patience {
             bail!(
                 "its writer has been demoted for more than {seconds} s, and serves no clients. Give this standby the token, \
                  or cancel the demotion"
@@ -540,13 +573,6 @@ impl Checks {
         }
         Ok(())
     }
-}
-
-fn log_loss(lost: &str) {
-    warn!(
-        lost,
-        "the restore continues without a damaged part of the backup"
-    );
 }
 
 /// Returns the result of `work`, or `None` if `reads` is not notified for `limit`.
@@ -613,6 +639,7 @@ mod tests {
         let at = async |number| Source {
             bucket: bucket.clone(),
             point: RestorePoint::at_end(&bucket, number).await.unwrap(),
+            losses: Vec::new(),
             next_search: Instant::now(),
         };
         bucket.delete(MANIFESTS, &[numbered(3)]).await.unwrap();

@@ -19,7 +19,7 @@ use warren_node::observability::problems::ProblemKind;
 use warren_platform::wall_clock::{rfc3339, wall_clock_ms};
 use warren_replication::{Member, SharedMember};
 
-use crate::manifest::{Manifest, Moment, cluster_name};
+use crate::manifest::{DAMAGED_RECORDS, Manifest, Moment, cluster_name};
 use crate::survey::{Gap, Survey};
 
 /// Time between two moments that can be restored.
@@ -74,6 +74,8 @@ struct State {
     is_refused: bool,
     /// True if the destination has a backup that this broker may continue, even if only with a gap.
     is_accepted: bool,
+    /// True if the latest moment has records that were damaged before their upload.
+    has_damaged_records: bool,
     earliest: Option<u64>,
     /// The time of the last survey, its newest gaps, and the damage that it has found.
     surveyed: Option<u64>,
@@ -174,6 +176,7 @@ impl Backup {
             "last_checked": state.surveyed.map(rfc3339),
             "gaps": state.gaps,
             "damage": state.damage,
+            "damaged_records": state.has_damaged_records,
             "problem": self.metrics.problems.message(&[ProblemKind::BackupFailed, ProblemKind::BackupUnverified]),
             "demotion_token": state.token,
         })
@@ -241,6 +244,19 @@ impl Backup {
         self.state.borrow().damaged.is_some()
     }
 
+    /// Reports whether the latest moment has records that were damaged before their upload.
+    pub(crate) fn set_damaged_records(&self, has_them: bool) {
+        if self.has_damaged_records() != has_them {
+            self.state
+                .send_modify(|state| state.has_damaged_records = has_them);
+            self.has_new_gaps.notify_one();
+        }
+    }
+
+    pub(crate) fn has_damaged_records(&self) -> bool {
+        self.state.borrow().has_damaged_records
+    }
+
     /// Reports a base that shares no objects with earlier manifests.
     pub(crate) fn set_repaired(&self) {
         self.state.send_modify(|state| state.damaged = None);
@@ -260,6 +276,7 @@ impl Backup {
                 warn!("the destination of the backup was emptied, so earlier moments are lost; beginning a new backup");
             }
             state.earliest = None;
+            state.token = None;
             state.damaged = None;
         });
     }
@@ -275,7 +292,7 @@ impl Backup {
             "lacks recent messages"
         } else if failing_ms / 1_000 > limit {
             "cannot be reached"
-        } else if state.damaged.is_some() {
+        } else if state.damaged.is_some() || state.has_damaged_records {
             "is damaged"
         } else {
             return self.metrics.problems.clear(ProblemKind::BackupFailed);
@@ -283,8 +300,12 @@ impl Backup {
         let destination = &self.config.destination;
         let reason = match (failing, state.damaged) {
             (Some((_, reason)), _) => reason,
-            (None, Some(_)) => "the broker uploads its log again, unless it is demoted",
-            (None, None) => "the store or the network is slower than the publishers",
+            (None, Some(_)) => "the broker uploads its log again",
+            (None, None) if state.has_damaged_records => &format!(
+                "{DAMAGED_RECORDS}, so a restore has to accept their loss. After a cluster has repaired its log, cancel any demotion and run \
+                 `warren-broker backup full-copy`. Otherwise consume or move the older messages"
+            ),
+            (None, None) => "the store does not respond, or is slower than the publishers",
         };
         let message = format!("the backup at {destination} {effect}: {reason}");
         let problems = &self.metrics.problems;

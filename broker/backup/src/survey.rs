@@ -12,7 +12,7 @@ use crate::bucket::{Bucket, DAMAGED, PARTS};
 use crate::catalog::{Catalog, FOLLOWS_GAP, FOLLOWS_RESTART};
 use crate::heartbeat::Written;
 use crate::location::Location;
-use crate::manifest::{Manifest, Moment, Part};
+use crate::manifest::{DAMAGED_RECORDS, Manifest, Moment, Part};
 
 /// Maximum number of gaps in a survey. Beyond it, the last gap also covers the moments up to the next one.
 const GAPS_MAX: usize = 10_000;
@@ -45,7 +45,7 @@ pub struct Gap {
     pub before: Option<String>,
     /// The cause, such as the name of a damaged object.
     pub reason: String,
-    /// True if the store has lost or changed an object.
+    /// True if the store has lost or changed an object, or has received damaged records.
     pub damaged: bool,
 }
 
@@ -64,6 +64,8 @@ pub(crate) struct Survey {
     /// The first and the last time that can be restored, in milliseconds since 1970.
     pub(crate) period: Option<(u64, u64)>,
     pub(crate) gaps: Vec<Gap>,
+    /// The damaged object that the latest moment needs.
+    pub(crate) damaged_end: Option<String>,
     /// The last intact manifest.
     pub(crate) last: Manifest,
     /// Number of the last listed manifest.
@@ -126,17 +128,13 @@ impl Survey {
             return Ok(Self {
                 period,
                 gaps,
+                damaged_end: walk.fault,
                 last: walk.previous.context("all manifests are damaged")?,
                 last_number: catalog.last(),
                 damaged_parts: parts.damaged,
                 bytes: catalog.bytes.saturating_add(parts.bytes),
             });
         }
-    }
-
-    /// Returns the gap that includes the latest moment.
-    pub(crate) fn damaged_end(&self) -> Option<&Gap> {
-        self.gaps.last().filter(|gap| gap.before.is_none())
     }
 
     /// Describes the first damage, and counts the others.
@@ -246,6 +244,8 @@ struct Walk {
     previous: Option<Manifest>,
     /// The reason why the end of the last manifest cannot be restored.
     fault: Option<String>,
+    /// True if that end has records that another upload could not repair.
+    has_damaged_records: bool,
     /// True if the walk has seen a base.
     has_base: bool,
 }
@@ -277,12 +277,13 @@ impl Walk {
         if let Some(contents) = manifest.contents.take() {
             self.has_base = true;
             self.fault = None;
+            self.has_damaged_records = false;
             for part in contents.parts() {
                 self.check(part, parts).await?;
             }
         }
         if self.has_base {
-            self.timeline.add(manifest.end.time, self.fault.as_deref());
+            self.add_moment(manifest.end.time);
         }
         manifest.appended.clear();
         self.previous = Some(manifest);
@@ -302,22 +303,28 @@ impl Walk {
                     (moment.segment, u64::from(moment.offset)) <= (*segment, part.offset)
                 };
                 while let Some(moment) = moments.next_if(precedes_part) {
-                    self.timeline.add(moment.time, self.fault.as_deref());
+                    self.add_moment(moment.time);
                 }
                 self.check(part, parts).await?;
             }
         }
         for moment in moments {
-            self.timeline.add(moment.time, self.fault.as_deref());
+            self.add_moment(moment.time);
         }
         Ok(())
     }
 
     async fn check(&mut self, part: &Part, parts: &mut Parts<'_>) -> anyhow::Result<()> {
+        self.has_damaged_records |= part.has_damaged_records;
         if self.fault.is_none() {
             self.fault = parts.fault(part).await?;
         }
         Ok(())
+    }
+
+    fn add_moment(&mut self, time: u64) {
+        let records = self.has_damaged_records.then_some(DAMAGED_RECORDS);
+        self.timeline.add(time, self.fault.as_deref().or(records));
     }
 
     fn lose_manifest(&mut self, number: u64) {

@@ -63,7 +63,7 @@ impl Upload<'_> {
         for (seq, file) in &mut base.segments {
             if let Some(first) = first_part_to_merge(file)
                 && self.log.segment_len(*seq).is_ok()
-                && self.log.is_intact(*seq)
+                && self.is_intact(*seq, file)
             {
                 file.parts.truncate(first);
                 self.segment(*seq, file).await?;
@@ -88,7 +88,7 @@ impl Upload<'_> {
             return Ok(false);
         };
         let mut renewed = StoredFile::default();
-        if !self.log.is_intact(*seq) {
+        if !self.is_intact(*seq, file) {
             // The bucket may have received the segment before the disk damaged it.
             match self.copy_in_bucket(file).await {
                 Err(error) if error.is::<Damaged>() => {}
@@ -100,6 +100,12 @@ impl Upload<'_> {
         Ok(true)
     }
 
+    /// Returns whether the disk has intact records for the uploaded bytes of a segment.
+    fn is_intact(&self, segment: u32, file: &StoredFile) -> bool {
+        let damaged = self.log.damaged_ranges(segment, 0..file.end() as u32);
+        damaged.is_ok_and(|ranges| ranges.is_empty())
+    }
+
     /// Copies the parts of a file to new objects.
     async fn copy_in_bucket(&self, file: &StoredFile) -> anyhow::Result<StoredFile> {
         let mut copy = StoredFile {
@@ -109,6 +115,9 @@ impl Upload<'_> {
         let chunks = stream::iter(&file.parts)
             .then(async |part| Ok((part.offset, self.bucket.part(part).await?.to_vec())));
         self.parts(&mut copy, pin!(chunks)).await?;
+        for (copied, original) in copy.parts.iter_mut().zip(&file.parts) {
+            copied.has_damaged_records = original.has_damaged_records;
+        }
         Ok(copy)
     }
 
@@ -116,8 +125,13 @@ impl Upload<'_> {
         if file.len == 0 {
             file.len = self.log.segment_len(segment)?.into();
         }
-        let ranges = ranges(file.end(), self.end.used_len(segment, file.len));
-        let chunks = stream::iter(ranges).map(|(offset, len)| {
+        let start = file.end();
+        let end = self.end.used_len(segment, file.len);
+        if start >= end {
+            return Ok(());
+        }
+        let damaged = self.log.damaged_ranges(segment, start as u32..end as u32)?;
+        let chunks = stream::iter(ranges(start, end)).map(|(offset, len)| {
             let position = Position {
                 segment,
                 offset: offset as u32,
@@ -125,7 +139,14 @@ impl Upload<'_> {
             };
             Ok((offset, self.log.read_bytes(position)?))
         });
-        self.parts(file, chunks).await
+        let known = file.parts.len();
+        let uploaded = self.parts(file, chunks).await;
+        for part in &mut file.parts[known..] {
+            part.has_damaged_records = damaged
+                .iter()
+                .any(|range| u64::from(range.start) < part.end() && part.offset < range.end.into());
+        }
+        uploaded
     }
 
     async fn checkpoint(

@@ -303,7 +303,8 @@ impl ManagementClient {
                 "the node may have stopped or lost its leader, so check its log; use https:// if the port has TLS"
             }
             _ => {
-                "check that the node runs and that --url is its management API; use https:// if the port has TLS"
+                "check that the node runs and that --url is its management API; use https:// if the port has TLS. \
+                 A standby, or a node that waits for a restore, only has /readyz on its metrics port"
             }
         };
         let reason = error::with_causes(&error.into());

@@ -5,6 +5,7 @@
 //! bytes of another node only between two records.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use crate::checkpoint::{self, CheckpointReader, FILE_NAME, Head, UNFINISHED_NAME};
@@ -15,7 +16,7 @@ use crate::reader::{LogReader, ReadError};
 use crate::recovery::{read_header, repair_header, sequence_numbers};
 use crate::retention::Retention;
 use crate::segment::{
-    LogEnd, LogPoint, Position, SEGMENT_HEADER_LEN, SegmentHeader, SegmentReader,
+    Kind, LogEnd, LogPoint, Position, SEGMENT_HEADER_LEN, SegmentHeader, SegmentReader,
 };
 
 /// The files from which a log would be opened now. Holding this value does not keep any segment.
@@ -63,12 +64,40 @@ impl<D: Disk> Retention<D> {
         }
     }
 
-    /// Returns whether all records of a segment can be read, and match their checksums. Reads the whole segment.
-    pub fn is_intact(&self, segment: u32) -> bool {
+    /// Returns the damaged records that overlap these bytes of a segment. A deleted segment has none.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn damaged_ranges(
+        &self,
+        segment: u32,
+        bytes: Range<u32>,
+    ) -> Result<Vec<Range<u32>>, LogError> {
+        if self.are_intact_records(segment, bytes.clone()) {
+            return Ok(Vec::new());
+        }
+        // Intact bytes also fail that test if they do not begin with a record, so the whole segment decides.
         let reader = LogReader::new(Arc::clone(self.directory()));
-        reader
-            .damaged_parts(segment)
-            .is_ok_and(|parts| parts.is_empty())
+        let mut parts = reader.damaged_parts(segment)?;
+        parts.retain(|part| part.start < bytes.end && bytes.start < part.end);
+        Ok(parts.iter().map(|part| part.start..part.end).collect())
+    }
+
+    /// Returns whether these bytes of a segment are records that match their checksums.
+    fn are_intact_records(&self, segment: u32, bytes: Range<u32>) -> bool {
+        let Some(segment) = self.directory().segment(segment) else {
+            return false;
+        };
+        let mut reader = SegmentReader::new(&self.directory().disk, &segment);
+        let mut offset = bytes.start;
+        while offset < bytes.end {
+            match reader.record(offset) {
+                Ok(Some((header, _))) if header.tag.kind == Kind::Seal => break,
+                Ok(Some((header, _))) => offset += header.record_len() as u32,
+                Ok(None) | Err(_) => return false,
+            }
+        }
+        true
     }
 
     /// Returns bytes of a segment's file without verifying them.

@@ -223,6 +223,10 @@ pub struct RestoreStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Takeover")]
     pub takeover: Option<Takeover>,
+
+    /// The first damage that acceptLoss has skipped. Messages from before the restored moment may be missing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<String>,
 }
 
 /// Kind of the start from a backup. The aliases are the names in the management API.

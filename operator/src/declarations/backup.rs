@@ -195,6 +195,7 @@ async fn running(api: &BrokerApi, spec: &BackupSpec) -> Result<BackupReport, Bro
             source,
             time: text(&restored["time"]),
             takeover: serde_json::from_value(restored["takeover"].clone()).ok(),
+            damage: text(&restored["damage"]),
         }),
         is_demoted: spec.demoted.unwrap_or(is_demoted),
     })
@@ -208,6 +209,7 @@ async fn downloading(queue: &QueueRef) -> Result<BackupReport, BrokerError> {
             source: text(&progress["source"]).unwrap_or_default(),
             time: text(&progress["time"]),
             takeover: None,
+            damage: None,
         },
         problem: text(&progress["problem"]),
         is_waiting: progress["waiting"] == true,

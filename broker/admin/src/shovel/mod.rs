@@ -150,15 +150,17 @@ impl Shovels {
     /// Ends the tasks of deleted and changed shovels, and starts those of new ones.
     fn update(&self, topology: &Topology) {
         let mut running = self.running.lock();
-        if self.handles.parameters.are_shovels_stopped() {
-            return running.clear();
-        }
+        let parameters = &self.handles.parameters;
         running.retain(|(vhost, name), known| {
             let current = topology.vhost(vhost).and_then(|vhost| vhost.shovel(name));
             current == Some(&known.shovel)
+                && parameters.may_run(&known.shovel)
                 && known.permissions == permissions(topology, &known.shovel)
         });
         for shovel in topology.vhosts().flat_map(Vhost::shovels) {
+            if !parameters.may_run(shovel) {
+                continue;
+            }
             running
                 .entry(key(shovel))
                 .or_insert_with(|| start(self, shovel, permissions(topology, shovel)));

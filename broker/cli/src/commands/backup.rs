@@ -154,7 +154,7 @@ pub fn full_copy(client: &ManagementClient) -> anyhow::Result<()> {
         let backup = answer["backup"].take();
         // These times have one format, so their order is that of their texts.
         if backup["last_full_copy"].as_str() >= requested["time"].as_str() {
-            return Ok(());
+            return Ok(check_records(&backup, purpose)?);
         }
         if backup["state"] == "failing" || backup["state"] == "refused" {
             let reason = backup["last_failure_reason"].as_str().unwrap_or_default();
@@ -167,6 +167,15 @@ pub fn full_copy(client: &ManagementClient) -> anyhow::Result<()> {
             return Err(CommandError::new(purpose, 1, reason, "repeat the command").into());
         }
     }
+}
+
+/// Fails if the latest moment can only be restored with a loss.
+fn check_records(backup: &Value, purpose: &str) -> Result<(), CommandError> {
+    if backup["damaged_records"] == true {
+        let reason = "the backup has damaged records from the node's disk";
+        return Err(CommandError::new(purpose, 1, reason, ERRORS));
+    }
+    Ok(())
 }
 
 /// Prints the state of a node's backup.
@@ -189,7 +198,7 @@ pub fn status(output: &OutputFlags, client: &ManagementClient) -> anyhow::Result
         return Err(CommandError::unhealthy("its backup fails".to_owned(), hint).into());
     }
     if backup["state"] == "damaged" {
-        let hint = "the node uploads its log again, unless it is demoted";
+        let hint = "the node uploads its log again";
         return Err(CommandError::unhealthy(
             "the latest moment of its backup is damaged".to_owned(),
             hint,
@@ -272,6 +281,10 @@ impl Demote {
             let response = self.client.call(&Call::get(purpose, PATH, MANAGEMENT));
             let answer = response.as_ref().map(response_json).unwrap_or_default();
             if let Some(token) = answer["backup"]["demotion_token"].as_str() {
+                check_records(
+                    &answer["backup"],
+                    "the node is demoted, but a standby would refuse its token",
+                )?;
                 return Ok(stdout::print(format!("{token}\n").as_bytes())?);
             }
             sleep(POLL_INTERVAL);
@@ -289,6 +302,7 @@ impl Demote {
             let reason = backup["last_failure_reason"].as_str().unwrap_or_default();
             return Err(CommandError::new(purpose, 1, reason, ERRORS));
         }
+        check_records(backup, purpose)?;
         match problem(&self.client, &[UNVERIFIED])? {
             Some(reason) => Err(CommandError::new(purpose, 1, reason, ERRORS)),
             None => Ok(()),

@@ -84,7 +84,11 @@ fn health(backup: &RunningBackup) -> (bool, Reason, &str) {
         ),
         "failing" => (false, Reason::UploadFailed, failure),
         "refused" => (false, Reason::DestinationInUse, failure),
-        _ => (false, Reason::Starting, "the first upload is running"),
+        _ => (
+            false,
+            Reason::Starting,
+            "the leader has not completed an upload since its start",
+        ),
     }
 }
 
@@ -113,7 +117,7 @@ fn restored(input: &StatusInput<'_>) -> Option<Condition> {
         return Some(input.condition(RESTORED, false, Reason::VolumeNotEmpty, message));
     };
     let time = restored.time.as_deref().unwrap_or_default();
-    let (reason, message) = match restored.takeover {
+    let (reason, mut message) = match restored.takeover {
         Some(Takeover::Planned) => (
             Reason::Promoted,
             "the standby has taken over with all messages".to_owned(),
@@ -129,6 +133,9 @@ fn restored(input: &StatusInput<'_>) -> Option<Condition> {
             format!("the broker began with the messages of {time}"),
         ),
     };
+    if let Some(damage) = &restored.damage {
+        message += &format!(". Earlier messages may be missing because of damage: {damage}");
+    }
     Some(input.condition(RESTORED, true, reason, &message))
 }
 
@@ -162,7 +169,7 @@ pub(super) fn state(input: &StatusInput<'_>) -> Option<Problem> {
         BackupReport::Running { is_demoted, .. } if !is_demoted => return None,
         BackupReport::Running { .. } => (
             Reason::Demoted,
-            "the broker refuses clients. Give status.backup.demotionToken to the standby, or set spec.backup.demoted to false",
+            "the broker refuses clients. When BackupReady is true, give status.backup.demotionToken to the standby, or set spec.backup.demoted to false",
         ),
         BackupReport::Downloading { .. } if is_standby(input) => (
             Reason::Standby,

@@ -99,7 +99,7 @@ async fn restart(request: ApiRequest) -> ApiResult {
 fn to_json(request: &ApiRequest, shovel: &Shovel) -> Json {
     let status = request.handles.shovels.status(shovel);
     let (state, since) = status.map_or_else(
-        || (state_without_task(request), SystemTime::now()),
+        || (state_without_task(request, shovel), SystemTime::now()),
         |status| status.get(),
     );
     let mut fields = Map::new();
@@ -151,10 +151,10 @@ fn to_json(request: &ApiRequest, shovel: &Shovel) -> Json {
     fields.into()
 }
 
-fn state_without_task(request: &ApiRequest) -> State {
+fn state_without_task(request: &ApiRequest, shovel: &Shovel) -> State {
     if request.handles.parameters.has_started_demoted() {
         State::Terminated("this broker is demoted".to_owned())
-    } else if request.handles.parameters.are_shovels_stopped() {
+    } else if !request.handles.parameters.may_run(shovel) {
         State::Terminated(SHOVELS_STOPPED_REASON.to_owned())
     } else {
         State::Starting

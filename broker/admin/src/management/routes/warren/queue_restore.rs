@@ -239,7 +239,7 @@ impl Restore {
             ensure!(
                 waiting == 0,
                 "queue '{}' has {waiting} messages, and some may be the same as those in the backup. To add the restored \
-                 messages behind them, use --append",
+                 messages behind them, use --append. To omit this queue, restore the others one by one with restore-queue",
                 queue.name
             );
         }
