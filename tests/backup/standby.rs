@@ -267,3 +267,27 @@ fn forced_standby_without_a_bucket_reports_the_damage_of_its_volume() -> Result<
     );
     Ok(())
 }
+
+#[test]
+fn forced_standby_gets_the_moments_before_a_damaged_object() -> Result<()> {
+    let store = Store::in_directory()?;
+    let following = format!("{}standby = true\n", store.source());
+    let primary = Node::start(&store.backup())?;
+    let standby = Node::start(&following)?;
+    wait_for_progress(&standby, |progress| progress["time"].is_string())?;
+    standby.broker.freeze()?;
+    for messages in [0..10, 10..11] {
+        publish(&primary.broker, messages)?;
+        archived(&primary.broker)?;
+    }
+    primary.broker.kill()?;
+    damage_message(&store.path("parts"), 10)?;
+
+    let standby = standby.restart(&format!("{following}accept_loss = true"))?;
+    wait_for(&standby.broker, |state| state["restored"].is_object())?;
+    assert_eq!(
+        take_messages(standby.broker.address, "orders")?,
+        numbers(0..10)
+    );
+    Ok(())
+}

@@ -178,7 +178,11 @@ impl Archiver {
                 sleep(RETRY_DELAY).await;
                 if backup.is_accepted() {
                     // The call below reports a failure.
-                    let _ = heartbeat.lock().await.write_if_due(&bucket).await;
+                    let _ = heartbeat
+                        .lock()
+                        .await
+                        .write_if_due(&bucket, &backup.note_moment())
+                        .await;
                 }
             }
         };
@@ -186,7 +190,11 @@ impl Archiver {
             uploaded = uploads => uploaded?,
             () = beats => {}
         }
-        heartbeat.lock().await.write_if_due(&bucket).await
+        heartbeat
+            .lock()
+            .await
+            .write_if_due(&bucket, &backup.note_moment())
+            .await
     }
 
     /// Begins a full copy if one is due. Uploads at least one of its segments, and further ones until `end`.
@@ -400,7 +408,9 @@ impl Archiver {
         let mut heartbeat = self.heartbeat.lock().await;
         heartbeat.set_written(&manifest.end, is_last);
         // The end of the round tries again, and reports a failure.
-        let _ = heartbeat.write_if_due(bucket).await;
+        let _ = heartbeat
+            .write_if_due(bucket, &self.backup.note_moment())
+            .await;
     }
 
     /// Returns a moment with all records that the snapshots of the current checkpoint contain.

@@ -1,6 +1,7 @@
 //! Shows readers of a backup that its writer is alive. An idle broker writes no other objects.
 //!
 //! The heartbeat also names the last uploaded moment. Without it, a backup that has lost its newest manifests would look complete.
+//! The last committed moment shows a standby its lag, also if the uploads fail.
 //!
 //! A reader compares no clocks. It measures the time for which the heartbeat stays the same.
 
@@ -35,8 +36,10 @@ struct Beat {
     id: u64,
     /// Seconds until the next one.
     period_seconds: u64,
-    /// `None`: the first upload is running.
+    /// The end of the last manifest. `None`: the first upload is running.
     written: Option<Written>,
+    /// The end of the writer's log.
+    committed: Option<Written>,
 }
 
 impl Beat {
@@ -47,17 +50,24 @@ impl Beat {
     }
 }
 
-/// The end of a manifest that the store has accepted.
+/// A moment that the writer has reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Written {
     /// Index of its last record.
-    index: u64,
+    pub(crate) index: u64,
     /// Milliseconds since 1970.
     pub(crate) time: u64,
 }
 
 impl Written {
-    /// Returns the moment in the heartbeat. Call this before reading the manifests, because they are written first.
+    fn of(moment: &Moment) -> Self {
+        Self {
+            index: moment.index,
+            time: moment.time,
+        }
+    }
+
+    /// Returns the end of the last manifest by the heartbeat. Call this before reading the manifests, because they are written first.
     pub(crate) async fn read(bucket: &Bucket) -> anyhow::Result<Option<Self>> {
         Ok(Beat::read(bucket).await?.and_then(|beat| beat.written))
     }
@@ -91,10 +101,7 @@ impl Heartbeat {
 
     /// Makes a heartbeat with the end of a new manifest due. `is_last`: the archiver may end now.
     pub(crate) fn set_written(&mut self, end: &Moment, is_last: bool) {
-        self.written = Some(Written {
-            index: end.index,
-            time: end.time,
-        });
+        self.written = Some(Written::of(end));
         self.due = if is_last {
             Instant::now()
         } else {
@@ -102,7 +109,11 @@ impl Heartbeat {
         };
     }
 
-    pub(crate) async fn write_if_due(&mut self, bucket: &Bucket) -> anyhow::Result<()> {
+    pub(crate) async fn write_if_due(
+        &mut self,
+        bucket: &Bucket,
+        committed: &Moment,
+    ) -> anyhow::Result<()> {
         if Instant::now() < self.due {
             return Ok(());
         }
@@ -114,6 +125,7 @@ impl Heartbeat {
             id: random() as u64,
             period_seconds: self.period.as_secs(),
             written,
+            committed: Some(Written::of(committed)),
         };
         bucket.put_heartbeat(serde_json::to_vec(&beat)?).await?;
         self.due = Instant::now() + self.period;
@@ -160,9 +172,9 @@ impl WriterWatch {
         Ok(unchanged >= self.silence())
     }
 
-    /// Returns the moment in the last heartbeat that [`Self::is_silent`] has read.
-    pub(crate) fn written(&self) -> Option<Written> {
-        self.0.as_ref()?.beat?.written
+    /// Returns the end of the writer's log in the last heartbeat that [`Self::is_silent`] has read.
+    pub(crate) fn committed(&self) -> Option<Written> {
+        self.0.as_ref()?.beat?.committed
     }
 
     /// Returns the time without a heartbeat after which the writer is silent.
@@ -187,6 +199,7 @@ mod tests {
 
     use super::*;
     use crate::catalog::tests::empty_bucket;
+    use crate::manifest::tests::moment;
 
     #[tokio::test(start_paused = true)]
     async fn writer_is_silent_after_four_periods_without_a_heartbeat() {
@@ -195,7 +208,7 @@ mod tests {
         let mut watch = WriterWatch::default();
         for minute in 0..20 {
             if minute <= 10 || minute == 19 {
-                heartbeat.write_if_due(&bucket).await.unwrap();
+                heartbeat.write_if_due(&bucket, &moment(1)).await.unwrap();
             }
             let is_silent = watch.is_silent(&bucket).await.unwrap();
             assert_eq!(is_silent, (14..19).contains(&minute), "{minute}");

@@ -32,7 +32,7 @@
 //! | `verify`, `destination` | the replay of a backup without a data directory; a new broker that finds a backup at its destination |
 //! | `stored_log`, `downloaded_log`, `parameters` | a backup or its download as the directory of a log; a restore, a demotion or a refusal that all nodes need to know |
 //! | `status` | the progress of the archiver |
-//! | `survey`, `salvage` | the gaps of a backup; a moment without its damaged objects |
+//! | `survey`, `salvage`, `lag` | the gaps of a backup; a moment without its damaged objects; a standby that falls behind |
 //! | `catalog`, `heartbeat` | the manifests for a moment; the writer's sign of life |
 //! | `bucket` | the objects of a backup |
 //! | `location` | the credentials and the client of an object store |
@@ -46,6 +46,7 @@ mod downloaded_log;
 mod files;
 mod heartbeat;
 mod http;
+mod lag;
 mod location;
 mod maintenance;
 mod manifest;

@@ -280,7 +280,12 @@ async fn verify_if_due(backup: &Backup, period: Duration) -> anyhow::Result<Dura
     bucket.put(VERIFIED, &numbered(now), Vec::new()).await?;
     backup.set_verified(now);
     let names: Vec<_> = earlier.into_iter().map(|object| object.name).collect();
-    bucket.delete(VERIFIED, &names).await?;
+    if let Err(error) = bucket.delete(VERIFIED, &names).await {
+        warn!(
+            reason = reason(&error),
+            "cannot delete the times of earlier verifications of the backup"
+        );
+    }
     Ok(period)
 }
 

@@ -10,6 +10,7 @@
 //! | `/restore` | JSON with the `source`, the `time` of the last downloaded moment, a `problem`, and whether the broker is `waiting` at its destination |
 //! | `/metrics` | the metrics with the prefix `warren_` |
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -37,9 +38,9 @@ use warren_platform::wall_clock::rfc3339;
 use crate::bucket::Bucket;
 use crate::catalog::RestorePoint;
 use crate::destination::{Destination, Finding, last_manifest_if_readable};
-use crate::heartbeat::{WriterWatch, Written};
+use crate::lag::LagWatch;
 use crate::location::Location;
-use crate::manifest::{DAMAGED_RECORDS, Damaged, Manifest};
+use crate::manifest::{DAMAGED_RECORDS, Damaged, Manifest, Moment};
 use crate::parameters::Takeover;
 use crate::restore::{RestoredDirectory, has_data, is_download_from, is_unfinished};
 use crate::salvage::{self, Salvaged};
@@ -74,8 +75,12 @@ pub struct Standby {
     /// True until the broker knows whether it restores its own backup.
     is_waiting: AtomicBool,
     metrics: Metrics,
-    /// Time of the last downloaded moment, in milliseconds since 1970.
-    time: Mutex<Option<u64>>,
+    /// The last downloaded moment.
+    moment: Mutex<Option<Moment>>,
+    /// True if this moment ends a demotion.
+    is_writer_demoted: AtomicBool,
+    /// The last failure of the [`LagWatch`], while it lasts.
+    lag: Mutex<Option<String>>,
     /// The first damage whose loss is accepted.
     damage: Mutex<Option<String>>,
     /// The time at which the problem was set.
@@ -99,11 +104,6 @@ struct Source {
 struct Checks {
     volume: ScheduledCheck,
     next_backup: ScheduledCheck,
-    writer: WriterWatch,
-    /// A moment that the writer has uploaded, with the time since which that is known.
-    awaited: Option<(Written, Instant)>,
-    /// The time since which the backup ends with a demotion.
-    demoted: Option<Instant>,
 }
 
 impl Standby {
@@ -172,7 +172,9 @@ impl Standby {
             destination,
             next_backup,
             metrics: metrics.clone(),
-            time: Mutex::new(None),
+            moment: Mutex::new(None),
+            is_writer_demoted: AtomicBool::new(false),
+            lag: Mutex::new(None),
             damage: Mutex::new(None),
             problem_since: Mutex::new(Instant::now()),
             reads: Arc::default(),
@@ -219,7 +221,10 @@ impl Standby {
                 self.follow_while_possible(&mut directory).await;
                 break (directory, Takeover::Forced);
             }
-            let takeover = self.follow(&mut directory).await;
+            let takeover = tokio::select! {
+                takeover = self.follow(&mut directory) => takeover,
+                never = self.watch_lag(), if self.config.standby => match never {},
+            };
             // The writer may have returned during the download.
             if let Some(destination) = &mut destination
                 && destination.examine().await != Finding::Abandoned
@@ -231,7 +236,7 @@ impl Standby {
         let damage = self.damage.lock().take();
         block_in_place(|| directory.finish(&Location::of_restore(&self.config), takeover, damage))?;
         let source = &self.config.source;
-        let time = self.time.lock().map(rfc3339);
+        let time = self.time();
         match takeover {
             Takeover::Restore | Takeover::Automatic => {
                 info!(source, time, "the backup is restored")
@@ -270,6 +275,29 @@ impl Standby {
         }
     }
 
+    /// Reports a lag, also during a long download.
+    async fn watch_lag(&self) -> Infallible {
+        let source = Location::of_restore(&self.config);
+        let mut watch = LagWatch::default();
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let Some(own) = *self.moment.lock() else {
+                continue;
+            };
+            let is_demoted = self.is_writer_demoted.load(Ordering::Relaxed);
+            let failure = catch_panic(watch.check(&source, &own, is_demoted))
+                .await
+                .err();
+            *self.lag.lock() = failure.as_ref().map(reason);
+            // A failed download is the more exact reason.
+            if let Some(error) = failure
+                && self.problem().is_none()
+            {
+                self.failed(&error);
+            }
+        }
+    }
+
     /// Downloads and checks the next moment. Returns whether this broker may serve clients.
     async fn step(
         &self,
@@ -278,6 +306,8 @@ impl Standby {
         checks: &mut Checks,
     ) -> anyhow::Result<Option<Takeover>> {
         let source = self.download(directory, source).await?;
+        let is_demoted = source.point.manifest.demotion.is_some();
+        self.is_writer_demoted.store(is_demoted, Ordering::Relaxed);
         let takeover = self.takeover(&source.point.manifest)?;
         checks.next_backup.run(self.check_next_backup()).await?;
         checks
@@ -289,7 +319,9 @@ impl Standby {
                 !source.point.contents.has_damaged_records(),
                 "{DAMAGED_RECORDS}. `warren-broker backup status` there shows the remedy"
             );
-            checks.check_writer(source).await?;
+            if let Some(lag) = &*self.lag.lock() {
+                bail!("{lag}");
+            }
         }
         Ok(takeover)
     }
@@ -352,6 +384,7 @@ impl Standby {
     async fn follow_while_possible(&self, directory: &mut RestoredDirectory) {
         let mut source = None;
         let mut failures = 0;
+        let mut is_source_damaged = false;
         while failures < FORCED_ATTEMPTS || directory.moment().is_none() {
             let limit = directory.moment().map_or(Duration::MAX, |_| FORCED_TIMEOUT);
             let parts = directory.pending_parts();
@@ -364,6 +397,7 @@ impl Standby {
                 }
                 Some(Err(error)) => {
                     self.failed(&error);
+                    is_source_damaged |= error.is::<Damaged>();
                     let has_advanced = directory.pending_parts() > parts;
                     failures = if has_advanced {
                         1
@@ -381,10 +415,33 @@ impl Standby {
             }
             sleep(POLL_INTERVAL).await;
         }
+        if is_source_damaged {
+            let download = catch_panic(self.download_until_damage(directory));
+            if let Some(Err(error)) = while_reading(&self.reads, FORCED_TIMEOUT, download).await {
+                self.failed(&error);
+            }
+            self.report(directory);
+        }
         match directory.damaged_files().await {
             Ok(damaged) => damaged.into_values().for_each(|it| self.accept_loss(it)),
             Err(error) => self.accept_loss(reason(&error)),
         }
+    }
+
+    /// Downloads the manifests after the directory's moment one by one, so that it gets all moments before a damaged object.
+    async fn download_until_damage(&self, directory: &mut RestoredDirectory) -> anyhow::Result<()> {
+        let bucket =
+            Bucket::open(&Location::of_restore(&self.config))?.notifying(Arc::clone(&self.reads));
+        let time = directory.moment().map(|moment| moment.time);
+        let number = RestorePoint::find(&bucket, time).await?.manifest.number;
+        let mut point = RestorePoint::at_end(&bucket, number).await?;
+        while let Some(next) = bucket.intact_manifest(point.manifest.number + 1).await?
+            && !directory.is_unrelated_to(&next)
+        {
+            point.advance(&bucket, next)?;
+            directory.follow(&bucket, &point).await?;
+        }
+        Ok(())
     }
 
     /// Downloads the configured moment, or the latest one. `known` has this moment afterwards, or none after an error.
@@ -441,7 +498,7 @@ impl Standby {
 
     fn report(&self, directory: &RestoredDirectory) {
         let time = directory.moment().map(|moment| moment.time);
-        *self.time.lock() = time;
+        *self.moment.lock() = directory.moment();
         let seconds = time.unwrap_or_default() / 1_000;
         self.metrics.backup.restored.set(seconds as i64);
     }
@@ -464,6 +521,11 @@ impl Standby {
                 .problems
                 .set(ProblemKind::RestoreFailed, message);
         }
+    }
+
+    /// Returns the time of the last downloaded moment in RFC 3339.
+    fn time(&self) -> Option<String> {
+        self.moment.lock().map(|moment| rfc3339(moment.time))
     }
 
     fn problem(&self) -> Option<String> {
@@ -538,43 +600,6 @@ impl Source {
     }
 }
 
-impl Checks {
-    /// Fails if the writer of the source has stopped, or if its objects do not arrive in this copy of the bucket.
-    async fn check_writer(&mut self, source: &Source) -> anyhow::Result<()> {
-        let is_silent = self.writer.is_silent(&source.bucket).await?;
-        let patience = self.writer.silence();
-        let seconds = patience.as_secs();
-        if source.point.manifest.demotion.is_none() {
-            self.demoted = None;
-        } else if self.demoted.get_or_insert_with(Instant::now).elapsed() >= patience {
-            bail!(
-                "its writer has been demoted for more than {seconds} s, and serves no clients. Give this standby the token, \
-                 or cancel the demotion"
-            );
-        }
-        ensure!(
-            !is_silent,
-            "its writer has been silent for more than {seconds} s, so this standby may lack recent messages. Check the other \
-             broker, and the replication of the bucket"
-        );
-        match self.awaited {
-            Some((written, since)) if written.is_after(&source.point.moment) => ensure!(
-                since.elapsed() < patience,
-                "the manifests up to {} have not arrived for more than {seconds} s, so this standby lacks messages. Check the \
-                 replication of the bucket",
-                rfc3339(written.time)
-            ),
-            _ => {
-                self.awaited = self
-                    .writer
-                    .written()
-                    .map(|written| (written, Instant::now()))
-            }
-        }
-        Ok(())
-    }
-}
-
 /// Returns the result of `work`, or `None` if `reads` is not notified for `limit`.
 async fn while_reading<T>(
     reads: &Notify,
@@ -591,7 +616,7 @@ async fn while_reading<T>(
 
 async fn readyz(State(standby): State<Arc<Standby>>) -> (StatusCode, String) {
     let source = &standby.config.source;
-    let state = match standby.time.lock().map(rfc3339) {
+    let state = match standby.time() {
         Some(time) => format!("this standby has the backup at {source} up to {time}"),
         None => format!("this broker downloads the backup at {source}"),
     };
@@ -600,7 +625,7 @@ async fn readyz(State(standby): State<Arc<Standby>>) -> (StatusCode, String) {
 }
 
 async fn progress(State(standby): State<Arc<Standby>>) -> String {
-    let time = standby.time.lock().map(rfc3339);
+    let time = standby.time();
     let is_waiting = standby.is_waiting.load(Ordering::Relaxed);
     json!({"source": standby.config.source, "time": time, "problem": standby.problem(), "waiting": is_waiting}).to_string()
 }

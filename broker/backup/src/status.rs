@@ -394,6 +394,7 @@ impl Backup {
         if let Some((earliest, _)) = survey.period {
             self.set_earliest(earliest);
         }
+        self.metrics.backup.bytes.set(survey.bytes as i64);
         let hidden = survey.gaps.len().saturating_sub(SHOWN_GAPS);
         self.state.send_modify(|state| {
             state.surveyed = Some(wall_clock_ms());

@@ -107,7 +107,7 @@ impl QueueRestore {
                 }
                 _ => {
                     report["state"] = "failed".into();
-                    report["reason"] = "the broker has restarted or has another leader".into();
+                    report["reason"] = "the broker has restarted or has another leader. A repeated command may need --append".into();
                 }
             }
         }

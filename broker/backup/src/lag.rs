@@ -1,0 +1,121 @@
+//! Notices a standby that falls behind its writer, whether the uploads, the copy of the bucket or the downloads are the cause.
+
+use anyhow::ensure;
+use tokio::time::Instant;
+use warren_platform::wall_clock::rfc3339;
+
+use crate::bucket::Bucket;
+use crate::heartbeat::{WriterWatch, Written};
+use crate::location::Location;
+use crate::manifest::Moment;
+
+/// Maximum number of awaited moments. A period of the heartbeat adds at most two, so the oldest one is overdue then.
+const AWAITED_MAX: usize = 16;
+
+/// Compares the moment of a standby with the heartbeats of its source.
+#[derive(Default)]
+pub(crate) struct LagWatch {
+    /// `None`: the next check reads the credentials again.
+    bucket: Option<Bucket>,
+    writer: WriterWatch,
+    /// Committed moments that the standby lacks, oldest first, each with the time since which it is known.
+    awaited: Vec<(Written, Instant)>,
+    /// The time since which the backup ends with a demotion.
+    demoted: Option<Instant>,
+}
+
+impl LagWatch {
+    /// Fails if the writer is silent or demoted for too long, or if its moments take too long to become the standby's `own`.
+    pub(crate) async fn check(
+        &mut self,
+        source: &Location,
+        own: &Moment,
+        is_demoted: bool,
+    ) -> anyhow::Result<()> {
+        let bucket = match self.bucket.take() {
+            Some(bucket) => bucket,
+            None => Bucket::open(source)?,
+        };
+        let is_silent = self.writer.is_silent(&bucket).await?;
+        self.bucket = Some(bucket);
+        let patience = self.writer.silence();
+        let seconds = patience.as_secs();
+        if is_demoted {
+            ensure!(
+                self.demoted.get_or_insert_with(Instant::now).elapsed() < patience,
+                "its writer has been demoted for more than {seconds} s, and serves no clients. Give this standby the token, \
+                 or cancel the demotion"
+            );
+            return Ok(());
+        }
+        self.demoted = None;
+        ensure!(
+            !is_silent,
+            "its writer has been silent for more than {seconds} s, so this standby may lack recent messages. Check the other \
+             broker, and the replication of the bucket"
+        );
+        if let Some(newest) = self.writer.committed() {
+            self.note(newest);
+        }
+        self.awaited.retain(|(moment, _)| moment.is_after(own));
+        let Some((awaited, since)) = self.awaited.first() else {
+            return Ok(());
+        };
+        ensure!(
+            since.elapsed() < patience,
+            "the changes up to {} have not arrived for more than {seconds} s, so this standby lacks messages. Check the \
+             backup of the other broker, the replication of the bucket, and the speed of the network",
+            rfc3339(awaited.time)
+        );
+        Ok(())
+    }
+
+    fn note(&mut self, newest: Written) {
+        // A new cluster can continue the backup without the last records of a lost one.
+        self.awaited
+            .retain(|(moment, _)| moment.index <= newest.index);
+        if self
+            .awaited
+            .last()
+            .is_none_or(|(last, _)| last.index < newest.index)
+        {
+            self.awaited.push((newest, Instant::now()));
+        }
+        if self.awaited.len() > AWAITED_MAX {
+            self.awaited.remove(0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::time::advance;
+
+    use super::*;
+    use crate::catalog::tests::empty_bucket;
+    use crate::heartbeat::Heartbeat;
+    use crate::manifest::tests::moment;
+
+    #[tokio::test(start_paused = true)]
+    async fn standby_at_half_the_speed_of_its_writer_fails_until_it_catches_up() {
+        let (directory, bucket) = empty_bucket();
+        let source = Location {
+            url: format!("file://{}", directory.path().display()),
+            credentials: None,
+        };
+        let mut heartbeat = Heartbeat::new(20);
+        let mut watch = LagWatch::default();
+        for minute in 0..=60 {
+            heartbeat
+                .write_if_due(&bucket, &moment(minute))
+                .await
+                .unwrap();
+            let own = if minute < 60 { minute / 2 } else { minute };
+            let result = watch.check(&source, &moment(own), false).await;
+            assert_eq!(result.is_err(), (9..60).contains(&minute), "{minute}");
+            advance(Duration::from_secs(60)).await;
+        }
+    }
+}
