@@ -126,7 +126,8 @@ fn damage_of_earlier_moments_stays_a_problem() -> Result<()> {
     assert_eq!(store.run("list", &[])?["gaps"][0]["damaged"], true);
     flip_bit(&part)?;
     assert_ne!(store.run("list", &[])?["gaps"][0]["damaged"], true);
-    Ok(())
+    node.run(&["full-copy"])?;
+    wait_for_problem(&node.broker, "backup_window_broken", false)
 }
 
 /// Starts a broker whose backup has 200 messages in several parts.

@@ -3,13 +3,14 @@
 //! The heartbeat also names the last uploaded moment. Without it, a backup that has lost its newest manifests would look complete.
 //! The last committed moment shows a standby its lag, also if the uploads fail.
 //!
-//! A reader compares no clocks. It measures the time for which the heartbeat stays the same.
+//! A broker that may replace the writer compares no clocks. It measures the time for which the heartbeat stays the same.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use warren_platform::random::random;
+use warren_platform::wall_clock::wall_clock_ms;
 
 use crate::bucket::Bucket;
 use crate::manifest::Moment;
@@ -34,6 +35,8 @@ const SPACING: Duration = Duration::from_secs(1);
 struct Beat {
     /// Differs between any two heartbeats.
     id: u64,
+    /// Milliseconds since 1970 by the writer's clock.
+    time: Option<u64>,
     /// Seconds until the next one.
     period_seconds: u64,
     /// The end of the last manifest. `None`: the first upload is running.
@@ -123,6 +126,7 @@ impl Heartbeat {
         };
         let beat = Beat {
             id: random() as u64,
+            time: Some(wall_clock_ms()),
             period_seconds: self.period.as_secs(),
             written,
             committed: Some(Written::of(committed)),
@@ -175,6 +179,11 @@ impl WriterWatch {
     /// Returns the end of the writer's log in the last heartbeat that [`Self::is_silent`] has read.
     pub(crate) fn committed(&self) -> Option<Written> {
         self.0.as_ref()?.beat?.committed
+    }
+
+    /// Returns the time of that heartbeat by the writer's clock, in milliseconds since 1970.
+    pub(crate) fn time(&self) -> Option<u64> {
+        self.0.as_ref()?.beat?.time
     }
 
     /// Returns the time without a heartbeat after which the writer is silent.

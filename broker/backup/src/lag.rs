@@ -1,8 +1,10 @@
 //! Notices a standby that falls behind its writer, whether the uploads, the copy of the bucket or the downloads are the cause.
 
+use std::time::Duration;
+
 use anyhow::ensure;
 use tokio::time::Instant;
-use warren_platform::wall_clock::rfc3339;
+use warren_platform::wall_clock::{rfc3339, wall_clock_ms};
 
 use crate::bucket::Bucket;
 use crate::heartbeat::{WriterWatch, Written};
@@ -18,6 +20,8 @@ pub(crate) struct LagWatch {
     /// `None`: the next check reads the credentials again.
     bucket: Option<Bucket>,
     writer: WriterWatch,
+    /// The time in the first heartbeat that this process has read.
+    first_beat: Option<u64>,
     /// Committed moments that the standby lacks, oldest first, each with the time since which it is known.
     awaited: Vec<(Written, Instant)>,
     /// The time since which the backup ends with a demotion.
@@ -36,7 +40,7 @@ impl LagWatch {
             Some(bucket) => bucket,
             None => Bucket::open(source)?,
         };
-        let is_silent = self.writer.is_silent(&bucket).await?;
+        let is_silent = self.writer.is_silent(&bucket).await? || self.has_only_an_old_heartbeat();
         self.bucket = Some(bucket);
         let patience = self.writer.silence();
         let seconds = patience.as_secs();
@@ -70,6 +74,15 @@ impl LagWatch {
         Ok(())
     }
 
+    /// Returns whether the writer was silent before this process began. If only its clock is wrong, its next heartbeat ends this.
+    fn has_only_an_old_heartbeat(&mut self) -> bool {
+        let Some(time) = self.writer.time() else {
+            return false;
+        };
+        let age = Duration::from_millis(wall_clock_ms().saturating_sub(time));
+        *self.first_beat.get_or_insert(time) == time && age > self.writer.silence()
+    }
+
     fn note(&mut self, newest: Written) {
         // A new cluster can continue the backup without the last records of a lost one.
         self.awaited
@@ -89,14 +102,34 @@ impl LagWatch {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use tokio::time::advance;
 
     use super::*;
     use crate::catalog::tests::empty_bucket;
     use crate::heartbeat::Heartbeat;
     use crate::manifest::tests::moment;
+
+    #[tokio::test(start_paused = true)]
+    async fn old_heartbeat_fails_at_once_and_until_the_next_one() {
+        let (_directory, bucket) = empty_bucket();
+        let unused = Location {
+            url: String::new(),
+            credentials: None,
+        };
+        let mut watch = LagWatch {
+            bucket: Some(bucket.clone()),
+            ..LagWatch::default()
+        };
+        for (time, is_silent) in [(1, true), (2, false)] {
+            let beat = serde_json::json!({"id": time, "time": time, "period_seconds": 30});
+            bucket.put_heartbeat(beat.to_string().into()).await.unwrap();
+            assert_eq!(
+                watch.check(&unused, &moment(1), false).await.is_err(),
+                is_silent
+            );
+            advance(Duration::from_secs(30)).await;
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn standby_at_half_the_speed_of_its_writer_fails_until_it_catches_up() {

@@ -116,18 +116,15 @@ impl Backup {
     pub(crate) async fn upload_now(&self) -> bool {
         let end = self.note_moment();
         self.urgent.notify_one();
-        let is_archived = |state: &State| {
-            state.archived.is_some_and(|last| last.index >= end.index) || state.token.is_some()
-        };
         let mut updates = self.state.subscribe();
         // The store may have recovered since an earlier failure.
         let earlier = updates.borrow().last_failure.clone();
         let state = updates
             .wait_for(|state| {
-                is_archived(state) || state.is_refused || state.last_failure != earlier
+                state.has_uploaded(end.index) || state.is_refused || state.last_failure != earlier
             })
             .await;
-        state.is_ok_and(|state| is_archived(&state))
+        state.is_ok_and(|state| state.has_uploaded(end.index))
     }
 
     /// Returns whether [`Self::flush`] was called.
@@ -139,6 +136,8 @@ impl Backup {
     pub fn request_full_copy(&self) -> String {
         let now = wall_clock_ms();
         self.state.send_modify(|state| state.copy_requested = now);
+        // The administrator may have recovered objects.
+        self.has_new_gaps.notify_one();
         self.urgent.notify_one();
         rfc3339(now)
     }
@@ -164,7 +163,7 @@ impl Backup {
             "state": state.name(),
             "earliest": state.earliest.map(rfc3339),
             "latest": state.archived.map(|moment| rfc3339(moment.time)),
-            "complete": state.damaged.is_none() && state.archived.is_some_and(|last| last.index >= committed),
+            "complete": state.damaged.is_none() && state.has_uploaded(committed),
             "lag_seconds": state.lag_seconds(),
             "bytes": self.metrics.backup.bytes.get(),
             "last_success": state.last_success.map(rfc3339),
@@ -285,7 +284,13 @@ impl Backup {
         let state = self.state.borrow();
         let lag = state.lag_seconds();
         self.metrics.backup.lag_seconds.set(lag as i64);
-        let limit = LATE_INTERVALS * self.config.interval_seconds;
+        // The records of the previous leader may have waited for long already.
+        let intervals = if state.last_success.is_some() {
+            LATE_INTERVALS
+        } else {
+            1
+        };
+        let limit = intervals * self.config.interval_seconds;
         let failing = state.failing.as_ref();
         let failing_ms = failing.map_or(0, |(since, _)| wall_clock_ms().saturating_sub(*since));
         let effect = if lag > limit || state.is_refused {
@@ -379,6 +384,7 @@ impl Backup {
                 state.is_refused = true;
                 state.is_accepted = false;
                 state.archived = None;
+                state.token = None;
                 self.needs.keep(Kept::None);
             }
         });
@@ -429,6 +435,11 @@ impl State {
             self.pending.push(moment);
         }
         moment
+    }
+
+    /// Returns whether the bucket has all messages up to this record. Records after a demotion have none.
+    fn has_uploaded(&self, index: u64) -> bool {
+        self.token.is_some() || self.archived.is_some_and(|last| last.index >= index)
     }
 
     /// Returns the age of the oldest committed record that the bucket lacks.
