@@ -31,12 +31,13 @@
 //! | `maintenance`, `restore`, `stored_queues`, `upload` | the deletion of old objects; a data directory from a backup; some queues for a running broker; the parts of a manifest |
 //! | `verify`, `destination` | the replay of a backup without a data directory; a new broker that finds a backup at its destination |
 //! | `stored_log`, `downloaded_log`, `parameters` | a backup or its download as the directory of a log; a restore, a demotion or a refusal that all nodes need to know |
+//! | `scheduled_check` | the pauses between the checks of a standby |
 //! | `status` | the progress of the archiver |
 //! | `survey`, `salvage`, `lag` | the gaps of a backup; a moment without its damaged objects; a standby that falls behind |
 //! | `catalog`, `heartbeat` | the manifests for a moment; the writer's sign of life |
 //! | `bucket` | the objects of a backup |
 //! | `location` | the credentials and the client of an object store |
-//! | `manifest`, `http`, `files`, `scheduled_check` | the format of a backup; the transport of that client; small files in the data directory; the pauses between the checks of a standby |
+//! | `manifest`, `http`, `files` | the format of a backup; the transport of that client; small files in the data directory |
 
 mod archiver;
 mod bucket;
