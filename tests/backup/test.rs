@@ -2,6 +2,7 @@
 
 mod damage;
 mod damage_without_writer;
+mod histories;
 mod lost_cluster;
 mod measure;
 mod moments;

@@ -18,6 +18,7 @@ use warren_config::BackupConfig;
 use warren_node::alarms::memory_limit::process_memory_limit;
 use warren_node::lifecycle::Handles;
 use warren_node::node_log::backup_needs::Kept;
+use warren_platform::random::random;
 use warren_platform::wall_clock::{rfc3339, wall_clock_ms};
 use warren_replication::{Member, SharedMember};
 use warren_storage::{FileDisk, ReadError, RecoveryFiles, Retention};
@@ -71,6 +72,7 @@ pub fn start_archiver(
     let archiver = Archiver {
         backup: Arc::clone(&backup),
         log: node.log.clone(),
+        process: random() as u64,
         demotion: parameters.demotion.clone(),
         parameters,
         concurrency: (process_memory_limit()? / MEMORY_PER_UPLOAD).clamp(1, UPLOADS_MAX) as usize,
@@ -93,6 +95,8 @@ pub fn start_archiver(
 struct Archiver {
     backup: Arc<Backup>,
     log: Retention<FileDisk>,
+    /// See [`Manifest::process`].
+    process: u64,
     parameters: Arc<Parameters>,
     /// The id of the cluster's demotion, after which the backup ends.
     demotion: Option<String>,
@@ -491,6 +495,7 @@ impl Archiver {
             release: env!("CARGO_PKG_VERSION").to_owned(),
             cluster: self.backup.cluster.clone(),
             predecessor: last.and_then(|last| last.predecessor_of(&self.backup.cluster)),
+            process: self.process,
             number,
             base: number,
             origin: shared.map_or(number, |last| last.origin),
@@ -498,6 +503,7 @@ impl Archiver {
             follows_restart: last.is_some_and(|last| !self.backup.has_moments_after(&last.end)),
             demotion: self.demotion.clone(),
             copied,
+            start: last.map(|last| last.end),
             earlier,
             end,
             digest: self.log.digest(end.point())?,

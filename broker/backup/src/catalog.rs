@@ -280,14 +280,24 @@ impl RestorePoint {
     /// Returns the last moment of a manifest.
     pub(crate) async fn at_end(bucket: &Bucket, number: u64) -> anyhow::Result<Self> {
         let manifest = bucket.manifest(number).await?;
+        if manifest.base == number {
+            return Self::at_base(bucket, manifest);
+        }
+        let missing = |number| Damaged(format!("manifest {number} is missing or damaged"));
+        let base = bucket.intact_manifest(manifest.base).await?;
+        let mut point = Self::at_base(bucket, base.with_context(|| missing(manifest.base))?)?;
+        let mut chain = bucket.intact_manifests(manifest.base + 1..number);
+        while let Some((number, next)) = chain.try_next().await? {
+            point.advance(bucket, next.with_context(|| missing(number))?)?;
+        }
+        point.advance(bucket, manifest)?;
+        Ok(point)
+    }
+
+    /// Returns the last moment of a base.
+    pub(crate) fn at_base(bucket: &Bucket, manifest: Manifest) -> anyhow::Result<Self> {
         let mut contents = Contents::default();
         let mut contents_bytes = 0;
-        let mut chain = bucket.intact_manifests(manifest.base..number);
-        while let Some((number, earlier)) = chain.try_next().await? {
-            let earlier = earlier
-                .with_context(|| Damaged(format!("manifest {number} is missing or damaged")))?;
-            apply(bucket, &earlier, &mut contents, &mut contents_bytes)?;
-        }
         apply(bucket, &manifest, &mut contents, &mut contents_bytes)?;
         Ok(Self {
             moment: manifest.end,
@@ -297,8 +307,11 @@ impl RestorePoint {
         })
     }
 
-    /// Moves from the end of a manifest to the end of the next one.
+    /// Moves from the end of a manifest to the end of a later one. The records of any manifests between them are omitted.
     pub(crate) fn advance(&mut self, bucket: &Bucket, next: Manifest) -> anyhow::Result<()> {
+        if next.number == self.manifest.number + 1 {
+            next.check_start(&self.moment)?;
+        }
         apply(bucket, &next, &mut self.contents, &mut self.contents_bytes)?;
         self.moment = next.end;
         self.manifest = next;
@@ -307,6 +320,7 @@ impl RestorePoint {
 
     /// Moves from the end of a manifest to the last moment up to `time` in the next one.
     fn advance_until(&mut self, next: Manifest, time: u64) -> anyhow::Result<()> {
+        next.check_start(&self.moment)?;
         let mut moments = next.earlier.iter().copied();
         if let Some(moment) = moments.rfind(|moment| moment.time <= time) {
             self.contents.append(&next.appended);
@@ -334,7 +348,7 @@ impl RestorePoint {
 ///
 /// # Errors
 /// The manifests since the last base name more parts than two manifests of the maximum length.
-pub(crate) fn apply(
+fn apply(
     bucket: &Bucket,
     next: &Manifest,
     contents: &mut Contents,

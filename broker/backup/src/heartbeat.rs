@@ -10,10 +10,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use warren_platform::random::random;
-use warren_platform::wall_clock::wall_clock_ms;
+use warren_platform::wall_clock::{rfc3339, wall_clock_ms};
 
 use crate::bucket::Bucket;
-use crate::manifest::Moment;
+use crate::manifest::{Damaged, Moment};
 
 /// Number of the backup's intervals between two heartbeats.
 const INTERVALS_PER_BEAT: u64 = 3;
@@ -32,24 +32,35 @@ const SPACING: Duration = Duration::from_secs(1);
 
 /// The content of the object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Beat {
+pub(crate) struct Beat {
     /// Differs between any two heartbeats.
     id: u64,
     /// Milliseconds since 1970 by the writer's clock.
-    time: Option<u64>,
+    #[serde(default)]
+    pub(crate) time: u64,
     /// Seconds until the next one.
     period_seconds: u64,
     /// The end of the last manifest. `None`: the first upload is running.
-    written: Option<Written>,
+    pub(crate) written: Option<Written>,
     /// The end of the writer's log.
-    committed: Option<Written>,
+    pub(crate) committed: Option<Written>,
 }
 
 impl Beat {
     /// Returns `None` if the backup has no valid heartbeat.
-    async fn read(bucket: &Bucket) -> anyhow::Result<Option<Self>> {
+    pub(crate) async fn read(bucket: &Bucket) -> anyhow::Result<Option<Self>> {
         let bytes = bucket.heartbeat().await?.unwrap_or_default();
         Ok(serde_json::from_slice(&bytes).ok())
+    }
+
+    /// Returns the time until the next heartbeat.
+    pub(crate) fn period(&self) -> Duration {
+        Duration::from_secs(self.period_seconds.clamp(1, SECONDS_MAX))
+    }
+
+    /// Returns the time without a further heartbeat after which the writer is silent.
+    pub(crate) fn silence(&self) -> Duration {
+        self.period() * MISSED_BEATS
     }
 }
 
@@ -77,6 +88,18 @@ impl Written {
 
     pub(crate) fn is_after(self, moment: &Moment) -> bool {
         self.index > moment.index
+    }
+
+    /// Fails if this end of a manifest is later than the `end` of another one, but has fewer records.
+    pub(crate) fn check_history(self, end: &Moment) -> Result<(), Damaged> {
+        if self.time > end.time && self.index < end.index {
+            return Err(Damaged(format!(
+                "the last manifest ends at {}, and belongs to another history than the writer's upload of {}",
+                rfc3339(end.time),
+                rfc3339(self.time)
+            )));
+        }
+        Ok(())
     }
 }
 
@@ -126,7 +149,7 @@ impl Heartbeat {
         };
         let beat = Beat {
             id: random() as u64,
-            time: Some(wall_clock_ms()),
+            time: wall_clock_ms(),
             period_seconds: self.period.as_secs(),
             written,
             committed: Some(Written::of(committed)),
@@ -138,7 +161,7 @@ impl Heartbeat {
     }
 }
 
-/// Watches the heartbeat of another broker.
+/// Watches the heartbeat of a broker that this one may replace.
 #[derive(Clone, Default)]
 pub(crate) struct WriterWatch(Option<Observation>);
 
@@ -176,16 +199,6 @@ impl WriterWatch {
         Ok(unchanged >= self.silence())
     }
 
-    /// Returns the end of the writer's log in the last heartbeat that [`Self::is_silent`] has read.
-    pub(crate) fn committed(&self) -> Option<Written> {
-        self.0.as_ref()?.beat?.committed
-    }
-
-    /// Returns the time of that heartbeat by the writer's clock, in milliseconds since 1970.
-    pub(crate) fn time(&self) -> Option<u64> {
-        self.0.as_ref()?.beat?.time
-    }
-
     /// Returns the time without a heartbeat after which the writer is silent.
     pub(crate) fn silence(&self) -> Duration {
         let period = self.0.as_ref().map(Observation::period);
@@ -195,10 +208,8 @@ impl WriterWatch {
 
 impl Observation {
     fn period(&self) -> Duration {
-        let seconds = self
-            .beat
-            .map_or(DEFAULT_SECONDS, |beat| beat.period_seconds);
-        Duration::from_secs(seconds.clamp(1, SECONDS_MAX))
+        self.beat
+            .map_or(Duration::from_secs(DEFAULT_SECONDS), |beat| beat.period())
     }
 }
 

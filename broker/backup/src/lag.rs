@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context, anyhow, ensure};
 use tokio::time::Instant;
 use warren_platform::wall_clock::{rfc3339, wall_clock_ms};
 
 use crate::bucket::Bucket;
-use crate::heartbeat::{WriterWatch, Written};
+use crate::heartbeat::{Beat, Written};
 use crate::location::Location;
 use crate::manifest::Moment;
 
@@ -19,13 +19,54 @@ const AWAITED_MAX: usize = 16;
 pub(crate) struct LagWatch {
     /// `None`: the next check reads the credentials again.
     bucket: Option<Bucket>,
-    writer: WriterWatch,
-    /// The time in the first heartbeat that this process has read.
-    first_beat: Option<u64>,
+    /// `None`: this process has read no valid heartbeat.
+    writer: Option<Writer>,
     /// Committed moments that the standby lacks, oldest first, each with the time since which it is known.
     awaited: Vec<(Written, Instant)>,
     /// The time since which the backup ends with a demotion.
     demoted: Option<Instant>,
+}
+
+/// The last valid heartbeat. Only a later one ends a silence: neither its loss does, nor a failure of the store.
+#[derive(Clone, Copy)]
+struct Writer {
+    beat: Beat,
+    /// The last time at which the bucket had this heartbeat.
+    read: Instant,
+    /// The time from which the writer is silent.
+    deadline: Instant,
+    /// The heartbeat that has set the deadline. It can return after an older version of the object.
+    counted: Beat,
+}
+
+impl Writer {
+    /// Judges a heartbeat by its time. If only a clock is wrong, the next heartbeat corrects the result.
+    fn new(beat: Beat) -> Self {
+        let age = Duration::from_millis(wall_clock_ms().saturating_sub(beat.time));
+        let read = Instant::now();
+        let deadline = read + beat.silence().saturating_sub(age);
+        Self {
+            beat,
+            read,
+            deadline,
+            counted: beat,
+        }
+    }
+
+    /// Continues with the heartbeat that the bucket has now.
+    fn update(&mut self, beat: Beat) {
+        if beat != self.beat && beat != self.counted && beat.time >= self.beat.time {
+            self.counted = beat;
+            // After a long time without a read, a new heartbeat can be old already.
+            self.deadline = if self.read.elapsed() > beat.silence() {
+                Self::new(beat).deadline
+            } else {
+                Instant::now() + beat.silence()
+            };
+        }
+        self.beat = beat;
+        self.read = Instant::now();
+    }
 }
 
 impl LagWatch {
@@ -40,9 +81,18 @@ impl LagWatch {
             Some(bucket) => bucket,
             None => Bucket::open(source)?,
         };
-        let is_silent = self.writer.is_silent(&bucket).await? || self.has_only_an_old_heartbeat();
+        self.read_heartbeat(&bucket).await?;
         self.bucket = Some(bucket);
-        let patience = self.writer.silence();
+        let Writer { beat, deadline, .. } = self.writer.context(
+            "it has no valid heartbeat, so this standby may lack recent messages. Check the other broker, and the \
+             replication of the bucket",
+        )?;
+        if let Some(written) = beat.written {
+            written.check_history(own).map_err(|damaged| {
+                anyhow!("{damaged}. Compare the bucket with that of the writer")
+            })?;
+        }
+        let patience = beat.silence();
         let seconds = patience.as_secs();
         if is_demoted {
             ensure!(
@@ -54,11 +104,11 @@ impl LagWatch {
         }
         self.demoted = None;
         ensure!(
-            !is_silent,
+            Instant::now() < deadline,
             "its writer has been silent for more than {seconds} s, so this standby may lack recent messages. Check the other \
              broker, and the replication of the bucket"
         );
-        if let Some(newest) = self.writer.committed() {
+        if let Some(newest) = beat.committed {
             self.note(newest);
         }
         self.awaited.retain(|(moment, _)| moment.is_after(own));
@@ -74,13 +124,20 @@ impl LagWatch {
         Ok(())
     }
 
-    /// Returns whether the writer was silent before this process began. If only its clock is wrong, its next heartbeat ends this.
-    fn has_only_an_old_heartbeat(&mut self) -> bool {
-        let Some(time) = self.writer.time() else {
-            return false;
-        };
-        let age = Duration::from_millis(wall_clock_ms().saturating_sub(time));
-        *self.first_beat.get_or_insert(time) == time && age > self.writer.silence()
+    /// Reads a valid heartbeat at most twice in each of its periods.
+    async fn read_heartbeat(&mut self, bucket: &Bucket) -> anyhow::Result<()> {
+        if self
+            .writer
+            .is_some_and(|it| it.read.elapsed() < it.beat.period() / 2)
+        {
+            return Ok(());
+        }
+        if let Some(beat) = Beat::read(bucket).await? {
+            self.writer
+                .get_or_insert_with(|| Writer::new(beat))
+                .update(beat);
+        }
+        Ok(())
     }
 
     fn note(&mut self, newest: Written) {
@@ -110,7 +167,7 @@ mod tests {
     use crate::manifest::tests::moment;
 
     #[tokio::test(start_paused = true)]
-    async fn old_heartbeat_fails_at_once_and_until_the_next_one() {
+    async fn old_or_damaged_heartbeat_fails_at_once_and_until_a_later_one() {
         let (_directory, bucket) = empty_bucket();
         let unused = Location {
             url: String::new(),
@@ -120,7 +177,17 @@ mod tests {
             bucket: Some(bucket.clone()),
             ..LagWatch::default()
         };
-        for (time, is_silent) in [(1, true), (2, false)] {
+        // A heartbeat without an id is invalid.
+        let beats = [
+            (None, true),
+            (Some(5), true),
+            (None, true),
+            (Some(4), true),
+            (Some(5), true),
+            (Some(6), false),
+            (None, false),
+        ];
+        for (time, is_silent) in beats {
             let beat = serde_json::json!({"id": time, "time": time, "period_seconds": 30});
             bucket.put_heartbeat(beat.to_string().into()).await.unwrap();
             assert_eq!(

@@ -16,6 +16,9 @@
 //! Each manifest names the parts that continue the log of the previous one. A *base* also names all parts that its last
 //! moment needs: the checkpoint, older segments with live messages, and the log after the checkpoint. A restore reads a
 //! base and the manifests after it.
+//!
+//! If a bucket loses its last manifests, the writer uses their numbers again. This begins another *history*, and a copy of the
+//! bucket can have manifests of both. So each manifest also names the end of the previous one.
 
 use std::collections::BTreeMap;
 
@@ -55,6 +58,9 @@ pub(crate) struct Manifest {
     pub(crate) cluster: String,
     /// The lost cluster whose backup this one has restored and continues.
     pub(crate) predecessor: Option<Predecessor>,
+    /// Random id of the process that wrote the manifest.
+    #[serde(default)]
+    pub(crate) process: u64,
     pub(crate) number: u64,
     /// Number of the newest base, which may be this manifest.
     pub(crate) base: u64,
@@ -71,6 +77,8 @@ pub(crate) struct Manifest {
     pub(crate) copied: u64,
     /// Id of the demotion after which the cluster accepts no more messages.
     pub(crate) demotion: Option<String>,
+    /// The end of the last intact manifest that the writer has found. `None`: the destination was empty.
+    pub(crate) start: Option<Moment>,
     /// Moments after the previous manifest, oldest first. They need the base of the previous manifest.
     pub(crate) earlier: Vec<Moment>,
     /// The last moment.
@@ -184,6 +192,18 @@ impl Manifest {
                 .all(|part| part.object.len() <= PART_NAME_BYTES);
         ensure!(is_consistent, Damaged(invalid()));
         Ok(manifest)
+    }
+
+    /// Fails if this manifest continues another one than the previous one in the bucket, which ends with `previous`.
+    pub(crate) fn check_start(&self, previous: &Moment) -> Result<(), Damaged> {
+        if self.follows_gap || self.start.is_none_or(|start| start == *previous) {
+            return Ok(());
+        }
+        Err(Damaged(format!(
+            "manifest {} belongs to another history than manifest {}",
+            self.number,
+            self.number - 1
+        )))
     }
 
     /// Returns the predecessor in the next manifest, if `cluster` writes it.
@@ -365,6 +385,7 @@ pub(crate) mod tests {
             release: "1.2.3".to_owned(),
             cluster: cluster_name(7),
             predecessor: None,
+            process: 0,
             number,
             base,
             origin: 1,
@@ -372,6 +393,7 @@ pub(crate) mod tests {
             follows_restart: false,
             copied: 0,
             demotion: None,
+            start: None,
             earlier: earlier.iter().copied().map(moment).collect(),
             end: moment(*end),
             digest: None,

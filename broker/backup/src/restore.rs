@@ -1,7 +1,7 @@
 //! Fills an empty data directory from a backup, and makes it the directory of a new cluster.
 //!
 //! ```text
-//! restoring/     the files of the log; the name of a checkpoint contains its id
+//! restoring/     the files of the log; the name of a checkpoint identifies its upload
 //! restoring.json the moment for which `restoring/` has all bytes
 //! restoring.url  the backup from which a broker downloads them
 //! replacement/   both of these for a moment that shares no files with them, until a standby has downloaded it
@@ -16,7 +16,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
@@ -37,6 +37,7 @@ use crate::bucket::Bucket;
 use crate::catalog::RestorePoint;
 use crate::downloaded_log::DownloadedLog;
 use crate::files::{remove_if_present, replace_file};
+use crate::history::{Downloaded, Relation};
 use crate::location::Location;
 use crate::manifest::{Manifest, Moment, Part, Predecessor, StoredFile, cluster_name};
 use crate::parameters::{Restored, Takeover};
@@ -126,6 +127,8 @@ pub(crate) struct RestoredDirectory {
     written: BTreeSet<String>,
     /// Damaged files that were downloaded again in vain, with the [full copy](Manifest::copied) of that time.
     damaged_in_backup: BTreeMap<String, u64>,
+    /// The [process](Manifest::process) whose log differs from the files. Each comparison would download a segment again.
+    diverged: Option<u64>,
     /// The unfinished download in [`REPLACEMENT_DIRECTORY`].
     replacement: Option<Box<Self>>,
 }
@@ -136,7 +139,8 @@ struct State {
     cluster: String,
     /// See [`Manifest::origin`].
     origin: u64,
-    moment: Moment,
+    #[serde(flatten)]
+    end: Downloaded,
     /// Name of the file with the checkpoint.
     checkpoint: Option<String>,
     /// Number of needed bytes in each file.
@@ -155,6 +159,7 @@ impl RestoredDirectory {
             state: State::read(data_dir)?,
             written: BTreeSet::new(),
             damaged_in_backup: BTreeMap::new(),
+            diverged: None,
             replacement: None,
         };
         if is_continued {
@@ -174,7 +179,7 @@ impl RestoredDirectory {
 
     /// Returns the moment for which the directory has all files.
     pub(crate) fn moment(&self) -> Option<Moment> {
-        self.state.as_ref().map(|state| state.moment)
+        self.state.as_ref().map(|state| state.end.moment)
     }
 
     /// Returns whether the directory has records of another cluster that the writer of `manifest` has not restored.
@@ -183,7 +188,7 @@ impl RestoredDirectory {
             return false;
         };
         match &manifest.predecessor {
-            Some(lost) if lost.cluster == state.cluster => state.moment.index > lost.index,
+            Some(lost) if lost.cluster == state.cluster => state.end.moment.index > lost.index,
             _ => state.cluster != manifest.cluster,
         }
     }
@@ -194,29 +199,22 @@ impl RestoredDirectory {
         self.written.len() + replacement.map_or(0, |directory| directory.written.len())
     }
 
-    /// Like [`download`](Self::download), but always keeps the last moment until `point` is complete, and never goes back.
+    /// Like [`download`](Self::download), but always keeps the last moment until `point` is complete. Fails unless `point`
+    /// continues that moment.
     pub(crate) async fn follow(
         &mut self,
         bucket: &Bucket,
         point: &RestorePoint,
     ) -> anyhow::Result<()> {
         self.adopt_replacement()?;
-        let (next, _) = State::of(point);
-        if let Some(own) = self.moment() {
-            ensure!(
-                own.index <= next.moment.index,
-                "it has lost the manifests after {}. This standby keeps its later moment, {}",
-                rfc3339(next.moment.time),
-                rfc3339(own.time)
-            );
-        }
+        self.check_history(bucket, point).await?;
         if self
             .state
             .as_ref()
-            .is_none_or(|state| next.continues(state))
+            .is_none_or(|state| state.has_origin_of(&point.manifest))
         {
             self.remove_replacement()?;
-            return self.download(bucket, point).await;
+            return self.extend(bucket, point).await;
         }
         let replacement = match self.replacement.take() {
             Some(replacement) => replacement,
@@ -227,6 +225,38 @@ impl RestoredDirectory {
             .download(bucket, point)
             .await?;
         self.adopt_replacement()
+    }
+
+    /// Fails if `point` may lack records that the directory has.
+    async fn check_history(&mut self, bucket: &Bucket, point: &RestorePoint) -> anyhow::Result<()> {
+        let Some(state) = &self.state else {
+            return Ok(());
+        };
+        let process = Some(point.manifest.process);
+        let relation = if self.diverged == process {
+            Relation::Diverged
+        } else {
+            state.end.compare(bucket, point).await?
+        };
+        let cause = match relation {
+            Relation::Continues => return Ok(()),
+            Relation::Shorter => {
+                "the backup has lost records that this standby has. Wait for the writer to upload them again, unless it has returned to a snapshot"
+            }
+            Relation::Diverged => {
+                self.diverged = process;
+                "the backup has other records than this standby, so its writer has returned to a snapshot"
+            }
+            Relation::Unknown => {
+                "the backup no longer has the moment of this standby, so its writer may have returned to a snapshot"
+            }
+        };
+        bail!(
+            "{cause}. This standby keeps its moment, {}, also in a forced promotion. To discard it and follow the backup, \
+             which ends at {}, start the standby with an empty volume",
+            rfc3339(state.end.moment.time),
+            rfc3339(point.moment.time)
+        )
     }
 
     /// Moves the files of a complete replacement to this directory. Can be repeated after a crash or an error.
@@ -265,11 +295,20 @@ impl RestoredDirectory {
         bucket: &Bucket,
         point: &RestorePoint,
     ) -> anyhow::Result<()> {
+        if let Some(state) = &self.state
+            && (!state.has_origin_of(&point.manifest)
+                || state.end.compare(bucket, point).await? != Relation::Continues)
+        {
+            self.save(None)?;
+        }
+        self.extend(bucket, point).await
+    }
+
+    /// Downloads the bytes between the directory's moment and `point`, which continues it.
+    async fn extend(&mut self, bucket: &Bucket, point: &RestorePoint) -> anyhow::Result<()> {
         let (next, files) = State::of(point);
-        match &self.state {
-            Some(state) if *state == next => return Ok(()),
-            Some(state) if !next.continues(state) => self.save(None)?,
-            _ => {}
+        if self.state.as_ref() == Some(&next) {
+            return Ok(());
         }
         let mut missing = Vec::new();
         for (name, stored) in files {
@@ -330,7 +369,7 @@ impl RestoredDirectory {
         let state = self.state.clone().context(NO_MOMENT)?;
         let log = DownloadedLog {
             directory: ReadOnlyDirectory::open(self.disk.path())?,
-            moment: state.moment,
+            moment: state.end.moment,
             checkpoint: state.checkpoint,
             used: state.used,
         };
@@ -416,7 +455,7 @@ impl RestoredDirectory {
         self.remove_replacement()?;
         let state = self.state.as_ref().context(NO_MOMENT)?;
         self.remove_other_files()?;
-        self.erase_after(&state.moment)?;
+        self.erase_after(&state.end.moment)?;
         let staging = self.disk.path();
         if let Some(name) = &state.checkpoint {
             fs::copy(staging.join(name), staging.join(checkpoint::FILE_NAME)).with_context(
@@ -429,16 +468,16 @@ impl RestoredDirectory {
             cluster: cluster_name(cluster_id),
             original: state.cluster.clone(),
             source: source.url.clone(),
-            time: rfc3339(state.moment.time),
+            time: rfc3339(state.end.moment.time),
             takeover,
             damage,
             predecessor: (takeover == Takeover::Automatic).then(|| Predecessor {
                 cluster: state.cluster.clone(),
-                index: state.moment.index,
+                index: state.end.moment.index,
             }),
         };
         restored.save(&self.data_dir)?;
-        found_with_log(&self.data_dir, cluster_id, state.moment.last())?;
+        found_with_log(&self.data_dir, cluster_id, state.end.moment.last())?;
         let log = self.data_dir.join("log");
         fs::rename(staging, &log)?;
         File::open(&self.data_dir)?.sync_all()?;
@@ -487,7 +526,13 @@ impl State {
             files.push((file_name(*seq), file));
         }
         let checkpoint = point.contents.checkpoint.as_ref().map(|stored| {
-            let name = format!("checkpoint-{}-{}", stored.id.0, stored.id.1);
+            // Two nodes or two histories can have different checkpoints with one id. Names of objects are random.
+            let object = stored.file.parts.first().map_or("", |part| &part.object);
+            let name = format!(
+                "checkpoint-{}-{:08x}",
+                stored.id.0,
+                crc32c::crc32c(object.as_bytes())
+            );
             used.insert(name.clone(), stored.file.len);
             files.push((name.clone(), &stored.file));
             name
@@ -495,16 +540,15 @@ impl State {
         let state = Self {
             cluster: point.manifest.cluster.clone(),
             origin: point.manifest.origin,
-            moment: point.moment,
+            end: Downloaded::of(point),
             checkpoint,
             used,
         };
         (state, files)
     }
 
-    fn continues(&self, earlier: &Self) -> bool {
-        let is_same_log = self.cluster == earlier.cluster && self.origin == earlier.origin;
-        is_same_log && self.moment.index >= earlier.moment.index
+    fn has_origin_of(&self, manifest: &Manifest) -> bool {
+        self.cluster == manifest.cluster && self.origin == manifest.origin
     }
 }
 

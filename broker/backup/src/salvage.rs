@@ -9,7 +9,7 @@ use futures::TryStreamExt;
 use warren_platform::wall_clock::rfc3339;
 
 use crate::bucket::{Bucket, PARTS};
-use crate::catalog::{Catalog, RestorePoint, apply};
+use crate::catalog::{Catalog, RestorePoint};
 use crate::heartbeat::Written;
 use crate::manifest::{Contents, Damaged, Manifest, Part};
 
@@ -88,6 +88,7 @@ async fn find_complete(bucket: &Bucket, time: Option<u64>) -> anyhow::Result<Res
     let written = Written::read(bucket).await?;
     let point = RestorePoint::find(bucket, None).await?;
     if let Some(written) = written {
+        written.check_history(&point.moment)?;
         ensure!(
             !written.is_after(&point.moment),
             Damaged(format!(
@@ -116,8 +117,10 @@ impl Salvage<'_> {
             let manifest = catalog.last_intact_until(time).await?;
             let manifest =
                 manifest.context("the backup has no earlier moment with an intact base")?;
-            if self.bucket.intact_manifest(manifest.base).await?.is_some() {
-                return self.at_end(manifest).await;
+            if let Some(base) = self.bucket.intact_manifest(manifest.base).await?
+                && base.contents.is_some()
+            {
+                return self.at_end(base, manifest.number).await;
             }
             ensure!(
                 manifest.end.time > 0,
@@ -128,26 +131,26 @@ impl Salvage<'_> {
         }
     }
 
-    async fn at_end(&mut self, manifest: Manifest) -> anyhow::Result<RestorePoint> {
-        let mut contents = Contents::default();
-        let mut contents_bytes = 0;
-        let mut chain = self
-            .bucket
-            .intact_manifests(manifest.base..=manifest.number);
+    /// Returns the end of the manifest `last`, or of the last one before it in the history of `base`.
+    async fn at_end(&mut self, base: Manifest, last: u64) -> anyhow::Result<RestorePoint> {
+        let mut chain = self.bucket.intact_manifests(base.number + 1..=last);
+        let mut point = RestorePoint::at_base(self.bucket, base)?;
         while let Some((number, next)) = chain.try_next().await? {
-            match next {
-                Some(next) => apply(self.bucket, &next, &mut contents, &mut contents_bytes)?,
-                None => self
-                    .losses
-                    .push(format!("manifest {number}{}", self.period(number).await?)),
+            let Some(next) = next else {
+                self.losses
+                    .push(format!("manifest {number}{}", self.period(number).await?));
+                continue;
+            };
+            // Behind a missing manifest, only these fields can show another history.
+            if next.base != point.manifest.base || next.end.time < point.moment.time {
+                break;
+            }
+            match point.advance(self.bucket, next) {
+                Err(error) if error.is::<Damaged>() => break,
+                advanced => advanced?,
             }
         }
-        Ok(RestorePoint {
-            moment: manifest.end,
-            manifest,
-            contents,
-            contents_bytes,
-        })
+        Ok(point)
     }
 
     /// Names a damaged object without which the log would not open, or not end at the moment.

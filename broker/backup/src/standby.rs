@@ -95,6 +95,8 @@ struct Source {
     point: RestorePoint,
     /// The damaged objects that `point` omits.
     losses: Vec<String>,
+    /// The number of the last manifest that was found unchanged, and the time at which the store has received it.
+    compared: Option<(u64, u64)>,
     /// Earliest time of the next search for manifests behind a missing one.
     next_search: Instant,
 }
@@ -549,16 +551,27 @@ impl Source {
             bucket,
             point,
             losses,
+            compared: None,
             next_search: Instant::now() + SEARCH_PERIOD,
         })
     }
 
     /// Returns whether the bucket still has the current manifest. If the bucket loses its last one, the broker uses the
     /// number again.
-    async fn is_unchanged(&self) -> anyhow::Result<bool> {
+    async fn is_unchanged(&mut self) -> anyhow::Result<bool> {
         let current = &self.point.manifest;
-        let stored = self.bucket.intact_manifest(current.number).await?;
-        Ok(stored.is_some_and(|stored| stored == *current))
+        let Some(time) = self.bucket.manifest_time(current.number).await? else {
+            return Ok(false);
+        };
+        // A base can be too large for a download in each second.
+        if self.compared != Some((current.number, time)) {
+            let stored = self.bucket.intact_manifest(current.number).await?;
+            if stored.as_ref() != Some(current) {
+                return Ok(false);
+            }
+            self.compared = Some((current.number, time));
+        }
+        Ok(true)
     }
 
     /// Looks for manifests behind a missing one, at most once in [`SEARCH_PERIOD`].
@@ -579,15 +592,10 @@ impl Source {
         loop {
             let number = self.point.manifest.number;
             match self.bucket.find_manifest(number + 1).await? {
-                Some(next)
-                    if next.cluster == self.point.manifest.cluster
-                        && self.is_unchanged().await? =>
-                {
+                Some(next) if next.check_start(&self.point.moment).is_ok() => {
                     self.point.advance(&self.bucket, next)?;
                 }
-                None if self.bucket.has_manifest(number).await?
-                    && !self.has_later_manifest().await? =>
-                {
+                None if self.is_unchanged().await? && !self.has_later_manifest().await? => {
                     return Ok(self);
                 }
                 // One of both manifests is lost or replaced, or the maintenance has deleted them.
@@ -639,6 +647,7 @@ mod tests {
     use super::*;
     use crate::bucket::{MANIFESTS, numbered};
     use crate::catalog::tests::backup;
+    use crate::manifest::tests::manifest;
 
     #[tokio::test(start_paused = true)]
     async fn forced_promotion_waits_while_requests_succeed() {
@@ -665,6 +674,7 @@ mod tests {
             bucket: bucket.clone(),
             point: RestorePoint::at_end(&bucket, number).await.unwrap(),
             losses: Vec::new(),
+            compared: None,
             next_search: Instant::now(),
         };
         bucket.delete(MANIFESTS, &[numbered(3)]).await.unwrap();
@@ -672,5 +682,23 @@ mod tests {
         bucket.delete(MANIFESTS, &[numbered(5)]).await.unwrap();
         let error = at(2).await.advance().await.err().unwrap();
         assert_eq!(error.to_string(), "manifest 3 is missing or damaged");
+    }
+
+    #[tokio::test]
+    async fn standby_notices_another_manifest_with_the_number_of_its_last_one() {
+        let (_directory, bucket) = backup().await;
+        let source = Source {
+            bucket: bucket.clone(),
+            point: RestorePoint::at_end(&bucket, 5).await.unwrap(),
+            losses: Vec::new(),
+            compared: Some((5, 0)),
+            next_search: Instant::now(),
+        };
+        bucket.delete(MANIFESTS, &[numbered(5)]).await.unwrap();
+        bucket
+            .create_manifest(&manifest(5, 5, &[95]))
+            .await
+            .unwrap();
+        assert_eq!(source.advance().await.unwrap().point.moment.time, 95);
     }
 }

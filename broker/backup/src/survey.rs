@@ -115,10 +115,12 @@ impl Survey {
             while let Some((number, manifest)) = manifests.try_next().await? {
                 walk.add(number, manifest, &mut parts).await?;
             }
-            if let Some((written, last)) = written.zip(walk.previous.as_ref())
-                && written.is_after(&last.end)
-            {
-                walk.lose_manifest(last.number + 1);
+            if let Some((written, last)) = written.zip(walk.previous.as_ref()) {
+                if let Err(damaged) = written.check_history(&last.end) {
+                    walk.break_chain(damaged.0);
+                } else if written.is_after(&last.end) {
+                    walk.lose_manifest(last.number + 1);
+                }
             }
             let Timeline { period, gaps, .. } = walk.timeline.finish();
             // Objects that the maintenance has deleted meanwhile look like damage.
@@ -262,13 +264,16 @@ impl Walk {
             self.lose_manifest(number);
             return Ok(());
         };
-        match &self.previous {
-            Some(previous) if previous.number + 1 < number => {
-                self.lose_manifest(previous.number + 1)
+        if let Some(previous) = &self.previous {
+            if previous.number + 1 < number {
+                self.lose_manifest(previous.number + 1);
+            } else if let Err(damaged) = manifest.check_start(&previous.end) {
+                self.break_chain(damaged.0);
+            } else if manifest.follows_gap {
+                self.timeline.interrupt(FOLLOWS_GAP, false);
+            } else if manifest.follows_restart {
+                self.timeline.interrupt(FOLLOWS_RESTART, false);
             }
-            Some(_) if manifest.follows_gap => self.timeline.interrupt(FOLLOWS_GAP, false),
-            Some(_) if manifest.follows_restart => self.timeline.interrupt(FOLLOWS_RESTART, false),
-            _ => {}
         }
         // The maintenance may have deleted the base of the oldest manifests.
         if self.has_base {
@@ -328,7 +333,11 @@ impl Walk {
     }
 
     fn lose_manifest(&mut self, number: u64) {
-        let reason = format!("manifest {number} is missing or damaged");
+        self.break_chain(format!("manifest {number} is missing or damaged"));
+    }
+
+    /// Notes that no moment can be restored until the next base.
+    fn break_chain(&mut self, reason: String) {
         self.timeline.interrupt(&reason, true);
         self.fault.get_or_insert(reason);
     }
@@ -405,7 +414,7 @@ mod tests {
     use crate::bucket::{MANIFESTS, numbered};
     use crate::catalog::RestorePoint;
     use crate::catalog::tests::empty_bucket;
-    use crate::manifest::tests::manifest;
+    use crate::manifest::tests::{manifest, moment};
     use crate::manifest::{Contents, StoredFile};
 
     /// Writes eight manifests with two moments each, and a part for each moment.
@@ -429,6 +438,8 @@ mod tests {
             let mut next = manifest(number, base, &times[usize::from(is_fresh)..]);
             next.follows_gap = is_fresh && number > 1;
             next.follows_restart = random.once_in(4);
+            let has_other_history = random.once_in(12);
+            next.start = Some(moment(number * 8 - 8 + u64::from(has_other_history)));
             if is_fresh {
                 contents = Contents::default();
                 contents.segments.insert(0, file);

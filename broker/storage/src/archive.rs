@@ -9,14 +9,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::checkpoint::{self, CheckpointReader, FILE_NAME, Head, UNFINISHED_NAME};
-use crate::disk::Disk;
+use crate::disk::{Disk, Files};
 use crate::error::{LogError, OpenError};
 use crate::log_files::LogFile;
 use crate::reader::{LogReader, ReadError};
 use crate::recovery::{read_header, repair_header, sequence_numbers};
 use crate::retention::Retention;
 use crate::segment::{
-    Kind, LogEnd, LogPoint, Position, SEGMENT_HEADER_LEN, SegmentHeader, SegmentReader,
+    Kind, LogEnd, LogPoint, Position, SEGMENT_HEADER_LEN, Segment, SegmentHeader, SegmentReader,
 };
 
 /// The files from which a log would be opened now. Holding this value does not keep any segment.
@@ -126,20 +126,37 @@ impl<D: Disk> Retention<D> {
         let Some(segment) = self.directory().segment(end.segment) else {
             return Ok(None);
         };
-        let mut reader = SegmentReader::new(&self.directory().disk, &segment);
-        let mut digest = crc32c::crc32c(&segment.epoch.to_le_bytes());
-        let mut offset = SEGMENT_HEADER_LEN;
-        while offset < end.offset
-            && let Some(header) = reader.header(offset)?
-        {
-            // The header's own checksum includes `synced_upto`, which differs between nodes.
-            for field in [header.id.term, header.id.index, header.crc_payload.into()] {
-                digest = crc32c::crc32c_append(digest, &field.to_le_bytes());
-            }
-            offset += header.record_len() as u32;
-        }
-        Ok(Some(digest))
+        digest_of_segment(&self.directory().disk, &segment, end.offset).map(Some)
     }
+}
+
+/// Like [`Retention::digest`], for the files of a log that is not open.
+///
+/// # Errors
+/// The segment is missing or cannot be read, or its header is damaged.
+pub fn digest<F: Files>(files: &F, end: LogPoint) -> Result<u32, OpenError> {
+    let (header, file) = read_header(files, end.segment)?;
+    digest_of_segment(files, &Segment::new(&header, file), end.offset)
+}
+
+fn digest_of_segment<F: Files>(
+    files: &F,
+    segment: &Segment<F::File>,
+    end: u32,
+) -> Result<u32, OpenError> {
+    let mut reader = SegmentReader::new(files, segment);
+    let mut digest = crc32c::crc32c(&segment.epoch.to_le_bytes());
+    let mut offset = SEGMENT_HEADER_LEN;
+    while offset < end
+        && let Some(header) = reader.header(offset)?
+    {
+        // The header's own checksum includes `synced_upto`, which differs between nodes.
+        for field in [header.id.term, header.id.index, header.crc_payload.into()] {
+            digest = crc32c::crc32c_append(digest, &field.to_le_bytes());
+        }
+        offset += header.record_len() as u32;
+    }
+    Ok(digest)
 }
 
 /// Gives the files of a log that is not open to another cluster. Call it again after a crash.

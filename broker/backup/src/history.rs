@@ -1,0 +1,138 @@
+//! Decides whether a backup continues the records that a restore or a standby has downloaded.
+//!
+//! Neither the cluster id nor the ids of records show this. If the writer's volume and the bucket both return to a snapshot, the
+//! writer cannot notice it, and gives the same ids to other records.
+
+use serde::{Deserialize, Serialize};
+use warren_platform::blocking;
+
+use crate::bucket::Bucket;
+use crate::catalog::RestorePoint;
+use crate::manifest::Moment;
+use crate::stored_log::StoredLog;
+
+/// A downloaded moment, with the fields of its manifest that identify its history.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Downloaded {
+    pub(crate) moment: Moment,
+    #[serde(default)]
+    number: u64,
+    #[serde(default)]
+    process: u64,
+    digest: Option<u32>,
+}
+
+/// The relation of a moment in the backup to a downloaded one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Relation {
+    /// Its log has had all downloaded records.
+    Continues,
+    /// It has fewer records.
+    Shorter,
+    /// It has other records in the place of the downloaded ones.
+    Diverged,
+    /// The backup has no object left that could be compared.
+    Unknown,
+}
+
+impl Downloaded {
+    pub(crate) fn of(point: &RestorePoint) -> Self {
+        let manifest = &point.manifest;
+        let is_end = point.moment == manifest.end;
+        Self {
+            moment: point.moment,
+            number: manifest.number,
+            process: manifest.process,
+            digest: if is_end { manifest.digest } else { None },
+        }
+    }
+
+    /// Returns the relation of `point` to this moment. Downloads at most two manifests and one segment.
+    pub(crate) async fn compare(
+        &self,
+        bucket: &Bucket,
+        point: &RestorePoint,
+    ) -> anyhow::Result<Relation> {
+        if point.moment.index < self.moment.index {
+            return Ok(Relation::Shorter);
+        }
+        if point.moment == self.moment || point.manifest.start == Some(self.moment) {
+            return Ok(Relation::Continues);
+        }
+        // Each of these can mislead alone. The copy of a bucket can keep the manifests of an abandoned history, and the
+        // snapshot of a virtual machine can include a process.
+        let is_in_chain = self.is_in_chain(bucket, point).await?;
+        let is_same_process = self.process == point.manifest.process;
+        if is_in_chain && is_same_process {
+            return Ok(Relation::Continues);
+        }
+        if let Some(own) = self.digest
+            && point.contents.segments.contains_key(&self.moment.segment)
+        {
+            let is_same = own == self.stored_digest(bucket, point).await?;
+            return Ok(if is_same {
+                Relation::Continues
+            } else {
+                Relation::Diverged
+            });
+        }
+        if is_in_chain || is_same_process {
+            return Ok(Relation::Continues);
+        }
+        Ok(Relation::Unknown)
+    }
+
+    /// Returns whether the manifests before `point` lead through this moment.
+    async fn is_in_chain(&self, bucket: &Bucket, point: &RestorePoint) -> anyhow::Result<bool> {
+        if point.manifest.number <= self.number {
+            return Ok(false);
+        }
+        if let Some(next) = bucket.intact_manifest(self.number + 1).await? {
+            return Ok(next.start == Some(self.moment));
+        }
+        let own = bucket.intact_manifest(self.number).await?;
+        Ok(own.is_some_and(|own| own.end == self.moment))
+    }
+
+    /// Returns the digest that the files of `point` have at this moment's place in the log.
+    async fn stored_digest(&self, bucket: &Bucket, point: &RestorePoint) -> anyhow::Result<u32> {
+        let files = StoredLog::new(bucket, point.clone());
+        let end = self.moment.point();
+        let digest = move || {
+            warren_storage::digest(&files, end).map_err(|error| files.explain(error.into()))
+        };
+        blocking::run(digest).await?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::tests::empty_bucket;
+    use crate::manifest::Manifest;
+    use crate::manifest::tests::{manifest, moment};
+
+    #[tokio::test]
+    async fn backup_without_the_last_segment_needs_the_next_manifest_or_the_same_process() {
+        for (start, process, expected) in [
+            (10, 1, Relation::Continues),
+            (9, 0, Relation::Continues),
+            (9, 1, Relation::Unknown),
+        ] {
+            let (_directory, bucket) = empty_bucket();
+            let own = RestorePoint::at_base(&bucket, manifest(1, 1, &[10])).unwrap();
+            let next = Manifest {
+                start: Some(moment(start)),
+                ..manifest(2, 1, &[20])
+            };
+            bucket.create_manifest(&next).await.unwrap();
+            let last = Manifest {
+                process,
+                ..manifest(3, 3, &[30])
+            };
+            let point = RestorePoint::at_base(&bucket, last).unwrap();
+            let relation = Downloaded::of(&own).compare(&bucket, &point).await.unwrap();
+            assert_eq!(relation, expected);
+        }
+    }
+}
