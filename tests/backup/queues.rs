@@ -326,3 +326,42 @@ fn restore_uploads_its_moment_and_lists_the_bindings_that_it_omits() -> Result<(
     assert_eq!(take_messages(broker.address, "orders")?, numbers(0..10));
     Ok(())
 }
+
+#[test]
+fn dead_letter_queue_of_another_queue_does_not_replace_a_lost_one() -> Result<()> {
+    let store = Store::in_directory()?;
+    let node = Node::start(&store.backup())?;
+    let broker = &node.broker;
+    let policy =
+        json!({"pattern": "^orders$", "definition": {"dead-letter-exchange": "amq.direct"}});
+    call(broker, "PUT", "/api/policies/%2F/route", &policy)?;
+    for key in ["orders", "billing"] {
+        call(
+            broker,
+            "PUT",
+            &format!("/api/queues/%2F/{key}.failed"),
+            &json!({"durable": true}),
+        )?;
+        let binding = format!("/api/bindings/%2F/e/amq.direct/q/{key}.failed");
+        call(broker, "POST", &binding, &json!({"routing_key": key}))?;
+    }
+    publish(broker, 0..10)?;
+    let before = archived(broker)?;
+    for queue in ["orders", "orders.failed"] {
+        call(
+            broker,
+            "DELETE",
+            &format!("/api/queues/%2F/{queue}"),
+            &json!({}),
+        )?;
+    }
+    let command = ["restore-queue", "orders"];
+    assert_fails(
+        restore(&node, &before, &command),
+        "route to 'orders.failed'",
+    );
+    restore(&node, &before, &["restore-queue", "orders.failed"])?;
+    restore(&node, &before, &command)?;
+    assert_eq!(take_messages(broker.address, "orders")?, numbers(0..10));
+    Ok(())
+}

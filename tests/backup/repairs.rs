@@ -269,6 +269,7 @@ fn records_that_are_damaged_before_their_upload_are_reported() -> Result<()> {
     let node = Node::start(&(store.section("backup", "destination") + "interval_seconds = 3600"))?;
     wait_for(&node.broker, |it| it["backup"]["state"] == "archiving")?;
     publish(&node.broker, 0..50)?;
+    publish(&node.broker, 50..51)?;
     damage_message(&node.directory.path().join("log"), 30)?;
     assert_fails(node.run(&["full-copy"]), "damaged records");
     assert_fails(node.run(&["demote"]), "damaged records");
@@ -276,6 +277,15 @@ fn records_that_are_damaged_before_their_upload_are_reported() -> Result<()> {
     let gaps = store.run("list", &[])?["gaps"].to_string();
     assert!(gaps.contains("on the writer's disk"), "{gaps}");
     assert_fails(store.restore(None), "damaged records");
+
+    let before = archived(&node.broker)?;
+    let time = before["latest"].as_str().context("a time")?;
+    Publisher::connect(node.broker.address)?
+        .connection
+        .purge_queue("orders")?;
+    node.run(&["restore-queue", "orders", "--time", time, "--accept-loss"])?;
+    let found = take_messages(node.broker.address, "orders")?;
+    assert!(!found.contains(&30) && found.contains(&50), "{found:?}");
     Ok(())
 }
 
@@ -294,4 +304,62 @@ fn demoted_broker_fills_an_emptied_destination_again() -> Result<()> {
         it["restored"]["takeover"] == "planned"
     })
     .map(drop)
+}
+
+#[test]
+fn full_copy_does_not_upload_a_damaged_checkpoint() -> Result<()> {
+    let store = Store::in_directory()?;
+    let node = with_several_parts(&store)?;
+    let log = node.directory.path().join("log");
+    wait_until(HANG, || {
+        Ok(log.join("checkpoint").exists() && log.join("checkpoint.copy").exists())
+    })?;
+    flip_bit(&log.join("checkpoint"))?;
+    node.run(&["full-copy"])?;
+    assert_eq!(store.messages("orders")?, numbers(0..200));
+    Ok(())
+}
+
+#[test]
+fn verification_marks_each_damaged_part_despite_a_time_in_the_future() -> Result<()> {
+    let store = Store::in_directory()?;
+    let node = with_backup(&store, &store.backup())?;
+    let parts = store.objects("parts")?;
+    node.run(&["full-copy"])?;
+    flip_bit(&parts[0])?;
+    flip_bit(&parts[1])?;
+    fs::create_dir(store.path("verified"))?;
+    fs::write(store.path("verified/00000099000000000000"), "")?;
+    let node = node.restart(&format!("{}verify_seconds = 3600", store.backup()))?;
+    wait_for(&node.broker, |it| it["backup"]["last_verified"].is_string())?;
+    flip_bit(&parts[0])?;
+    let gaps = store.run("list", &[])?["gaps"].to_string();
+    assert!(gaps.contains("does not match its checksum"), "{gaps}");
+    Ok(())
+}
+
+#[test]
+fn manifests_that_are_lost_while_the_broker_is_stopped_are_a_gap() -> Result<()> {
+    for kept in [0, 1] {
+        let store = Store::in_directory()?;
+        let node = with_backup(&store, &store.backup())?;
+        // Only the heartbeat shows the loss, and it follows the manifests with a delay.
+        let latest = archived(&node.broker)?["latest"].take();
+        wait_until(HANG, || {
+            Ok(store.run("list", &[])?["last_heartbeat"].as_str() > latest.as_str())
+        })?;
+        node.broker.stop()?;
+        assert!(store.run("list", &[])?["missing_until"].is_null());
+        store.objects("manifests")?[kept..]
+            .iter()
+            .try_for_each(fs::remove_file)?;
+        if kept > 0 {
+            assert!(store.run("list", &[])?["missing_until"].is_string());
+        }
+        let node = Node::start_on(node.directory, &store.backup())?;
+        node.broker
+            .wait_for_metric("warren_backup_gaps_total", |gaps| gaps == 1.0)?;
+        wait_for_repair(&store)?;
+    }
+    Ok(())
 }

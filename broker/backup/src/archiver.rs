@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{info, warn};
@@ -25,7 +25,7 @@ use warren_storage::{FileDisk, ReadError, RecoveryFiles, Retention};
 
 use crate::bucket::Bucket;
 use crate::catalog::{RestorePoint, last_intact, last_number};
-use crate::heartbeat::Heartbeat;
+use crate::heartbeat::{Heartbeat, Written};
 use crate::location::Location;
 use crate::maintenance::{find_missing_objects, maintain};
 use crate::manifest::{Contents, Damaged, FORMAT, MANIFESTS_PER_BASE, Manifest, Moment, Segments};
@@ -218,7 +218,7 @@ impl Archiver {
             return Ok(());
         }
         let copy = copy.get_or_insert(FullCopy {
-            began: wall_clock_ms(),
+            began: self.backup.full_copy_time(),
             number: last.number + 1,
             has_segments: false,
         });
@@ -284,8 +284,9 @@ impl Archiver {
 
     /// Reads the end of the backup, and checks that this log continues it.
     async fn read_progress(&self, bucket: &Bucket) -> anyhow::Result<Progress> {
+        let written = Written::read(bucket).await?;
         let Some(number) = last_number(bucket).await? else {
-            self.backup.set_empty();
+            self.backup.set_empty(written.is_some());
             bucket.check_conditional_writes().await?;
             self.parameters.set_diverged_from(None).await?;
             return Ok(Progress::default());
@@ -299,7 +300,9 @@ impl Archiver {
             self.backup.continues(&last, None);
             return std::future::pending().await;
         }
-        let has_lost_end = last.number < number || self.backup.had_records_after(&last.end);
+        let has_lost_end = last.number < number
+            || self.backup.had_records_after(&last.end)
+            || written.is_some_and(|written| written.is_after(&last.end));
         let continues = self.continues(&last).await?;
         self.backup.set_accepted();
         if !continues || has_lost_end {
@@ -388,7 +391,7 @@ impl Archiver {
                     && !bucket.has_manifest(last.number + 1).await?);
             }
         }
-        let files = self.log.recovery_files()?;
+        let files = self.recovery_files(&progress.staged)?;
         let end = self.moment_after_checkpoint().await;
         let manifest = self.upload(bucket, progress, files, end).await?;
         // Without this check, an archiver that was idle for long could write a number that the maintenance has deleted.
@@ -404,6 +407,21 @@ impl Archiver {
         self.report(&manifest, progress);
         progress.finish(manifest);
         Ok(true)
+    }
+
+    /// Returns the files of the log. Verifies a checkpoint that `staged` lacks, because no restore gets past a damaged one.
+    fn recovery_files(&self, staged: &Contents) -> anyhow::Result<RecoveryFiles<FileDisk>> {
+        if let Ok(files) = self.log.recovery_files()
+            && staged.checkpoint.as_ref().map(|stored| stored.id) == checkpoint_id(&files)
+        {
+            return Ok(files);
+        }
+        ensure!(
+            self.log.check_checkpoint()?,
+            "the checkpoint on this node's disk is damaged. The backup continues with the next checkpoint"
+        );
+        // The check may have replaced the file by its second copy.
+        Ok(self.log.recovery_files()?)
     }
 
     /// Writes the end of a new manifest to the heartbeat.

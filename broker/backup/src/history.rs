@@ -1,7 +1,7 @@
 //! Decides whether a backup continues the records that a restore or a standby has downloaded.
 //!
 //! Neither the cluster id nor the ids of records show this. If the writer's volume and the bucket both return to a snapshot, the
-//! writer cannot notice it, and gives the same ids to other records.
+//! writer cannot notice it, and can give the same ids to other records.
 
 use serde::{Deserialize, Serialize};
 use warren_platform::blocking;

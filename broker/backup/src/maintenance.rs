@@ -257,10 +257,12 @@ async fn verify_if_due(backup: &Backup, period: Duration) -> anyhow::Result<Dura
     // There is usually one such object. Each verification deletes those that it has listed.
     let listed = bucket.list(VERIFIED).take(DELETED_AT_ONCE);
     let earlier: Vec<_> = listed.try_collect().await?;
-    if let Some(last) = earlier.iter().map(|object| object.number).max() {
+    // A time in the future comes from a wrong clock, and must not suspend the verifications.
+    if let Some(last) = earlier.iter().map(|object| object.number).max()
+        && let Some(age) = wall_clock_ms().checked_sub(last)
+    {
         backup.set_verified(last);
-        let age = Duration::from_millis(wall_clock_ms().saturating_sub(last));
-        if let Some(rest) = period.checked_sub(age) {
+        if let Some(rest) = period.checked_sub(Duration::from_millis(age)) {
             return Ok(rest);
         }
     }

@@ -11,7 +11,7 @@ use warren_platform::wall_clock::rfc3339;
 use crate::bucket::{Bucket, PARTS};
 use crate::catalog::{Catalog, RestorePoint};
 use crate::heartbeat::Written;
-use crate::manifest::{Contents, Damaged, Manifest, Part};
+use crate::manifest::{Contents, DAMAGED_RECORDS, Damaged, Manifest, Part};
 
 /// Maximum number of manifests by which a restore goes back to find an intact end.
 const STEPS_MAX: usize = 256;
@@ -58,6 +58,9 @@ pub(crate) async fn find(
                 let queues =
                     "any queue that only these objects declare, also with its later messages";
                 salvage.losses.push(queues.to_owned());
+            }
+            if point.contents.has_damaged_records() {
+                salvage.losses.push(DAMAGED_RECORDS.to_owned());
             }
             if wanted != Some(point.moment.time) {
                 salvage

@@ -66,6 +66,8 @@ struct State {
     damaged: Option<u64>,
     /// The last moment in the bucket, if this log continues it.
     archived: Option<Moment>,
+    /// True if the destination is known to have no manifest.
+    is_empty: bool,
     last_success: Option<u64>,
     last_failure: Option<(u64, String)>,
     /// The first failure since the last success.
@@ -134,12 +136,22 @@ impl Backup {
 
     /// Requests a full copy. Returns the time in RFC 3339 that `last_full_copy` in the status reaches when it is complete.
     pub fn request_full_copy(&self) -> String {
-        let now = wall_clock_ms();
-        self.state.send_modify(|state| state.copy_requested = now);
+        let mut now = wall_clock_ms();
+        self.state.send_modify(|state| {
+            // The last copy may have the time of a clock that was ahead.
+            let last = state.copied.unwrap_or_default().max(state.copy_requested);
+            now = now.max(last.saturating_add(1));
+            state.copy_requested = now;
+        });
         // The administrator may have recovered objects.
         self.has_new_gaps.notify_one();
         self.urgent.notify_one();
         rfc3339(now)
+    }
+
+    /// Returns the time of a full copy that begins now. It satisfies all requests so far.
+    pub(crate) fn full_copy_time(&self) -> u64 {
+        wall_clock_ms().max(self.state.borrow().copy_requested)
     }
 
     /// Returns whether a full copy should follow the one that began at `copied`.
@@ -267,13 +279,15 @@ impl Backup {
         archived.is_some_and(|archived| archived.index > moment.index)
     }
 
-    /// Reports that the destination has no manifest.
-    pub(crate) fn set_empty(&self) {
+    /// Reports that the destination has no manifest. `had_manifests`: its heartbeat names one.
+    pub(crate) fn set_empty(&self, had_manifests: bool) {
         self.state.send_modify(|state| {
-            if state.archived.take().is_some() {
+            let had_manifests = state.archived.take().is_some() || had_manifests;
+            if had_manifests && !state.is_empty {
                 self.metrics.backup.gaps.inc();
                 warn!("the destination of the backup was emptied, so earlier moments are lost; beginning a new backup");
             }
+            state.is_empty = true;
             state.earliest = None;
             state.token = None;
             state.damaged = None;
@@ -333,6 +347,7 @@ impl Backup {
                 Kept::After(end.index)
             });
             state.archived = Some(end);
+            state.is_empty = false;
             state.is_accepted = true;
             state.copied = Some(manifest.copied);
             state.token = token;

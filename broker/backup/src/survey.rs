@@ -10,7 +10,7 @@ use warren_platform::wall_clock::rfc3339;
 
 use crate::bucket::{Bucket, DAMAGED, PARTS};
 use crate::catalog::{Catalog, FOLLOWS_GAP, FOLLOWS_RESTART};
-use crate::heartbeat::Written;
+use crate::heartbeat::{Beat, Written};
 use crate::location::Location;
 use crate::manifest::{DAMAGED_RECORDS, Manifest, Moment, Part};
 
@@ -28,6 +28,10 @@ pub struct Summary {
     pub earliest: Option<String>,
     /// The latest moment that can be restored, in RFC 3339.
     pub latest: Option<String>,
+    /// The time of the writer's last heartbeat, in RFC 3339.
+    pub last_heartbeat: Option<String>,
+    /// The time of the writer's last change by this heartbeat, in RFC 3339. `None`: the backup has this change.
+    pub missing_until: Option<String>,
     /// Length of all objects in bytes.
     pub bytes: u64,
     /// The token for a standby, if the cluster is demoted.
@@ -81,8 +85,20 @@ pub(crate) struct Survey {
 /// # Errors
 /// There is no backup, or it cannot be read.
 pub async fn list(location: &Location) -> anyhow::Result<Summary> {
-    let survey = Survey::of(&Bucket::open(location)?, Depth::Listing).await?;
+    let bucket = Bucket::open(location)?;
+    let beat = Beat::read(&bucket).await?;
+    let survey = Survey::of(&bucket, Depth::Listing).await?;
+    let mut missing_until = None;
+    // The records after a demotion contain no messages.
+    if survey.last.demotion.is_none()
+        && let Some(committed) = beat.and_then(|beat| beat.committed)
+        && committed.is_after(&survey.last.end)
+    {
+        missing_until = Some(rfc3339(committed.time));
+    }
     Ok(Summary {
+        last_heartbeat: beat.map(|beat| rfc3339(beat.time)),
+        missing_until,
         earliest: survey.period.map(|(first, _)| rfc3339(first)),
         latest: survey.period.map(|(_, last)| rfc3339(last)),
         bytes: survey.bytes,
@@ -321,8 +337,9 @@ impl Walk {
 
     async fn check(&mut self, part: &Part, parts: &mut Parts<'_>) -> anyhow::Result<()> {
         self.has_damaged_records |= part.has_damaged_records;
-        if self.fault.is_none() {
-            self.fault = parts.fault(part).await?;
+        // A part behind the first damaged one needs its mark, too. An administrator may recover only the first one.
+        if let Some(fault) = parts.fault(part).await? {
+            self.fault.get_or_insert(fault);
         }
         Ok(())
     }

@@ -91,10 +91,11 @@ impl Topology {
         queues
     }
 
-    /// Returns whether the dead letters of a queue can reach another one. Ignores the keys of bindings.
-    pub fn has_dead_letter_route(&self, queue: &QueueRecord) -> bool {
+    /// Returns the names of the next queues that the dead letters of a queue can reach. Ignores the keys of bindings.
+    pub fn dead_letter_queues(&self, queue: &QueueRecord) -> BTreeSet<Arc<str>> {
+        let mut names = BTreeSet::new();
         let Some(vhost) = self.vhost(&queue.vhost) else {
-            return false;
+            return names;
         };
         let mut seen = BTreeSet::new();
         let mut pending = Vec::from_iter(self.next_step(queue));
@@ -103,13 +104,14 @@ impl Topology {
                 continue;
             }
             match step {
-                Step::AnyQueue => return true,
-                Step::Queue(name) if vhost.queue(&name).is_some() => return true,
-                Step::Queue(_) => {}
+                Step::AnyQueue => names.extend(vhost.queues().map(|next| Arc::clone(&next.name))),
+                Step::Queue(name) => {
+                    names.extend(vhost.queue(&name).map(|next| Arc::clone(&next.name)))
+                }
                 Step::Exchange(name) => self.add_destinations(&name, vhost, &mut pending),
             }
         }
-        false
+        names
     }
 
     /// Returns a copy in which no name and no binding leads to the `closed` queues. Their dead letters still find their routes.

@@ -285,18 +285,23 @@ impl Restore {
     ) -> anyhow::Result<()> {
         let topology = self.handles.topology.load_full();
         for queue in queues {
-            if stored.messages(queue).next().is_none()
-                || !stored.topology().has_dead_letter_route(queue)
-            {
+            let Some(current) = topology.queue(&queue.vhost, &queue.name) else {
+                continue;
+            };
+            if stored.messages(queue).next().is_none() {
                 continue;
             }
-            let current = topology.queue(&queue.vhost, &queue.name);
-            ensure!(
-                current.is_none_or(|current| topology.has_dead_letter_route(current)),
-                "queue '{}' has lost its dead-letter route, so it would drop the messages that expire or are rejected. \
-                 Create its policy or Queue, its dead-letter exchange and the next queue again, or add --accept-loss",
-                queue.name
-            );
+            let before = stored.topology().dead_letter_queues(queue);
+            if let Some(lost) = before
+                .difference(&topology.dead_letter_queues(current))
+                .next()
+            {
+                bail!(
+                    "queue '{}' has lost its dead-letter route to '{lost}', so it may drop the messages that expire or are \
+                     rejected. Create its policy or Queue, its dead-letter exchange, and that queue with its binding again, or add --accept-loss",
+                    queue.name
+                );
+            }
         }
         Ok(())
     }
