@@ -136,3 +136,39 @@ fn standby_follows_a_writer_that_rebuilds_its_backup() -> Result<()> {
     assert_eq!(served, numbers(0..30));
     Ok(())
 }
+
+#[test]
+fn standby_follows_several_successors_of_its_writer_but_no_other_cluster() -> Result<()> {
+    let store = Store::in_directory()?;
+    let writing = format!("{}if_exists = \"restore\"", store.backup());
+    let following = format!("{}standby = true\n", store.source());
+    let mut writer = Node::start(&writing)?;
+    let standby = Node::start(&following)?;
+    publish(&writer.broker, 0..10)?;
+    wait_until_current(&standby, &writer)?;
+    standby.broker.kill()?;
+    for first in [10, 20] {
+        writer.broker.stop()?;
+        writer = Node::start(&writing)?;
+        archived(&writer.broker)?;
+        publish(&writer.broker, first..first + 10)?;
+    }
+    let standby = Node::start_on(standby.directory, &following)?;
+    wait_until_current(&standby, &writer)?;
+
+    writer.broker.kill()?;
+    fs::remove_dir_all(store.path(""))?;
+    let other = Node::start(&writing)?;
+    for number in 100..200 {
+        publish(&other.broker, number..number + 1)?;
+    }
+    archived(&other.broker)?;
+    wait_for_reason(&standby, "another cluster")?;
+    let standby = standby.restart(&format!("{following}accept_loss = true"))?;
+    wait_for(&standby.broker, |state| state["restored"].is_object())?;
+    assert_eq!(
+        take_messages(standby.broker.address, "orders")?,
+        numbers(0..30)
+    );
+    Ok(())
+}

@@ -363,3 +363,15 @@ fn manifests_that_are_lost_while_the_broker_is_stopped_are_a_gap() -> Result<()>
     }
     Ok(())
 }
+
+#[test]
+fn heartbeat_names_the_changes_whose_parts_the_store_refuses() -> Result<()> {
+    let store = Store::in_directory()?;
+    let node = with_backup(&store, &store.backup())?;
+    fs::rename(store.path("parts"), store.path("removed"))?;
+    fs::write(store.path("parts"), "not a directory")?;
+    publish(&node.broker, 30..40)?;
+    wait_until(HANG, || {
+        Ok(store.run("list", &[])?["missing_until"].is_string())
+    })
+}

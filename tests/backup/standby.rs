@@ -234,11 +234,13 @@ fn standby_reports_a_copy_of_the_bucket_that_gets_only_heartbeats() -> Result<()
 fn standby_does_not_take_over_beside_a_backup_at_its_own_destination() -> Result<()> {
     let east = Store::in_directory()?;
     let west = Store::in_directory()?;
-    let token = Node::start(&east.backup())?.run(&["demote"])?;
+    let primary = Node::start(&east.backup())?;
+    archived(&primary.broker)?;
     archived(&Node::start(&west.backup())?.broker)?;
     let following = format!("{}{}standby = true\n", west.backup(), east.source());
     let standby = Node::start(&following)?;
     wait_for_reason(&standby, "own destination")?;
+    let token = primary.run(&["demote"])?;
     let standby = standby.restart(&format!("{following}promotion_token = {token:?}"))?;
     wait_for_reason(&standby, "own destination")
 }
@@ -290,4 +292,21 @@ fn forced_standby_gets_the_moments_before_a_damaged_object() -> Result<()> {
         numbers(0..10)
     );
     Ok(())
+}
+
+#[test]
+fn forced_standby_does_not_take_over_beside_a_later_backup_at_its_own_destination() -> Result<()> {
+    let east = Store::in_directory()?;
+    let west = Store::in_directory()?;
+    let primary = Node::start(&east.backup())?;
+    let following = format!("{}{}standby = true\n", west.backup(), east.source());
+    let unusable = west.url.trim_start_matches("file://");
+    fs::write(unusable, "not a directory")?;
+    let standby = Node::start(&following)?;
+    wait_for_reason(&standby, "would have no backup after its promotion")?;
+    primary.broker.kill()?;
+    fs::remove_file(unusable)?;
+    archived(&Node::start(&west.backup())?.broker)?;
+    let standby = standby.restart(&format!("{following}accept_loss = true"))?;
+    wait_for_reason(&standby, "has a backup up to")
 }

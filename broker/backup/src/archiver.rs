@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 use warren_config::BackupConfig;
 use warren_node::alarms::memory_limit::process_memory_limit;
@@ -155,7 +155,12 @@ impl Archiver {
                 Err(error) => {
                     let is_refused = error.is::<Refusal>();
                     self.backup.failed(&error, is_refused);
-                    self.bucket = None;
+                    // A store can refuse parts and accept the heartbeat, which shows readers the missing changes.
+                    if let Some(bucket) = self.bucket.take()
+                        && self.backup.is_accepted()
+                    {
+                        let _ = timeout(RETRY_DELAY, self.beat(&bucket)).await;
+                    }
                     sleep(if is_refused {
                         REFUSAL_DELAY
                     } else {
@@ -194,10 +199,13 @@ impl Archiver {
             uploaded = uploads => uploaded?,
             () = beats => {}
         }
+        self.beat(&bucket).await
+    }
+
+    async fn beat(&self, bucket: &Bucket) -> anyhow::Result<()> {
+        let mut heartbeat = self.heartbeat.lock().await;
         heartbeat
-            .lock()
-            .await
-            .write_if_due(&bucket, &backup.note_moment())
+            .write_if_due(bucket, &self.backup.note_moment())
             .await
     }
 
@@ -512,7 +520,6 @@ impl Archiver {
             format: FORMAT,
             release: env!("CARGO_PKG_VERSION").to_owned(),
             cluster: self.backup.cluster.clone(),
-            predecessor: last.and_then(|last| last.predecessor_of(&self.backup.cluster)),
             process: self.process,
             number,
             base: number,

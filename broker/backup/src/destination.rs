@@ -26,6 +26,8 @@ pub(crate) struct Destination {
     config: BackupConfig,
     /// The section `[restore]`. This backup must not replace the moment that it asks for.
     restore: Option<RestoreConfig>,
+    /// True if the node would create a cluster, whose other nodes may still run.
+    has_peers: bool,
     watch: WriterWatch,
 }
 
@@ -41,10 +43,15 @@ pub(crate) enum Finding {
 }
 
 impl Destination {
-    pub(crate) fn new(config: &BackupConfig, restore: Option<&RestoreConfig>) -> Self {
+    pub(crate) fn new(
+        config: &BackupConfig,
+        restore: Option<&RestoreConfig>,
+        has_peers: bool,
+    ) -> Self {
         Self {
             config: config.clone(),
             restore: restore.cloned(),
+            has_peers,
             watch: WriterWatch::default(),
         }
     }
@@ -123,7 +130,9 @@ impl Destination {
             return restore.time.is_some() || restore.source != self.config.destination;
         }
         // The settings of a promotion often stay for long. The broker's own backup is then newer than its source.
-        let source = last_manifest_if_readable(&Location::of_restore(restore)).await;
+        let source = last_manifest(&Location::of_restore(restore))
+            .await
+            .unwrap_or_default();
         source.is_some_and(|source| source.end.time > last.end.time)
     }
 
@@ -136,15 +145,20 @@ impl Destination {
     }
 
     fn blocked(&self, remedy: &str) -> Finding {
+        let peers = if self.has_peers {
+            ". If the other nodes still have their data, remove cluster.bootstrap instead, so that this node joins them"
+        } else {
+            ""
+        };
         Finding::Blocked(format!(
-            "this new broker serves no clients, because {} has a backup. {remedy}",
+            "this new broker serves no clients, because {} has a backup. {remedy}{peers}",
             self.config.destination
         ))
     }
 }
 
-/// Returns the last manifest of a backup, or `None` if it has none or cannot be read soon.
-pub(crate) async fn last_manifest_if_readable(location: &Location) -> Option<Manifest> {
+/// Returns the last manifest of a backup, or `None` if it has none. Fails unless the store responds soon.
+pub(crate) async fn last_manifest(location: &Location) -> anyhow::Result<Option<Manifest>> {
     let read = async {
         let bucket = Bucket::open(location)?;
         match last_number(&bucket).await? {
@@ -152,5 +166,7 @@ pub(crate) async fn last_manifest_if_readable(location: &Location) -> Option<Man
             None => Ok(None),
         }
     };
-    timeout(LOOK_TIMEOUT, catch_panic(read)).await.ok()?.ok()?
+    timeout(LOOK_TIMEOUT, catch_panic(read))
+        .await
+        .context("the store does not respond")?
 }

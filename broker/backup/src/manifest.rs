@@ -56,8 +56,6 @@ pub(crate) struct Manifest {
     pub(crate) release: String,
     /// Id of the cluster, in hexadecimal digits.
     pub(crate) cluster: String,
-    /// The lost cluster whose backup this one has restored and continues.
-    pub(crate) predecessor: Option<Predecessor>,
     /// Random id of the process that wrote the manifest.
     #[serde(default)]
     pub(crate) process: u64,
@@ -89,13 +87,6 @@ pub(crate) struct Manifest {
     pub(crate) appended: Segments,
     /// Only in a base: all files for `end`.
     pub(crate) contents: Option<Contents>,
-}
-
-/// The last record in the backup of a lost cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Predecessor {
-    pub(crate) cluster: String,
-    pub(crate) index: u64,
 }
 
 /// The end of the committed log at one time.
@@ -204,17 +195,6 @@ impl Manifest {
             self.number,
             self.number - 1
         )))
-    }
-
-    /// Returns the predecessor in the next manifest, if `cluster` writes it.
-    pub(crate) fn predecessor_of(&self, cluster: &str) -> Option<Predecessor> {
-        if self.cluster == cluster {
-            return self.predecessor.clone();
-        }
-        Some(Predecessor {
-            cluster: self.cluster.clone(),
-            index: self.end.index,
-        })
     }
 
     fn parts(&self) -> impl Iterator<Item = &Part> {
@@ -384,7 +364,6 @@ pub(crate) mod tests {
             format: FORMAT,
             release: "1.2.3".to_owned(),
             cluster: cluster_name(7),
-            predecessor: None,
             process: 0,
             number,
             base,

@@ -24,7 +24,7 @@ use warren_platform::random::random;
 use warren_platform::wall_clock::wall_clock_ms;
 
 use crate::files::{remove_if_present, replace_file};
-use crate::manifest::{Manifest, Predecessor, cluster_name};
+use crate::manifest::{Manifest, cluster_name};
 
 /// The parameter with [`Restored`].
 const RESTORED: &str = "warren_restored";
@@ -61,6 +61,13 @@ pub(crate) struct Restored {
     /// The end of the backup that this cluster continues. `None`: it needs an empty destination.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) predecessor: Option<Predecessor>,
+}
+
+/// The last record in the backup of a lost cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Predecessor {
+    pub(crate) cluster: String,
+    pub(crate) index: u64,
 }
 
 /// The reason why a cluster began with the messages of another one.

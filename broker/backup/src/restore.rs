@@ -39,8 +39,8 @@ use crate::downloaded_log::DownloadedLog;
 use crate::files::{remove_if_present, replace_file};
 use crate::history::{Downloaded, Relation};
 use crate::location::Location;
-use crate::manifest::{Manifest, Moment, Part, Predecessor, StoredFile, cluster_name};
-use crate::parameters::{Restored, Takeover};
+use crate::manifest::{Manifest, Moment, Part, StoredFile, cluster_name};
+use crate::parameters::{Predecessor, Restored, Takeover};
 use crate::salvage;
 use crate::verify::{Verified, replay};
 
@@ -182,17 +182,6 @@ impl RestoredDirectory {
         self.state.as_ref().map(|state| state.end.moment)
     }
 
-    /// Returns whether the directory has records of another cluster that the writer of `manifest` has not restored.
-    pub(crate) fn is_unrelated_to(&self, manifest: &Manifest) -> bool {
-        let Some(state) = &self.state else {
-            return false;
-        };
-        match &manifest.predecessor {
-            Some(lost) if lost.cluster == state.cluster => state.end.moment.index > lost.index,
-            _ => state.cluster != manifest.cluster,
-        }
-    }
-
     /// Returns the number of parts that were downloaded for the next moment.
     pub(crate) fn pending_parts(&self) -> usize {
         let replacement = self.replacement.as_ref();
@@ -238,13 +227,18 @@ impl RestoredDirectory {
         } else {
             state.end.compare(bucket, point).await?
         };
+        if relation == Relation::Diverged {
+            self.diverged = process;
+        }
         let cause = match relation {
             Relation::Continues => return Ok(()),
+            _ if state.cluster != point.manifest.cluster => {
+                "the source now has the backup of another cluster, which may lack messages of this standby"
+            }
             Relation::Shorter => {
                 "the backup has lost records that this standby has. Wait for the writer to upload them again, unless it has returned to a snapshot"
             }
             Relation::Diverged => {
-                self.diverged = process;
                 "the backup has other records than this standby, so its writer has returned to a snapshot"
             }
             Relation::Unknown => {

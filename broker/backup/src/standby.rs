@@ -37,7 +37,7 @@ use warren_platform::wall_clock::rfc3339;
 
 use crate::bucket::Bucket;
 use crate::catalog::RestorePoint;
-use crate::destination::{Destination, Finding, last_manifest_if_readable};
+use crate::destination::{Destination, Finding, last_manifest};
 use crate::lag::LagWatch;
 use crate::location::Location;
 use crate::manifest::{DAMAGED_RECORDS, Damaged, Manifest, Moment};
@@ -140,7 +140,7 @@ impl Standby {
         if founds
             && !is_standby
             && let Some(backup) = &config.backup
-            && let mut destination = Destination::new(backup, restore)
+            && let mut destination = Destination::new(backup, restore, config.cluster.is_some())
             && destination.examine().await != Finding::Empty
         {
             let own = RestoreConfig {
@@ -221,6 +221,11 @@ impl Standby {
             self.report(&directory);
             if self.config.standby && self.config.accept_loss {
                 self.follow_while_possible(&mut directory).await;
+                // An older backup must not delay an emergency. A later one may have the messages since an earlier promotion.
+                while let Err(error) = self.check_next_backup(directory.moment()).await {
+                    self.failed(&error);
+                    sleep(RETRY_DELAY_MAX).await;
+                }
                 break (directory, Takeover::Forced);
             }
             let takeover = tokio::select! {
@@ -311,7 +316,6 @@ impl Standby {
         let is_demoted = source.point.manifest.demotion.is_some();
         self.is_writer_demoted.store(is_demoted, Ordering::Relaxed);
         let takeover = self.takeover(&source.point.manifest)?;
-        checks.next_backup.run(self.check_next_backup()).await?;
         checks
             .volume
             .run(self.check_volume(directory, source))
@@ -325,6 +329,7 @@ impl Standby {
                 bail!("{lag}");
             }
         }
+        checks.next_backup.run(self.check_next_backup(None)).await?;
         Ok(takeover)
     }
 
@@ -367,14 +372,30 @@ impl Standby {
         }
     }
 
-    /// Fails if this broker's own destination has a backup. A store that fails does not prevent a promotion.
-    async fn check_next_backup(&self) -> anyhow::Result<()> {
-        if let Some(location) = &self.next_backup
-            && let Some(last) = last_manifest_if_readable(location).await
+    /// Fails if this broker's own destination has a backup, or one that ends `after` a moment. A store that fails is reported,
+    /// but does not prevent a promotion.
+    async fn check_next_backup(&self, after: Option<Moment>) -> anyhow::Result<()> {
+        let Some(location) = &self.next_backup else {
+            return Ok(());
+        };
+        let read = async {
+            location.create()?;
+            last_manifest(location).await
+        };
+        let last = match read.await {
+            Err(error) if self.config.is_waiting() => bail!(
+                "this broker's own destination, {}, cannot be read, so it would have no backup after its promotion: {}",
+                location.url,
+                reason(&error)
+            ),
+            last => last.unwrap_or_default(),
+        };
+        if let Some(last) = last
+            && after.is_none_or(|moment| last.end.time > moment.time)
         {
             bail!(
                 "this broker's own destination, {}, has a backup up to {}. If an earlier broker with these settings has \
-                 taken over, remove those of the standby to restore that backup. Otherwise choose an empty destination",
+                 taken over, remove those of the standby and empty its volume to restore that backup. Otherwise choose an empty destination",
                 location.url,
                 rfc3339(last.end.time)
             );
@@ -437,9 +458,7 @@ impl Standby {
         let time = directory.moment().map(|moment| moment.time);
         let number = RestorePoint::find(&bucket, time).await?.manifest.number;
         let mut point = RestorePoint::at_end(&bucket, number).await?;
-        while let Some(next) = bucket.intact_manifest(point.manifest.number + 1).await?
-            && !directory.is_unrelated_to(&next)
-        {
+        while let Some(next) = bucket.intact_manifest(point.manifest.number + 1).await? {
             point.advance(&bucket, next)?;
             directory.follow(&bucket, &point).await?;
         }
@@ -466,12 +485,6 @@ impl Standby {
             Some(source) => source.advance().await?,
             None => Source::open(&self.config, &self.reads).await?,
         };
-        if self.config.standby && directory.is_unrelated_to(&source.point.manifest) {
-            bail!(
-                "the source now has the backup of another cluster. This standby keeps its messages. To follow the other \
-                 cluster, start it with an empty volume"
-            );
-        }
         if self.config.standby {
             directory.follow(&source.bucket, &source.point).await?;
         } else {
