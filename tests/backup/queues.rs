@@ -365,3 +365,44 @@ fn dead_letter_queue_of_another_queue_does_not_replace_a_lost_one() -> Result<()
     assert_eq!(take_messages(broker.address, "orders")?, numbers(0..10));
     Ok(())
 }
+
+#[test]
+fn message_that_a_consumer_held_beyond_its_ttl_needs_a_new_one() -> Result<()> {
+    let store = Store::in_directory()?;
+    let node = Node::start(&store.backup())?;
+    let broker = &node.broker;
+    let policy = "/api/policies/%2F/short";
+    call(
+        broker,
+        "PUT",
+        policy,
+        &json!({"pattern": "orders", "definition": {"message-ttl": 200}}),
+    )?;
+    let mut consumer = Connection::with_channel(broker.address)?;
+    consumer.declare_queue("orders", true, false)?;
+    consumer.consume("orders", false, 0)?;
+    publish(broker, 0..1)?;
+    consumer.receive_message()?;
+    let deadline = now() + 1_000;
+    wait_until(HANG, || Ok(now() > deadline))?;
+    Publisher::connect(broker.address)?.publish("other", 0..1, 100)?;
+    let before = archived(broker)?;
+    for path in ["/api/queues/%2F/orders", policy] {
+        call(broker, "DELETE", path, &json!({}))?;
+    }
+
+    let command = ["restore-queue", "orders", "--renew-ttl"];
+    assert_fails(restore(&node, &before, &command[..2]), "Add --renew-ttl");
+    restore(&node, &before, &command)?;
+    assert_eq!(take_messages(broker.address, "orders")?, numbers(0..1));
+    let report = restore(
+        &node,
+        &before,
+        &["restore-queue", "orders", "--accept-loss"],
+    )?;
+    assert!(
+        report["lost"].to_string().contains("no time to live"),
+        "{report}"
+    );
+    Ok(())
+}

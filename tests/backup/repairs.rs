@@ -62,9 +62,12 @@ fn restarted_broker_continues_after_a_damaged_manifest() -> Result<()> {
 #[test]
 fn idle_broker_fills_an_emptied_destination_again() -> Result<()> {
     let store = Store::in_directory()?;
-    let _node = with_backup(&store, &store.backup())?;
+    let node = with_backup(&store, &store.backup())?;
     fs::rename(store.path("manifests"), store.path("removed"))?;
-    wait_for_repair(&store)
+    wait_for_repair(&store)?;
+    assert_fails(store.run("verify", &[]), "lost all earlier manifests");
+    let node = node.restart(&store.backup())?;
+    wait_for_problem(&node.broker, "backup_window_broken", true)
 }
 
 #[test]
@@ -374,4 +377,21 @@ fn heartbeat_names_the_changes_whose_parts_the_store_refuses() -> Result<()> {
     wait_until(HANG, || {
         Ok(store.run("list", &[])?["missing_until"].is_string())
     })
+}
+
+#[test]
+fn truncated_part_is_listed_and_replaced_without_a_verification() -> Result<()> {
+    let store = Store::in_directory()?;
+    let node = with_backup(&store, &store.backup())?;
+    node.broker.stop()?;
+    let parts = store.objects("parts")?;
+    for part in &parts {
+        let intact = fs::read(part)?;
+        fs::write(part, &intact[1..])?;
+        assert_eq!(store.run("list", &[])?["gaps"][0]["damaged"], true);
+        fs::write(part, intact)?;
+    }
+    fs::write(&parts[0], "")?;
+    let _node = Node::start_on(node.directory, &store.backup())?;
+    wait_for_repair(&store)
 }

@@ -294,10 +294,13 @@ impl Archiver {
     async fn read_progress(&self, bucket: &Bucket) -> anyhow::Result<Progress> {
         let written = Written::read(bucket).await?;
         let Some(number) = last_number(bucket).await? else {
-            self.backup.set_empty(written.is_some());
+            let has_gap = self.backup.set_empty(written.is_some());
             bucket.check_conditional_writes().await?;
             self.parameters.set_diverged_from(None).await?;
-            return Ok(Progress::default());
+            return Ok(Progress {
+                has_gap,
+                ..Progress::default()
+            });
         };
         let mut last = last_intact(bucket, number).await?;
         if self.backup.is_stopping()

@@ -247,6 +247,7 @@ impl Bucket {
             len: bytes.len() as u32,
             crc32c: crc32c::crc32c(&bytes),
             lz4: compressed.is_some(),
+            lz4_len: compressed.as_ref().map(|block| block.len() as u32),
             has_damaged_records: false,
         };
         let object = compressed.unwrap_or(bytes);

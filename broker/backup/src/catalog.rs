@@ -548,6 +548,7 @@ pub(crate) mod tests {
             len: 0,
             crc32c: 0,
             lz4: false,
+            lz4_len: None,
             has_damaged_records: false,
         };
         for number in 1..=6 {

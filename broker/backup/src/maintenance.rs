@@ -1,6 +1,6 @@
 //! Deletes the objects that no moment of the window needs, looks for damage, and verifies the backup on a schedule.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
@@ -13,7 +13,7 @@ use warren_platform::wall_clock::wall_clock_ms;
 use crate::bucket::{Bucket, DAMAGED, MANIFESTS, PARTS, VERIFIED, numbered};
 use crate::catalog::{Catalog, RestorePoint};
 use crate::location::Location;
-use crate::manifest::{Contents, Damaged, Manifest};
+use crate::manifest::{Contents, Damaged, Manifest, Part};
 use crate::status::{Backup, catch_panic, reason};
 use crate::survey::{Depth, Survey};
 use crate::verify::inspect_latest;
@@ -137,15 +137,22 @@ async fn delete_old_objects(backup: &Backup, bucket: &Bucket) -> anyhow::Result<
     Ok(window.problem)
 }
 
-/// Fails with [`Damaged`] if the end of a manifest lacks an object. Downloads no parts.
+/// Fails with [`Damaged`] if the end of a manifest lacks an object. Downloads only parts with a wrong length.
 pub(crate) async fn find_missing_objects(bucket: &Bucket, number: u64) -> anyhow::Result<()> {
     let contents = RestorePoint::at_end(bucket, number).await?.contents;
-    let mut missing: BTreeSet<&str> = contents.parts().map(|part| part.object.as_str()).collect();
+    let mut missing: BTreeMap<&str, &Part> = contents
+        .parts()
+        .map(|part| (part.object.as_str(), part))
+        .collect();
     let mut listed = bucket.list(PARTS);
-    while let Some(part) = listed.try_next().await? {
-        missing.remove(part.name.as_str());
+    while let Some(object) = listed.try_next().await? {
+        if let Some(part) = missing.remove(object.name.as_str())
+            && !part.fits_object(object.bytes)
+        {
+            bucket.part(part).await?;
+        }
     }
-    match missing.first() {
+    match missing.keys().next() {
         Some(name) => Err(Damaged(format!("the object {PARTS}/{name} is missing")).into()),
         None => Ok(()),
     }

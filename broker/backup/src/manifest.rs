@@ -65,6 +65,7 @@ pub(crate) struct Manifest {
     /// Number of the last base that shares no parts with earlier manifests.
     pub(crate) origin: u64,
     /// True if records after the previous manifest are missing. Such a manifest is a base without earlier moments.
+    /// In the first manifest, it shows that the destination has lost an earlier backup.
     pub(crate) follows_gap: bool,
     /// True if the records between the previous manifest and the first moment of this one have no times, because the
     /// broker has restarted or the leader has changed.
@@ -139,6 +140,9 @@ pub(crate) struct Part {
     pub(crate) crc32c: u32,
     /// True if the object is a block of LZ4.
     pub(crate) lz4: bool,
+    /// The length of that block in bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lz4_len: Option<u32>,
     /// True if some of the bytes were already damaged on the leader's disk.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_damaged_records: bool,
@@ -326,6 +330,16 @@ impl StoredFile {
 }
 
 impl Part {
+    /// Returns whether the intact object can have this length in bytes.
+    pub(crate) fn fits_object(&self, bytes: u64) -> bool {
+        let expected = if self.lz4 {
+            self.lz4_len
+        } else {
+            Some(self.len)
+        };
+        expected.is_none_or(|expected| u64::from(expected) == bytes)
+    }
+
     /// Returns the number of the manifest for which the part was uploaded.
     pub(crate) fn number(&self) -> u64 {
         let digits = self.object.split('-').next().unwrap_or_default();

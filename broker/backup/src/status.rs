@@ -66,8 +66,8 @@ struct State {
     damaged: Option<u64>,
     /// The last moment in the bucket, if this log continues it.
     archived: Option<Moment>,
-    /// True if the destination is known to have no manifest.
-    is_empty: bool,
+    /// True if the destination has lost all manifests, and has no new one yet.
+    is_emptied: bool,
     last_success: Option<u64>,
     last_failure: Option<(u64, String)>,
     /// The first failure since the last success.
@@ -279,19 +279,20 @@ impl Backup {
         archived.is_some_and(|archived| archived.index > moment.index)
     }
 
-    /// Reports that the destination has no manifest. `had_manifests`: its heartbeat names one.
-    pub(crate) fn set_empty(&self, had_manifests: bool) {
+    /// Reports that the destination has no manifest, and returns whether it has lost some. `had_manifests`: its heartbeat names one.
+    pub(crate) fn set_empty(&self, had_manifests: bool) -> bool {
         self.state.send_modify(|state| {
             let had_manifests = state.archived.take().is_some() || had_manifests;
-            if had_manifests && !state.is_empty {
+            if had_manifests && !state.is_emptied {
+                state.is_emptied = true;
                 self.metrics.backup.gaps.inc();
                 warn!("the destination of the backup was emptied, so earlier moments are lost; beginning a new backup");
             }
-            state.is_empty = true;
             state.earliest = None;
             state.token = None;
             state.damaged = None;
         });
+        self.state.borrow().is_emptied
     }
 
     fn report_lag(&self) {
@@ -347,7 +348,7 @@ impl Backup {
                 Kept::After(end.index)
             });
             state.archived = Some(end);
-            state.is_empty = false;
+            state.is_emptied = false;
             state.is_accepted = true;
             state.copied = Some(manifest.copied);
             state.token = token;

@@ -56,7 +56,7 @@ pub struct Gap {
 /// The check of the parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Depth {
-    /// Finds missing parts in a listing, and downloads only those that are marked as damaged.
+    /// Finds missing parts in a listing, and downloads only those that are marked as damaged or have a wrong length.
     Listing,
     /// Also downloads each part once, and finds damaged ones.
     Download,
@@ -80,7 +80,7 @@ pub(crate) struct Survey {
     pub(crate) bytes: u64,
 }
 
-/// Returns the moments that a backup can restore. It downloads only marked parts, so only a verification finds other changed ones.
+/// Returns the moments that a backup can restore. Only a verification finds all changed parts.
 ///
 /// # Errors
 /// There is no backup, or it cannot be read.
@@ -186,12 +186,20 @@ impl std::fmt::Display for Gap {
 struct Parts<'a> {
     bucket: &'a Bucket,
     depth: Depth,
-    /// Whether each part counts as intact. `None`: it needs a download.
-    known: BTreeMap<u64, Option<bool>>,
+    known: BTreeMap<u64, PartState>,
     /// Names of the damaged ones that were needed.
     damaged: BTreeSet<String>,
     /// The length of all parts in bytes.
     bytes: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PartState {
+    /// It counts as intact if this length in bytes is right.
+    Listed(u32),
+    NeedsDownload,
+    Intact,
+    Damaged,
 }
 
 impl Parts<'_> {
@@ -201,7 +209,7 @@ impl Parts<'_> {
         self.bytes = 0;
         let mut listed = self.bucket.list(PARTS);
         while let Some(part) = listed.try_next().await? {
-            // The map then needs about four times the memory of one manifest.
+            // The map then needs about six times the memory of one manifest.
             let limit = self.bucket.manifest_bytes / 4;
             ensure!(
                 (self.known.len() as u64) < limit,
@@ -209,8 +217,11 @@ impl Parts<'_> {
             );
             let key = hash(&part.name);
             let state = match self.depth {
-                Depth::Listing => Some(true),
-                Depth::Download => earlier.get(&key).copied().flatten(),
+                Depth::Listing => PartState::Listed(part.bytes.try_into().unwrap_or(u32::MAX)),
+                Depth::Download => earlier
+                    .get(&key)
+                    .copied()
+                    .unwrap_or(PartState::NeedsDownload),
             };
             self.known.insert(key, state);
             self.bytes = self.bytes.saturating_add(part.bytes);
@@ -220,7 +231,7 @@ impl Parts<'_> {
             while let Some(mark) = marks.try_next().await? {
                 if let Some(state) = self.known.get_mut(&hash(&mark.name)) {
                     // An administrator may have recovered the part since.
-                    *state = None;
+                    *state = PartState::NeedsDownload;
                 }
             }
         }
@@ -233,10 +244,19 @@ impl Parts<'_> {
         let Some(state) = self.known.get_mut(&hash(name)) else {
             return Ok(Some(format!("the object {PARTS}/{name} is missing")));
         };
-        if state.is_none() {
-            *state = Some(self.bucket.has_intact_part(part).await?);
+        let needs_download = match *state {
+            PartState::Listed(bytes) => !part.fits_object(bytes.into()),
+            other => other == PartState::NeedsDownload,
+        };
+        if needs_download {
+            let is_intact = self.bucket.has_intact_part(part).await?;
+            *state = if is_intact {
+                PartState::Intact
+            } else {
+                PartState::Damaged
+            };
         }
-        if *state != Some(false) {
+        if *state != PartState::Damaged {
             return Ok(None);
         }
         if self.damaged.len() < GAPS_MAX {
@@ -280,6 +300,10 @@ impl Walk {
             self.lose_manifest(number);
             return Ok(());
         };
+        if number == 1 && manifest.follows_gap {
+            self.timeline
+                .interrupt("the destination has lost all earlier manifests", true);
+        }
         if let Some(previous) = &self.previous {
             if previous.number + 1 < number {
                 self.lose_manifest(previous.number + 1);

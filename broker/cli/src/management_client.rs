@@ -376,7 +376,7 @@ impl Server {
                 "check the name and that --url is the management API",
             ),
             StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED => {
-                call.error(4, why, "a different object with this name exists")
+                call.error(4, why, "a different object with this name exists, or another operation is running")
             }
             StatusCode::BAD_REQUEST => call.error(1, why, "correct the input and try again"),
             status if status.is_server_error() => call.error(1, why, "see the log of the node"),

@@ -54,8 +54,11 @@ pub struct QueueRestore {
     /// Omit this number of messages, to continue an interrupted restore. Implies --append.
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     skip: u64,
+    /// Give messages their whole time to live again, instead of the rest that they had at the moment.
+    #[arg(long)]
+    renew_ttl: bool,
     /// Continue without damaged objects of the backup, and list the loss. Also restore queues that have lost their dead-letter
-    /// route, and let full streams drop their oldest messages.
+    /// route or drop expired messages, and let full streams drop their oldest messages.
     #[arg(long)]
     accept_loss: bool,
     #[command(flatten)]
@@ -74,6 +77,7 @@ impl QueueRestore {
             "time": self.time,
             "append": self.append,
             "skip": self.skip,
+            "renew_ttl": self.renew_ttl,
             "accept_loss": self.accept_loss,
         });
         let mut report = response_json(&self.client.call(&Call {

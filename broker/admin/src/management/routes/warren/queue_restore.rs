@@ -19,7 +19,9 @@ use warren_amqp::{BasicProperties, Header, Table, TableBuilder, content, queue};
 use warren_backup::{Backup, StoredMoment, StoredQueues};
 use warren_config::parse_time;
 use warren_core::command::Message;
-use warren_core::queue::{Amount, QueueFilter, QueueKind, QueueSettings, QueueStatistics};
+use warren_core::queue::{
+    Amount, QueueFilter, QueueKind, QueueSettings, QueueStatistics, StoredMessage,
+};
 use warren_core::session::{ALL_REDELIVERED, KEEP_ADDRESSES};
 use warren_core::topology::{Identity, QueueRecord, TokenIdentity};
 use warren_node::amqp_server::connect_inside;
@@ -46,7 +48,7 @@ pub(crate) const ROUTES: &[Route] = &[
         PATH,
         Access::Administrator,
         "Begin to publish the messages again that the `queue` in the `vhost` had at a `time` of the backup. Without `queue`, \
-         restore all queues of the virtual host. Optional: `append`, `skip`, `accept_loss`.",
+         restore all queues of the virtual host. Optional: `append`, `skip`, `renew_ttl`, `accept_loss`.",
         Sync(begin),
     ),
     get(
@@ -85,6 +87,9 @@ struct Selection {
     /// Number of messages that an interrupted restore has handled.
     #[serde(default)]
     skip: u64,
+    /// True to give messages their whole time to live instead of the rest.
+    #[serde(default)]
+    renew_ttl: bool,
     #[serde(default)]
     accept_loss: bool,
 }
@@ -191,6 +196,9 @@ impl Restore {
         self.declare(&stored)?;
         if !self.selection.accept_loss {
             self.check_dead_letter_routes(&stored, &queues)?;
+        }
+        for queue in &queues {
+            self.check_expired(&stored, queue, moment.time())?;
         }
         for queue in &queues {
             let messages = stored.messages(queue).count() as u64;
@@ -306,6 +314,53 @@ impl Restore {
         Ok(())
     }
 
+    /// Refuses a queue that would drop messages at once because they have no time to live, or lists this accepted loss.
+    fn check_expired(
+        &self,
+        stored: &StoredQueues<'_>,
+        queue: &QueueRecord,
+        time: u64,
+    ) -> anyhow::Result<()> {
+        let topology = self.handles.topology.load_full();
+        let Some(current) = topology.queue(&queue.vhost, &queue.name) else {
+            return Ok(());
+        };
+        let keeps_none = topology.settings(current).message_ttl == Some(0);
+        let expired = stored
+            .messages(queue)
+            .filter(|it| keeps_none || self.deadline_ms(queue, it).is_some_and(|end| end <= time))
+            .count();
+        if expired == 0
+            || queue.delayed_exchange().is_some()
+            || !topology.dead_letter_queues(current).is_empty()
+        {
+            return Ok(());
+        }
+        let loss = format!(
+            "{expired} messages of queue '{}' have no time to live, so it drops them",
+            queue.name
+        );
+        let remedy = if keeps_none {
+            "Raise its message-ttl"
+        } else {
+            "Add --renew-ttl to keep them"
+        };
+        ensure!(
+            self.selection.accept_loss,
+            "{loss}. {remedy}, or add --accept-loss"
+        );
+        self.report(|report| report.lost.push(loss));
+        Ok(())
+    }
+
+    /// Returns the deadline of a message, unless its time to live begins again.
+    fn deadline_ms(&self, queue: &QueueRecord, message: &StoredMessage) -> Option<u64> {
+        if self.selection.renew_ttl && queue.delayed_exchange().is_none() {
+            return None;
+        }
+        message.deadline_ms
+    }
+
     /// Publishes the messages of a queue, except the first `skip` ones. `time`: that of the moment.
     fn publish(
         &self,
@@ -348,7 +403,8 @@ impl Restore {
                 };
                 messages.next();
                 room_bytes = left;
-                let header = restored_header_frame(&message, queue, next.deadline_ms, time)?;
+                let header =
+                    restored_header_frame(&message, queue, self.deadline_ms(queue, &next), time)?;
                 let publish = client.send_message(
                     queue
                         .delayed_exchange()
