@@ -172,3 +172,29 @@ fn standby_follows_several_successors_of_its_writer_but_no_other_cluster() -> Re
     );
     Ok(())
 }
+
+#[test]
+fn standby_follows_a_restarted_writer_despite_damage_of_a_part_that_it_has() -> Result<()> {
+    let store = Store::in_directory()?;
+    let following = format!("{}standby = true\n", store.source());
+    let writer = Node::start(&store.backup())?;
+    let standby = Node::start(&following)?;
+    publish(&writer.broker, 0..10)?;
+    wait_until_current(&standby, &writer)?;
+    standby.broker.kill()?;
+    let writer = writer.restart(&store.backup())?;
+    for first in [10, 20] {
+        publish(&writer.broker, first..first + 10)?;
+        archived(&writer.broker)?;
+    }
+    writer.broker.kill()?;
+    fs::remove_file(&store.objects("parts")?[0])?;
+
+    let standby = Node::start_on(standby.directory, &format!("{following}accept_loss = true"))?;
+    wait_for(&standby.broker, |state| state["restored"].is_object())?;
+    assert_eq!(
+        take_messages(standby.broker.address, "orders")?,
+        numbers(0..30)
+    );
+    Ok(())
+}

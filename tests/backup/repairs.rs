@@ -317,9 +317,14 @@ fn full_copy_does_not_upload_a_damaged_checkpoint() -> Result<()> {
     wait_until(HANG, || {
         Ok(log.join("checkpoint").exists() && log.join("checkpoint.copy").exists())
     })?;
-    flip_bit(&log.join("checkpoint"))?;
-    node.run(&["full-copy"])?;
-    assert_eq!(store.messages("orders")?, numbers(0..200));
+    for names in [&["checkpoint"][..], &["checkpoint", "checkpoint.copy"]] {
+        for name in names {
+            flip_bit(&log.join(name))?;
+        }
+        // Without an intact copy, the command fails until the node has written a new checkpoint.
+        wait_until(HANG, || Ok(node.run(&["full-copy"]).is_ok()))?;
+        assert_eq!(store.messages("orders")?, numbers(0..200));
+    }
     Ok(())
 }
 

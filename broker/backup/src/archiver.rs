@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
@@ -427,10 +427,10 @@ impl Archiver {
         {
             return Ok(files);
         }
-        ensure!(
-            self.log.check_checkpoint()?,
-            "the checkpoint on this node's disk is damaged. The backup continues with the next checkpoint"
-        );
+        if !self.log.check_checkpoint()? {
+            self.backup.needs.request_checkpoint();
+            bail!("the checkpoint on this node's disk is damaged. The node writes a new one");
+        }
         // The check may have replaced the file by its second copy.
         Ok(self.log.recovery_files()?)
     }

@@ -146,7 +146,7 @@ impl Destination {
 
     fn blocked(&self, remedy: &str) -> Finding {
         let peers = if self.has_peers {
-            ". If the other nodes still have their data, remove cluster.bootstrap instead, so that this node joins them"
+            ". Without Kubernetes, if the other nodes still have their data, remove cluster.bootstrap instead, so that this node joins them"
         } else {
             ""
         };

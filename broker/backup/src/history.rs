@@ -8,7 +8,7 @@ use warren_platform::blocking;
 
 use crate::bucket::Bucket;
 use crate::catalog::RestorePoint;
-use crate::manifest::Moment;
+use crate::manifest::{Damaged, Moment};
 use crate::stored_log::StoredLog;
 
 /// A downloaded moment, with the fields of its manifest that identify its history.
@@ -69,12 +69,13 @@ impl Downloaded {
         if let Some(own) = self.digest
             && point.contents.segments.contains_key(&self.moment.segment)
         {
-            let is_same = own == self.stored_digest(bucket, point).await?;
-            return Ok(if is_same {
-                Relation::Continues
-            } else {
-                Relation::Diverged
-            });
+            match self.stored_digest(bucket, point).await {
+                Ok(stored) if stored == own => return Ok(Relation::Continues),
+                Ok(_) => return Ok(Relation::Diverged),
+                // The download does not need the parts that it has already.
+                Err(error) if error.is::<Damaged>() && (is_in_chain || is_same_process) => {}
+                Err(error) => return Err(error),
+            }
         }
         if is_in_chain || is_same_process {
             return Ok(Relation::Continues);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, ErrorKind, IoSlice};
 use std::sync::Arc;
 
-use anyhow::{bail, ensure};
+use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
 use tokio::runtime::Handle;
 use warren_platform::sync::Mutex;
@@ -13,7 +13,7 @@ use warren_storage::{Disk, Files, Space, checkpoint, inspect};
 
 use crate::bucket::Bucket;
 use crate::catalog::RestorePoint;
-use crate::manifest::{Part, StoredFile};
+use crate::manifest::{Damaged, Part, StoredFile};
 use crate::status::reason;
 
 /// Number of parts in memory. A record can begin in one and end in the next.
@@ -32,8 +32,8 @@ struct Reader {
     cache: Mutex<VecDeque<(String, Bytes)>>,
     /// The objects that were read.
     read: Mutex<BTreeSet<String>>,
-    /// The reason of the last failed download.
-    failure: Mutex<Option<String>>,
+    /// The error of the last failed download.
+    failure: Mutex<Option<anyhow::Error>>,
 }
 
 pub(crate) struct OpenFile {
@@ -73,11 +73,7 @@ impl StoredLog {
 
     /// Replaces an error of the log, which blames a disk, by the failed download that has caused it.
     pub(crate) fn explain(&self, error: anyhow::Error) -> anyhow::Error {
-        self.0
-            .failure
-            .lock()
-            .take()
-            .map_or(error, anyhow::Error::msg)
+        self.0.failure.lock().take().unwrap_or(error)
     }
 
     /// Verifies the checksums of all parts and records.
@@ -114,8 +110,14 @@ impl Reader {
             .runtime
             .block_on(self.bucket.part(part))
             .map_err(|error| {
-                *self.failure.lock() = Some(reason(&error));
-                io::Error::other(reason(&error))
+                let reason = reason(&error);
+                let failure = if error.is::<Damaged>() {
+                    error
+                } else {
+                    anyhow!("{reason}")
+                };
+                *self.failure.lock() = Some(failure);
+                io::Error::other(reason)
             })?;
         cache.truncate(CACHED_PARTS - 1);
         cache.push_front((part.object.clone(), bytes.clone()));

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use tokio::sync::Notify;
 use warren_platform::sync::Mutex;
 
 /// The records that checkpoints keep for a backup, up to a limit.
@@ -15,25 +16,41 @@ pub enum Kept {
     None,
 }
 
-/// Passes [`Kept`] from the backup to the checkpoints. Clones share it.
+/// Passes [`Kept`] and requests from the backup to the checkpoints. Clones share it.
 #[derive(Debug, Clone)]
-pub struct BackupNeeds(Arc<Mutex<Kept>>);
+pub struct BackupNeeds {
+    kept: Arc<Mutex<Kept>>,
+    checkpoint: Arc<Notify>,
+}
 
 impl BackupNeeds {
     /// `has_backup`: whether one is configured. The first checkpoint can come before the backup has found its end.
     pub(crate) fn new(has_backup: bool) -> Self {
         let kept = if has_backup { Kept::All } else { Kept::None };
-        Self(Arc::new(Mutex::new(kept)))
+        Self {
+            kept: Arc::new(Mutex::new(kept)),
+            checkpoint: Arc::default(),
+        }
     }
 
     /// Changes the records that later checkpoints keep.
     pub fn keep(&self, kept: Kept) {
-        *self.0.lock() = kept;
+        *self.kept.lock() = kept;
+    }
+
+    /// Requests a new checkpoint, because the last one is damaged.
+    pub fn request_checkpoint(&self) {
+        self.checkpoint.notify_one();
+    }
+
+    /// Waits for a call of [`Self::request_checkpoint`].
+    pub(super) async fn checkpoint_requested(&self) {
+        self.checkpoint.notified().await;
     }
 
     /// Returns the index of the record after which the backup needs the log. `oldest`: the index before the log.
     pub(super) fn needed_after(&self, oldest: u64) -> Option<u64> {
-        match *self.0.lock() {
+        match *self.kept.lock() {
             Kept::All => Some(oldest),
             Kept::After(index) => Some(index),
             Kept::None => None,

@@ -112,6 +112,7 @@ impl Checkpointer {
                 let quiet = tokio::select! {
                     biased;
                     () = &mut due => None,
+                    () = this.backup.checkpoint_requested() => None,
                     Some(content) = this.collect_when_quiet(&mut progress) => Some(content),
                 };
                 is_due = quiet.is_none();
