@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use warren_platform::blocking;
 
 use crate::bucket::Bucket;
-use crate::catalog::RestorePoint;
+use crate::catalog::{Catalog, RestorePoint};
 use crate::manifest::{Damaged, Moment};
 use crate::stored_log::StoredLog;
 
@@ -47,7 +47,7 @@ impl Downloaded {
         }
     }
 
-    /// Returns the relation of `point` to this moment. Downloads at most two manifests and one segment.
+    /// Returns the relation of `point` to this moment. Downloads at most one segment.
     pub(crate) async fn compare(
         &self,
         bucket: &Bucket,
@@ -85,6 +85,14 @@ impl Downloaded {
 
     /// Returns whether the manifests before `point` lead through this moment.
     async fn is_in_chain(&self, bucket: &Bucket, point: &RestorePoint) -> anyhow::Result<bool> {
+        // The first format of a download has no number.
+        if self.number == 0 {
+            let own = Catalog::read(bucket)
+                .await?
+                .last_intact_until(self.moment.time)
+                .await?;
+            return Ok(own.is_some_and(|own| own.end == self.moment));
+        }
         if point.manifest.number <= self.number {
             return Ok(false);
         }
@@ -109,7 +117,7 @@ impl Downloaded {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::tests::empty_bucket;
+    use crate::catalog::tests::{backup, empty_bucket};
     use crate::manifest::Manifest;
     use crate::manifest::tests::{manifest, moment};
 
@@ -134,6 +142,18 @@ mod tests {
             let point = RestorePoint::at_base(&bucket, last).unwrap();
             let relation = Downloaded::of(&own).compare(&bucket, &point).await.unwrap();
             assert_eq!(relation, expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn download_without_a_number_is_found_by_its_time() {
+        let (_directory, bucket) = backup().await;
+        let mut point = RestorePoint::find(&bucket, None).await.unwrap();
+        point.manifest.process = 1;
+        for (time, expected) in [(20, Relation::Continues), (21, Relation::Unknown)] {
+            let own: Downloaded =
+                serde_json::from_value(serde_json::json!({"moment": moment(time)})).unwrap();
+            assert_eq!(own.compare(&bucket, &point).await.unwrap(), expected);
         }
     }
 }
