@@ -1,11 +1,11 @@
 //! A standby that follows a backup, and takes over.
 
-use std::fs;
+use std::{fs, thread};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use warren_testkit::machine::process::retry;
-use warren_testkit::{Broker, Cluster, Connection, HANG, request_as};
+use warren_testkit::{Broker, Cluster, Connection, DataDirectory, HANG, request_as};
 
 use crate::setup::{
     Node, Publisher, SMALL_LOG, Store, archived, damage_message, numbers, publish, take_messages,
@@ -309,4 +309,42 @@ fn forced_standby_does_not_take_over_beside_a_later_backup_at_its_own_destinatio
     archived(&Node::start(&west.backup())?.broker)?;
     let standby = standby.restart(&format!("{following}accept_loss = true"))?;
     wait_for_reason(&standby, "has a backup up to")
+}
+
+#[test]
+fn other_nodes_of_a_promoted_standby_restart_without_the_token() -> Result<()> {
+    let store = Store::in_directory()?;
+    let primary = Node::start(&store.backup())?;
+    publish(&primary.broker, 0..10)?;
+    let token = primary.run(&["demote"])?;
+    let directories = vec![
+        DataDirectory::new()?,
+        DataDirectory::new()?,
+        DataDirectory::new()?,
+    ];
+    let first = directories[0].path().to_owned();
+    let promotion = thread::spawn(move || {
+        let config = retry(HANG, || Ok(fs::read_to_string(first.join("warren.toml"))?))?;
+        let keys = format!("standby = true\npromotion_token = {token:?}");
+        fs::write(
+            first.join("promoted.toml"),
+            config.replace("standby = true", &keys),
+        )?;
+        anyhow::Ok(fs::rename(
+            first.join("promoted.toml"),
+            first.join("warren.toml"),
+        )?)
+    });
+    let following = format!("{}standby = true\n", store.source());
+    let mut cluster = Cluster::start_on(directories, &following, "")?;
+    promotion.join().expect("the thread does not panic")?;
+    for node in 0..3 {
+        cluster.kill(node)?;
+    }
+    for node in 1..3 {
+        cluster.start_node(node)?;
+    }
+    let leader = cluster.node(cluster.leader()?)?;
+    assert_eq!(take_messages(leader.address, "orders")?, numbers(0..10));
+    Ok(())
 }

@@ -11,6 +11,7 @@
 //! | `/metrics` | the metrics with the prefix `warren_` |
 
 use std::convert::Infallible;
+use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -30,6 +31,7 @@ use tracing::{info, warn};
 use warren_config::{Config, RestoreConfig};
 use warren_node::metrics_server::{TEXT, page_response};
 use warren_node::network::http::server;
+use warren_node::node_log::data_directory;
 use warren_node::observability::metrics::Metrics;
 use warren_node::observability::problems::ProblemKind;
 use warren_platform::sync::Mutex;
@@ -38,6 +40,7 @@ use warren_platform::wall_clock::rfc3339;
 use crate::bucket::Bucket;
 use crate::catalog::RestorePoint;
 use crate::destination::{Destination, Finding, last_manifest};
+use crate::files::replace_file;
 use crate::lag::LagWatch;
 use crate::location::Location;
 use crate::manifest::{DAMAGED_RECORDS, Damaged, Manifest, Moment};
@@ -46,6 +49,10 @@ use crate::restore::{RestoredDirectory, has_data, is_download_from, is_unfinishe
 use crate::salvage::{self, Salvaged};
 use crate::scheduled_check::ScheduledCheck;
 use crate::status::{catch_panic, reason};
+
+/// A file with the source of the standby that this node was to join with an empty directory. Such a node needs no token, because
+/// it gets a log only after the promotion. Without the file, its log may be that of a cluster that must not serve clients.
+const JOINED_FILE: &str = "standby.url";
 
 /// Time between two searches for later manifests. A listing costs more than a read.
 const SEARCH_PERIOD: Duration = Duration::from_secs(20);
@@ -126,8 +133,15 @@ impl Standby {
             .as_ref()
             .is_none_or(|cluster| cluster.bootstrap);
         if has_data(data_dir) && (founds || data_dir.join("log").exists()) {
+            let joined = data_dir.join(JOINED_FILE);
+            let Some(waiting) = restore.filter(|it| it.is_waiting()) else {
+                if joined.exists() {
+                    fs::remove_file(joined)?;
+                }
+                return Ok(None);
+            };
             ensure!(
-                !restore.is_some_and(RestoreConfig::is_waiting),
+                fs::read(joined).is_ok_and(|url| url == waiting.source.as_bytes()),
                 "restore.standby is true, but {shown} is the data directory of a broker. If this cluster has taken over, remove \
                  the section [restore]. A new standby needs an empty directory"
             );
@@ -158,6 +172,10 @@ impl Standby {
             );
             return Ok(None);
         };
+        if !founds && restore.is_waiting() {
+            data_directory::create(data_dir)?;
+            replace_file(data_dir, JOINED_FILE, restore.source.as_bytes())?;
+        }
         let next_backup = config.backup.as_ref().map(Location::of_backup);
         Ok(founds.then(|| Self::new(restore.clone(), None, next_backup, metrics)))
     }
