@@ -406,3 +406,18 @@ fn message_that_a_consumer_held_beyond_its_ttl_needs_a_new_one() -> Result<()> {
     );
     Ok(())
 }
+
+#[test]
+fn restore_ends_in_a_long_memory_alarm() -> Result<()> {
+    let store = Store::in_directory()?;
+    let node = Node::start(&store.backup())?;
+    Publisher::connect(node.broker.address)?.publish("orders", 0..8, 2 << 20)?;
+    let before = archived(&node.broker)?;
+    let memory = "[memory]\nlimit_bytes = 536870912\nhigh_watermark = 0.01\n";
+    let node = node.restart(&format!("{memory}{}", store.backup()))?;
+    node.broker
+        .wait_for_metric("rabbitmq_alarms_memory_used_watermark", |it| it == 1.0)?;
+    let command = ["restore-queue", "orders", "--append"];
+    assert_fails(restore(&node, &before, &command), "ends to free its memory");
+    Ok(())
+}

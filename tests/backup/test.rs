@@ -4,6 +4,7 @@ mod damage;
 mod damage_without_writer;
 mod histories;
 mod lost_cluster;
+mod lost_records;
 mod measure;
 mod moments;
 mod queues;

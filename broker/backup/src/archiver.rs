@@ -7,6 +7,7 @@
 //! A *full copy* uploads the segments again one by one, between the manifests. So new records do not wait for it, and it
 //! causes no gap. Later moments need none of the earlier objects.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -73,6 +74,7 @@ pub fn start_archiver(
         backup: Arc::clone(&backup),
         log: node.log.clone(),
         process: random() as u64,
+        recorded_losses: Cell::new(0),
         demotion: parameters.demotion.clone(),
         parameters,
         concurrency: (process_memory_limit()? / MEMORY_PER_UPLOAD).clamp(1, UPLOADS_MAX) as usize,
@@ -97,6 +99,8 @@ struct Archiver {
     log: Retention<FileDisk>,
     /// See [`Manifest::process`].
     process: u64,
+    /// The losses of this process that [`Self::record_losses`] has handled.
+    recorded_losses: Cell<u64>,
     parameters: Arc<Parameters>,
     /// The id of the cluster's demotion, after which the backup ends.
     demotion: Option<String>,
@@ -174,6 +178,7 @@ impl Archiver {
 
     /// Uploads the new records, and continues a full copy until `next`.
     async fn round(&mut self, next: Instant) -> anyhow::Result<()> {
+        self.record_losses().await;
         let bucket = self.open_bucket()?;
         let backup = Arc::clone(&self.backup);
         let heartbeat = Arc::clone(&self.heartbeat);
@@ -200,6 +205,23 @@ impl Archiver {
             () = beats => {}
         }
         self.beat(&bucket).await
+    }
+
+    /// Notes for the next manifest that the node has dropped damaged records. Uploads do not wait for a log that is full.
+    async fn record_losses(&self) {
+        let losses = self.backup.metrics.disk_losses();
+        if losses == self.recorded_losses.get() {
+            return;
+        }
+        // A backup with damaged records reports them already, and has no intact copy to offer.
+        if self.backup.has_damaged_records()
+            || matches!(
+                timeout(RETRY_DELAY, self.parameters.record_loss()).await,
+                Ok(Ok(()))
+            )
+        {
+            self.recorded_losses.set(losses);
+        }
     }
 
     async fn beat(&self, bucket: &Bucket) -> anyhow::Result<()> {
@@ -404,6 +426,8 @@ impl Archiver {
         }
         let files = self.recovery_files(&progress.staged)?;
         let end = self.moment_after_checkpoint().await;
+        // The first manifest without a message has to report its loss.
+        self.record_losses().await;
         let manifest = self.upload(bucket, progress, files, end).await?;
         // Without this check, an archiver that was idle for long could write a number that the maintenance has deleted.
         if manifest.number > 1 && !bucket.has_manifest(manifest.number - 1).await? {
@@ -519,6 +543,8 @@ impl Archiver {
             (_, Some(last)) => last.copied,
             (_, None) => wall_clock_ms(),
         };
+        let loss = self.parameters.loss();
+        let follows_loss = loss.is_some() && last.is_some_and(|last| last.loss != loss);
         Ok(Manifest {
             format: FORMAT,
             release: env!("CARGO_PKG_VERSION").to_owned(),
@@ -528,7 +554,10 @@ impl Archiver {
             base: number,
             origin: shared.map_or(number, |last| last.origin),
             follows_gap: progress.has_gap,
-            follows_restart: last.is_some_and(|last| !self.backup.has_moments_after(&last.end)),
+            follows_loss,
+            loss,
+            follows_restart: follows_loss
+                || last.is_some_and(|last| !self.backup.has_moments_after(&last.end)),
             demotion: self.demotion.clone(),
             copied,
             start: last.map(|last| last.end),

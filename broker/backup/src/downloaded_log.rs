@@ -5,9 +5,9 @@ use std::fs::File;
 use std::io::{self, ErrorKind};
 
 use warren_storage::segment::file_name;
-use warren_storage::{Files, ReadOnlyDirectory, checkpoint, inspect};
+use warren_storage::{Files, ReadOnlyDirectory, checkpoint, inspect, lost_segments};
 
-use crate::manifest::Moment;
+use crate::manifest::{LOST_SEGMENT, Moment};
 
 /// The files of a downloaded moment.
 pub(crate) struct DownloadedLog {
@@ -51,6 +51,12 @@ impl DownloadedLog {
             let name = file_name(self.moment.segment);
             let reason = format!("{name} does not end with record {expected}");
             damaged.insert(name, reason);
+        }
+        if damaged.is_empty()
+            && let Some(name) = &self.checkpoint
+            && lost_segments(self)? > 0
+        {
+            damaged.insert(name.clone(), LOST_SEGMENT.to_owned());
         }
         Ok(damaged)
     }

@@ -42,6 +42,9 @@ pub(crate) const MANIFESTS_PER_BASE: u64 = 256;
 /// The reason why a restore needs an accepted loss although all objects are intact.
 pub(crate) const DAMAGED_RECORDS: &str = "some records were already damaged on the writer's disk";
 
+/// The fault of a checkpoint with [lost segments](warren_storage::lost_segments).
+pub(crate) const LOST_SEGMENT: &str = "queues have messages in a segment that the writer has lost";
+
 /// An object is missing or differs from what was written. Unlike a failure of the store, this does not pass.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -71,6 +74,11 @@ pub(crate) struct Manifest {
     /// broker has restarted or the leader has changed.
     #[serde(default)]
     pub(crate) follows_restart: bool,
+    /// True if the writer has dropped damaged records since the previous manifest, which may still have their messages.
+    #[serde(default)]
+    pub(crate) follows_loss: bool,
+    /// Id of the last such loss.
+    pub(crate) loss: Option<String>,
     /// The time at which the last complete full copy began, in milliseconds since 1970. No needed part is older.
     #[serde(default)]
     pub(crate) copied: u64,
@@ -143,7 +151,7 @@ pub(crate) struct Part {
     /// The length of that block in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lz4_len: Option<u32>,
-    /// True if some of the bytes were already damaged on the leader's disk.
+    /// True if some of the bytes were already damaged on the leader's disk. In a checkpoint: it needs a segment that the leader has lost.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_damaged_records: bool,
 }
@@ -384,6 +392,8 @@ pub(crate) mod tests {
             origin: 1,
             follows_gap: false,
             follows_restart: false,
+            follows_loss: false,
+            loss: None,
             copied: 0,
             demotion: None,
             start: None,

@@ -1,4 +1,4 @@
-//! The state of a restore, a demotion or a refused backup that all nodes of a cluster need. It is stored in global parameters.
+//! The state of a restore, a demotion, a loss or a refused backup that all nodes of a cluster need. It is stored in global parameters.
 //!
 //! Each value contains the id of its cluster. So it has no effect in a cluster that has restored or imported it.
 
@@ -34,6 +34,9 @@ const DEMOTED: &str = "warren_demoted";
 
 /// The parameter of a cluster whose log differs from its backup. Its nodes may delete the segment that proves it.
 const DIVERGED: &str = "warren_backup_diverged";
+
+/// The parameter of a cluster that has dropped damaged records. The node may restart before a manifest reports that.
+const LOSS: &str = "warren_backup_loss";
 
 /// The file in the data directory with [`Restored`], until the log has it.
 const RESTORED_FILE: &str = "restored.json";
@@ -255,6 +258,19 @@ impl Parameters {
             },
         };
         self.change(administration).await
+    }
+
+    /// Returns the id of the last loss of damaged records.
+    pub(crate) fn loss(&self) -> Option<String> {
+        let value = find(&self.topology.load(), LOSS, self.cluster_id)?;
+        Some(value["id"].as_str()?.to_owned())
+    }
+
+    /// Changes the result of [`Self::loss`] to a new id on all nodes.
+    pub(crate) async fn record_loss(&self) -> anyhow::Result<()> {
+        let id = format!("{:016x}", random() as u64);
+        let value = json!({"cluster": cluster_name(self.cluster_id), "id": id});
+        self.change(put(LOSS, &value)).await
     }
 
     async fn change(&self, change: Administration) -> anyhow::Result<()> {

@@ -143,6 +143,10 @@ impl Backup {
             now = now.max(last.saturating_add(1));
             state.copy_requested = now;
         });
+        if self.has_damaged_records() {
+            // Only a checkpoint shows that the queues no longer need the damaged segments.
+            self.needs.request_checkpoint();
+        }
         // The administrator may have recovered objects.
         self.has_new_gaps.notify_one();
         self.urgent.notify_one();

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use tokio::runtime::Handle;
 use warren_platform::sync::Mutex;
 use warren_storage::segment::file_name;
-use warren_storage::{Disk, Files, Space, checkpoint, inspect};
+use warren_storage::{Disk, Files, Space, checkpoint, inspect, lost_segments};
 
 use crate::bucket::Bucket;
 use crate::catalog::RestorePoint;
-use crate::manifest::{Damaged, Part, StoredFile};
+use crate::manifest::{Damaged, LOST_SEGMENT, Part, StoredFile};
 use crate::status::reason;
 
 /// Number of parts in memory. A record can begin in one and end in the next.
@@ -89,6 +89,9 @@ impl StoredLog {
             let file = &fault.file;
             let offset = fault.offset;
             bail!("{file} is damaged at byte {offset}: {}", fault.reason);
+        }
+        if self.0.point.contents.checkpoint.is_some() {
+            ensure!(lost_segments(self)? == 0, LOST_SEGMENT);
         }
         let expected = self.0.point.moment.last();
         ensure!(

@@ -133,13 +133,12 @@ impl StoredQueues<'_> {
             .flat_map(move |shard| shard.stored_messages(id))
     }
 
-    /// Downloads a message. `None`: it is damaged, or in an omitted object.
+    /// Downloads a message. `None`: it is damaged, or in an omitted object or a lost segment.
     ///
     /// # Errors
     /// The backup cannot be read or is damaged.
     pub fn read(&self, at: LogLocation) -> anyhow::Result<Option<Message>> {
-        if !self.moment.losses().is_empty() && !is_stored(&self.moment.salvaged.point.contents, at)
-        {
+        if !is_stored(&self.moment.salvaged.point.contents, at) {
             return Ok(None);
         }
         read_message(&self.reader, at).with_context(|| {

@@ -17,6 +17,10 @@ use crate::manifest::{DAMAGED_RECORDS, Manifest, Moment, Part};
 /// Maximum number of gaps in a survey. Beyond it, the last gap also covers the moments up to the next one.
 const GAPS_MAX: usize = 10_000;
 
+/// The reason of the gap before a manifest with [`Manifest::follows_loss`].
+const FOLLOWS_LOSS: &str = "the broker has dropped records that its disk had damaged. Later moments can lack messages that \
+    earlier ones have";
+
 /// The moments that a backup can restore.
 #[derive(Debug, Serialize)]
 pub struct Summary {
@@ -309,6 +313,8 @@ impl Walk {
                 self.lose_manifest(previous.number + 1);
             } else if let Err(damaged) = manifest.check_start(&previous.end) {
                 self.break_chain(damaged.0);
+            } else if manifest.follows_loss {
+                self.timeline.interrupt(FOLLOWS_LOSS, true);
             } else if manifest.follows_gap {
                 self.timeline.interrupt(FOLLOWS_GAP, false);
             } else if manifest.follows_restart {

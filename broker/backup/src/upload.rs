@@ -173,6 +173,9 @@ impl Upload<'_> {
             Ok((offset, bytes))
         });
         self.parts(&mut file, chunks).await?;
+        for part in &mut file.parts {
+            part.has_damaged_records = files.lost_segments > 0;
+        }
         staged.checkpoint = Some(StoredCheckpoint { id, file });
         Ok(())
     }

@@ -29,6 +29,8 @@ pub struct RecoveryFiles<D: Disk> {
     pub replay_from: LogEnd,
     /// Earlier segments with live records.
     pub retained: BTreeSet<u32>,
+    /// See [`lost_segments`].
+    pub lost_segments: u32,
 }
 
 impl<D: Disk> Retention<D> {
@@ -43,10 +45,12 @@ impl<D: Disk> Retention<D> {
             number: 0,
             replay_from: LogEnd::default(),
             retained: BTreeSet::new(),
+            lost_segments: 0,
         };
         if let Some(last) = checkpoints.last {
             let head = CheckpointReader::open(&self.directory().disk)?.head;
             files.retained = head.retained.into_keys().collect();
+            files.lost_segments = head.lost_segments;
             files.number = last.number;
             files.replay_from = last.replay_from;
         }
@@ -128,6 +132,14 @@ impl<D: Disk> Retention<D> {
         };
         digest_of_segment(&self.directory().disk, &segment, end.offset).map(Some)
     }
+}
+
+/// Returns the number of segments with live records that a log had lost before its checkpoint. It opens without them.
+///
+/// # Errors
+/// The checkpoint is missing or cannot be read, or its head is damaged.
+pub fn lost_segments<F: Files>(files: &F) -> Result<u32, OpenError> {
+    Ok(CheckpointReader::open(files)?.head.lost_segments)
 }
 
 /// Like [`Retention::digest`], for the files of a log that is not open.

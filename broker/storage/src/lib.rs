@@ -63,7 +63,7 @@ pub mod set_aside;
 pub mod synced_end;
 pub mod writer;
 
-pub use archive::{RecoveryFiles, change_owner, digest};
+pub use archive::{RecoveryFiles, change_owner, digest, lost_segments};
 pub use checkpoint::{Checkpoint, CheckpointPlan, Reclaimed, Retained, Snapshot};
 pub use damage::Missing;
 pub use damaged_part::DamagedPart;

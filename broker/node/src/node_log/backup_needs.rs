@@ -38,7 +38,7 @@ impl BackupNeeds {
         *self.kept.lock() = kept;
     }
 
-    /// Requests a new checkpoint, because the last one is damaged.
+    /// Requests a new checkpoint, because the last one is damaged or needs damaged segments.
     pub fn request_checkpoint(&self) {
         self.checkpoint.notify_one();
     }

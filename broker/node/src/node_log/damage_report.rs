@@ -94,6 +94,6 @@ impl LostMessages {
         if !queues.is_empty() {
             text += &format!("Removed messages: {}. ", queues.join(", "));
         }
-        text + "Publish the messages again if possible, and replace the volume"
+        text + "Restore the messages from a backup or publish them again if possible, and replace the volume"
     }
 }

@@ -12,7 +12,7 @@
 //!     16  file_len        u64      bytes of the whole file
 //!     24  cluster_id      u128     the cluster that owns the data, as in a segment's header
 //!     40  kept_from       u32      first segment that remains for followers, or 2^32 - 1
-//!     44  reserved        u32      zero
+//!     44  lost_segments   u32      segments with live records that the log has lost
 //!     48  number          u64      counts the checkpoints of this log, from 1
 //!     56  replay_epoch    u64      the epoch of segment `replay_segment`
 //!     64  replay_segment  u32      records from here on are not in the snapshots
@@ -157,6 +157,8 @@ pub(crate) struct Head {
     pub(crate) kept_from: Option<u32>,
     /// Epochs of the older segments with live records, by sequence number.
     pub(crate) retained: BTreeMap<u32, u64>,
+    /// Number of further segments with live records, without which the log was opened.
+    pub(crate) lost_segments: u32,
     /// The [terms](crate::segment::Segment::terms) of the remaining records before `replay_from`, by the places at which they begin.
     pub(crate) terms: BTreeMap<LogPoint, u64>,
 }
@@ -202,7 +204,7 @@ impl Head {
         bytes.put_u64_le(file_len);
         bytes.put_u128_le(self.cluster_id);
         bytes.put_u32_le(self.kept_from.unwrap_or(NO_FOLLOWERS));
-        bytes.put_u32_le(0);
+        bytes.put_u32_le(self.lost_segments);
         bytes.put_u64_le(self.number);
         bytes.put_u64_le(self.replay_epoch);
         bytes.put_u32_le(self.replay_from.segment);
@@ -350,6 +352,7 @@ mod tests {
             replay_epoch: 0x1122_3344_5566_7788,
             kept_from: Some(6),
             retained: BTreeMap::from([(3, 0x99)]),
+            lost_segments: 0,
             terms: BTreeMap::from([(
                 LogPoint {
                     segment: 3,

@@ -228,6 +228,7 @@ fn decode_head(body: &[u8]) -> Option<Head> {
         previous: record_id_at(previous, 0),
         kept_from: (kept_from != NO_FOLLOWERS).then_some(kept_from),
         retained: BTreeMap::new(),
+        lost_segments: u32_at(body, 44),
         terms: BTreeMap::new(),
     };
     for term in terms.chunks_exact(TERM_LEN) {

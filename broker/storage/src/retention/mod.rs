@@ -220,10 +220,12 @@ impl<D: Disk> Retention<D> {
         };
         self.check_replay_position(replay_from, last)?;
         let mut retained = BTreeMap::new();
+        let mut lost_segments = 0;
         for (seq, _) in plan.live.range(..replay_from.segment) {
             let Some(segment) = self.directory.segment(*seq) else {
                 if self.directory.has_opened_without(*seq) {
                     // The segment was lost, perhaps before this node had others. The queues remove its messages when they should deliver them.
+                    lost_segments += 1;
                     continue;
                 }
                 let reason = format!("live segment {seq} was already deleted");
@@ -240,6 +242,7 @@ impl<D: Disk> Retention<D> {
             replay_epoch: segment.epoch,
             kept_from: kept_from.map(|seq| seq.min(replay_from.segment)),
             retained,
+            lost_segments,
             terms: BTreeMap::new(),
         };
         for segment in self.directory.segments() {

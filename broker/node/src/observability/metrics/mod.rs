@@ -319,6 +319,11 @@ impl Metrics {
         self.log.lost_parts.inc_by(count);
     }
 
+    /// Returns the number of unreadable parts of the log and of damaged messages that this process has dropped.
+    pub fn disk_losses(&self) -> u64 {
+        self.log.lost_parts.get() + self.log.damaged_messages.get()
+    }
+
     /// Counts a message that was not in the page cache.
     pub(crate) fn log_read_missed(&self) {
         self.log.read_misses.inc();

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::runtime::Handle;
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use warren_amqp::{BasicProperties, Header, Table, TableBuilder, content, queue};
 use warren_backup::{Backup, StoredMoment, StoredQueues};
@@ -72,6 +74,9 @@ const RECORD_GROWTH: u64 = 64;
 
 /// Time between two attempts to reserve the memory for a message.
 const MEMORY_RETRY: Duration = Duration::from_millis(200);
+
+/// Maximum time for which a memory alarm pauses the restore.
+const MEMORY_PATIENCE: Duration = Duration::from_secs(15);
 
 /// The body of the request.
 #[derive(Debug, Deserialize)]
@@ -382,15 +387,24 @@ impl Restore {
             let mut sent = 0;
             let mut damaged = 0;
             let mut bytes = 0;
+            let mut download = Ok(());
             while sent < room
                 && bytes < BATCH_BYTES
                 && let Some(&next) = messages.peek()
             {
                 let _memory = self.reserve(next.location.len.into())?;
-                let Some(message) = stored.read(next.location)? else {
-                    messages.next();
-                    damaged += 1;
-                    continue;
+                let message = match stored.read(next.location) {
+                    Ok(Some(message)) => message,
+                    Ok(None) => {
+                        messages.next();
+                        damaged += 1;
+                        continue;
+                    }
+                    // The report has to count the messages that are sent already.
+                    Err(error) => {
+                        download = Err(error);
+                        break;
+                    }
                 };
                 let len = match settings.kind {
                     // A stream counts the bytes in the log.
@@ -413,11 +427,11 @@ impl Restore {
                     &header,
                     message.body(),
                 );
-                self.runtime.block_on(publish);
+                self.unless_memory_stays_full(publish)?;
                 sent += 1;
                 bytes += message.size();
             }
-            let refused = match self.runtime.block_on(client.receive_confirms(sent)) {
+            let refused = match self.unless_memory_stays_full(client.receive_confirms(sent))? {
                 Err(ClientError::Lost) => {
                     bail!("the broker has closed the connection of the restore")
                 }
@@ -429,6 +443,7 @@ impl Restore {
                 "it has refused {refused} messages, because it is full or was deleted"
             );
             self.report(|report| report.count(sent, damaged));
+            download?;
             ensure!(
                 !is_full,
                 "it has reached its length limit. Raise the limit, or wait for its consumers. With --accept-loss, a stream \
@@ -487,19 +502,38 @@ impl Restore {
 
     /// Waits until the node has the memory for a message.
     fn reserve(&self, bytes: u64) -> anyhow::Result<impl Drop> {
-        loop {
-            if let Some(reservation) = self.handles.alarms.try_reserve_response(bytes) {
-                return Ok(reservation);
+        self.unless_memory_stays_full(async {
+            loop {
+                if let Some(reservation) = self.handles.alarms.try_reserve_response(bytes) {
+                    return Ok(reservation);
+                }
+                if self.handles.stopping.is_set() {
+                    bail!("the broker stops");
+                }
+                ensure!(
+                    bytes < self.handles.alarms.memory().limit / 2,
+                    "a message of {bytes} bytes needs a higher memory limit"
+                );
+                sleep(MEMORY_RETRY).await;
             }
-            if self.handles.stopping.is_set() {
-                bail!("the broker stops");
+        })?
+    }
+
+    /// Waits for `work`, but not for the end of a long memory alarm. The restore's own memory may cause it, and block all publishers.
+    fn unless_memory_stays_full<T>(&self, work: impl Future<Output = T>) -> anyhow::Result<T> {
+        self.runtime.block_on(async {
+            let mut work = pin!(work);
+            loop {
+                if let Ok(result) = timeout(MEMORY_PATIENCE, &mut work).await {
+                    return Ok(result);
+                }
+                ensure!(
+                    self.handles.alarms.current().memory().is_none(),
+                    "the memory alarm has blocked the restore, which ends to free its memory. Raise the memory limit, or \
+                     wait for the end of the alarm"
+                );
             }
-            ensure!(
-                bytes < self.handles.alarms.memory().limit / 2,
-                "a message of {bytes} bytes needs a higher memory limit"
-            );
-            std::thread::sleep(MEMORY_RETRY);
-        }
+        })
     }
 
     /// Returns a client whose messages go to a queue.

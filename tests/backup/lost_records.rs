@@ -1,0 +1,127 @@
+//! A single broker drops damaged records that its backup still has.
+
+use std::fs;
+
+use anyhow::{Context, Result};
+use warren_testkit::{Connection, DataDirectory, HANG, wait_until};
+
+use crate::setup::{
+    Node, Publisher, SMALL_LOG, Store, archived, assert_fails, damage_message, numbers, publish,
+    take_messages, text, wait_for, wait_for_problem, wait_for_reason,
+};
+
+#[test]
+fn lost_segment_with_queued_messages_fails_each_check() -> Result<()> {
+    let store = Store::in_directory()?;
+    let config = format!("{SMALL_LOG}{}", store.backup());
+    let node = Node::start(&config)?;
+    for first in (0..2_000).step_by(40) {
+        publish(&node.broker, first..first + 40)?;
+    }
+    // The second checkpoint from now on knows all these messages.
+    let checkpoint = node.directory.path().join("log/checkpoint");
+    let mut publisher = Publisher::connect(node.broker.address)?;
+    for _ in 0..2 {
+        let last = fs::read(&checkpoint).ok();
+        wait_until(HANG, || {
+            publisher.publish("consumed", 0..40, 1_000)?;
+            publisher.connection.purge_queue("consumed")?;
+            Ok(fs::read(&checkpoint).ok() != last)
+        })?;
+    }
+    drop(publisher);
+    let before = archived(&node.broker)?;
+    node.broker.stop()?;
+    fs::remove_file(node.directory.path().join("log/wal-00000002"))?;
+    let node = Node::start_on(node.directory, &config)?;
+    wait_for(&node.broker, |it| it["backup"]["damaged_records"] == true)?;
+
+    // The next process finds no damage on its disk.
+    let node = node.restart(&config)?;
+    let after = archived(&node.broker)?;
+    let after = after["latest"].as_str().context("a time")?;
+    assert_fails(node.run(&["demote"]), "damaged records");
+    assert_fails(
+        store.run("verify", &["--time", after]),
+        "the writer has lost",
+    );
+    assert_fails(store.restore(None), "the writer has lost");
+    wait_for_reason(
+        &Node::start(&format!("{}standby = true", store.source()))?,
+        "the writer has lost",
+    )?;
+    let directory = DataDirectory::new()?;
+    let salvaged = store.run(
+        "restore",
+        &["--accept-loss", "--data-dir", text(directory.path())],
+    )?;
+
+    Connection::with_channel(node.broker.address)?.purge_queue("orders")?;
+    node.run(&["restore-queue", "orders", "--time", after, "--accept-loss"])?;
+    let rest = take_messages(node.broker.address, "orders")?;
+    assert!(rest.len() < 2_000 && rest.contains(&1_999));
+    assert_eq!(salvaged["messages"], rest.len());
+    node.run(&[
+        "restore-queue",
+        "orders",
+        "--time",
+        before["latest"].as_str().context("a time")?,
+    ])?;
+    assert_eq!(
+        take_messages(node.broker.address, "orders")?,
+        numbers(0..2_000)
+    );
+    wait_until(HANG, || Ok(node.run(&["full-copy"]).is_ok()))
+}
+
+#[test]
+fn start_without_a_damaged_record_names_the_last_moment_that_has_it() -> Result<()> {
+    let store = Store::in_directory()?;
+    let node = Node::start(&store.backup())?;
+    for messages in [0..50, 50..51] {
+        publish(&node.broker, messages)?;
+    }
+    archived(&node.broker)?;
+    node.broker.kill()?;
+    damage_message(&node.directory.path().join("log"), 30)?;
+    // This process cannot upload, and the next one finds no damage.
+    let node = Node::start_on(
+        node.directory,
+        "[backup]\ndestination = \"file:///dev/null/backup\"",
+    )?;
+    wait_until(HANG, || {
+        let is_recorded = node
+            .broker
+            .api("/api/global-parameters/warren_backup_loss")
+            .is_ok();
+        Ok(is_recorded && node.directory.path().join("log/checkpoint").exists())
+    })?;
+    let node = node.restart(&store.backup())?;
+    wait_for_problem(&node.broker, "backup_window_broken", true)?;
+    assert_fails(node.run(&["status"]), "that its disk had damaged");
+    let gap = store.run("list", &[])?["gaps"][0].take();
+    assert_eq!(store.restore(gap["after"].as_str())?.1["messages"], 51);
+    Ok(())
+}
+
+#[test]
+fn message_that_is_dropped_at_its_delivery_is_reported() -> Result<()> {
+    let store = Store::in_directory()?;
+    let node = Node::start(&store.backup())?;
+    publish(&node.broker, 0..2)?;
+    // The new process has no message in its memory.
+    let node = node.restart(&store.backup())?;
+    archived(&node.broker)?;
+    damage_message(&node.directory.path().join("log"), 0)?;
+    Connection::with_channel(node.broker.address)?.get("orders")?;
+    wait_for_problem(&node.broker, "backup_window_broken", true)?;
+    let listed = store.run("list", &[])?;
+    let gap = listed["gaps"]
+        .as_array()
+        .and_then(|gaps| gaps.iter().find(|gap| gap["damaged"] == true));
+    assert_eq!(
+        store.restore(gap.context("a gap")?["after"].as_str())?.1["messages"],
+        2
+    );
+    Ok(())
+}
