@@ -3,6 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, Result};
+use warren_testkit::machine::process::retry;
 use warren_testkit::{Connection, DataDirectory, HANG, wait_until};
 
 use crate::setup::{
@@ -100,7 +101,103 @@ fn start_without_a_damaged_record_names_the_last_moment_that_has_it() -> Result<
     wait_for_problem(&node.broker, "backup_window_broken", true)?;
     assert_fails(node.run(&["status"]), "that its disk had damaged");
     let gap = store.run("list", &[])?["gaps"][0].take();
-    assert_eq!(store.restore(gap["after"].as_str())?.1["messages"], 51);
+    let before = gap["after"].as_str().context("a time")?;
+    let (_, whole) = store.restore(Some(before))?;
+    assert!(
+        whole["messages"] == 51 && whole["lost"].is_null(),
+        "{whole}"
+    );
+
+    // Each kind of restore of a later moment names the loss.
+    publish(&node.broker, 51..52)?;
+    let later = archived(&node.broker)?;
+    let later = later["latest"].as_str().context("a time")?;
+    let restored = Node::start(&store.source())?;
+    for report in [
+        store.restore(None)?.1["lost"].to_string(),
+        wait_for(&restored.broker, |it| it["restored"].is_object())?["restored"]["damage"]
+            .to_string(),
+        node.run(&["restore-queue", "orders", "--time", later, "--append"])?,
+    ] {
+        assert!(report.contains(before), "{report}");
+    }
+    Ok(())
+}
+
+/// Demotes a broker with the messages 0 to 50, whose restart finds one of them damaged.
+fn demote_with_damage(store: &Store) -> Result<Node> {
+    let node = Node::start(&store.backup())?;
+    for messages in [0..50, 50..51] {
+        publish(&node.broker, messages)?;
+    }
+    archived(&node.broker)?;
+    damage_message(&node.directory.path().join("log"), 30)?;
+    assert_fails(node.run(&["demote"]), "during its demotion");
+    Ok(node)
+}
+
+#[test]
+fn standby_keeps_the_messages_that_a_demotion_drops() -> Result<()> {
+    let store = Store::in_directory()?;
+    let following = format!("{}standby = true\n", store.source());
+    let early = Node::start(&following)?;
+    let node = demote_with_damage(&store)?.restart(&store.backup())?;
+    assert!(archived(&node.broker)?["demotion_token"].is_null());
+    wait_for_problem(&node.broker, "backup_failed", true)?;
+    assert!(store.run("list", &[])?["demotion_token"].is_null());
+    for standby in [early, Node::start(&following)?] {
+        wait_for_reason(&standby, "during its demotion")?;
+        let standby = standby.restart(&format!("{following}accept_loss = true"))?;
+        let state = wait_for(&standby.broker, |it| it["restored"].is_object())?;
+        assert!(state["restored"]["damage"].is_null(), "{state}");
+        assert_eq!(
+            take_messages(standby.broker.address, "orders")?,
+            numbers(0..51)
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn second_demotion_after_a_restore_of_the_queue_has_a_token() -> Result<()> {
+    let store = Store::in_directory()?;
+    let following = format!("{}standby = true\n", store.source());
+    let standby = Node::start(&following)?;
+    let node = demote_with_damage(&store)?;
+    let gap = store.run("list", &[])?["gaps"][0].take();
+    let before = gap["after"].as_str().context("a time")?;
+    // A start with this checkpoint does not read the damaged record.
+    wait_until(HANG, || {
+        Ok(node.directory.path().join("log/checkpoint").exists())
+    })?;
+    node.run(&["demote", "--end"])?;
+    retry(HANG, || Connection::with_channel(node.broker.address))?.purge_queue("orders")?;
+    node.run(&["restore-queue", "orders", "--time", before])?;
+    let token = node.run(&["demote"])?;
+    let standby = standby.restart(&format!("{following}promotion_token = {token:?}"))?;
+    let state = wait_for(&standby.broker, |it| {
+        it["restored"]["takeover"] == "planned"
+    })?;
+    assert!(
+        state["restored"]["damage"].to_string().contains(before),
+        "{state}"
+    );
+    assert_eq!(
+        take_messages(standby.broker.address, "orders")?,
+        numbers(0..51)
+    );
+    Ok(())
+}
+
+#[test]
+fn broker_with_a_deleted_segment_is_not_demoted() -> Result<()> {
+    let store = Store::in_directory()?;
+    let node = Node::start(&store.backup())?;
+    publish(&node.broker, 0..2)?;
+    fs::remove_file(node.directory.path().join("log/wal-00000000"))?;
+    wait_for_problem(&node.broker, "files_missing", true)?;
+    assert_fails(node.run(&["demote", "--seconds", "10"]), "wal-00000000");
+    assert_eq!(take_messages(node.broker.address, "orders")?, numbers(0..2));
     Ok(())
 }
 

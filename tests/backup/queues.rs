@@ -421,3 +421,16 @@ fn restore_ends_in_a_long_memory_alarm() -> Result<()> {
     assert_fails(restore(&node, &before, &command), "ends to free its memory");
     Ok(())
 }
+
+#[test]
+fn running_broker_restores_any_past_time_after_its_last_record() -> Result<()> {
+    let store = Store::in_directory()?;
+    let node = Node::start(&store.backup())?;
+    publish(&node.broker, 0..2)?;
+    archived(&node.broker)?;
+    let restore = |time: &str| node.run(&["restore-queue", "orders", "--append", "--time", time]);
+    assert_fails(restore("2200-01-01T00:00:00Z"), "after the latest moment");
+    restore(&k8s_openapi::jiff::Timestamp::now().to_string())?;
+    assert_eq!(take_messages(node.broker.address, "orders")?, [0, 1, 0, 1]);
+    Ok(())
+}

@@ -26,6 +26,7 @@ use warren_storage::{FileDisk, ReadError, RecoveryFiles, Retention};
 
 use crate::bucket::Bucket;
 use crate::catalog::{RestorePoint, last_intact, last_number};
+use crate::disk_loss::DiskLoss;
 use crate::heartbeat::{Heartbeat, Written};
 use crate::location::Location;
 use crate::maintenance::{find_missing_objects, maintain};
@@ -54,8 +55,8 @@ enum Refusal {
     )]
     OtherCluster(String),
     #[error(
-        "the destination has records that this broker's log lacks. A copy of this broker's volume writes there, or this \
-         volume is an old copy. Choose an empty destination"
+        "the destination has records that this broker's log lacks. A copy of this broker's volume writes there, this \
+         volume is an old copy, or its disk has lost these records. Choose an empty destination"
     )]
     Diverged,
 }
@@ -330,7 +331,7 @@ impl Archiver {
             && last.end.last() > self.backup.note_moment().last()
         {
             // The next leader was faster.
-            self.backup.continues(&last, None);
+            self.backup.continues(&last, false);
             return std::future::pending().await;
         }
         let has_lost_end = last.number < number
@@ -344,7 +345,7 @@ impl Archiver {
         }
         let end = async {
             // A token promises that a standby can take over.
-            if self.demotion.is_some() && self.token(&last).is_none() {
+            if self.demotion.is_some() && !self.ends_demotion(&last) {
                 find_missing_objects(bucket, number).await?;
             }
             RestorePoint::at_end(bucket, number).await
@@ -358,7 +359,7 @@ impl Archiver {
         };
         self.backup
             .set_damaged_records(staged.has_damaged_records());
-        self.backup.continues(&last, self.token(&last));
+        self.backup.continues(&last, self.ends_demotion(&last));
         Ok(Progress {
             last: Some(last),
             staged,
@@ -398,12 +399,9 @@ impl Archiver {
         Ok(digests.is_some())
     }
 
-    /// Returns the token of a manifest that ends the current demotion.
-    fn token(&self, manifest: &Manifest) -> Option<String> {
-        if manifest.demotion != self.demotion {
-            return None;
-        }
-        manifest.token()
+    /// Returns whether a manifest ends the current demotion.
+    fn ends_demotion(&self, manifest: &Manifest) -> bool {
+        self.demotion.is_some() && manifest.demotion == self.demotion
     }
 
     /// Writes the next manifest if there are new records. Returns false if the bucket ends with another manifest than expected.
@@ -416,7 +414,7 @@ impl Archiver {
             && let Some(last) = &progress.last
         {
             let is_idle = self.backup.note_moment().index <= last.end.index;
-            if self.token(last).is_some()
+            if self.ends_demotion(last)
                 || (is_idle && self.demotion.is_none() && !progress.needs_base)
             {
                 // Only requests prove that the store still has the backup, and that no other broker continues it.
@@ -544,7 +542,9 @@ impl Archiver {
             (_, None) => wall_clock_ms(),
         };
         let loss = self.parameters.loss();
-        let follows_loss = loss.is_some() && last.is_some_and(|last| last.loss != loss);
+        let is_unrecorded = self.backup.metrics.disk_losses() != self.recorded_losses.get();
+        let follows_loss =
+            last.is_some_and(|last| is_unrecorded || (loss.is_some() && last.loss != loss));
         Ok(Manifest {
             format: FORMAT,
             release: env!("CARGO_PKG_VERSION").to_owned(),
@@ -556,6 +556,7 @@ impl Archiver {
             follows_gap: progress.has_gap,
             follows_loss,
             loss,
+            recent_loss: last.and_then(|last| self.recent_loss(last, follows_loss)),
             follows_restart: follows_loss
                 || last.is_some_and(|last| !self.backup.has_moments_after(&last.end)),
             demotion: self.demotion.clone(),
@@ -567,6 +568,25 @@ impl Archiver {
             appended: Segments::new(),
             contents: None,
         })
+    }
+
+    /// Returns [`Manifest::recent_loss`] for the manifest after `last`.
+    fn recent_loss(&self, last: &Manifest, follows_loss: bool) -> Option<DiskLoss> {
+        // The repair of a demoted broker's backup must not give it a token.
+        if self.ends_demotion(last) && last.loss_in_demotion().is_some() {
+            return last.recent_loss.clone();
+        }
+        if follows_loss {
+            return Some(DiskLoss {
+                after: last.end.time,
+                noticed: wall_clock_ms(),
+                demotion: self.demotion.clone(),
+            });
+        }
+        let oldest = wall_clock_ms().saturating_sub(self.backup.config.keep_seconds * 1_000);
+        last.recent_loss
+            .clone()
+            .filter(|loss| loss.noticed >= oldest)
     }
 
     fn report(&self, manifest: &Manifest, progress: &Progress) {
@@ -592,8 +612,9 @@ impl Archiver {
         let contents = manifest.contents.as_ref().unwrap_or(&progress.staged);
         self.backup
             .set_damaged_records(contents.has_damaged_records());
-        self.backup.continues(manifest, manifest.token());
-        if manifest.demotion.is_some() && !contents.has_damaged_records() {
+        self.backup
+            .continues(manifest, self.ends_demotion(manifest));
+        if manifest.token().is_some() && !contents.has_damaged_records() {
             info!("the backup has all messages of this demoted broker");
         }
     }

@@ -38,11 +38,13 @@
 //! | `bucket` | the objects of a backup |
 //! | `location` | the credentials and the client of an object store |
 //! | `manifest`, `http`, `files` | the format of a backup; the transport of that client; small files in the data directory |
+//! | `disk_loss` | messages that the writer's disk has lost after their upload |
 
 mod archiver;
 mod bucket;
 mod catalog;
 mod destination;
+mod disk_loss;
 mod downloaded_log;
 mod files;
 mod heartbeat;

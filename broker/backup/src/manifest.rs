@@ -27,6 +27,8 @@ use serde::{Deserialize, Serialize};
 use warren_replication::RecordId;
 use warren_storage::{LogEnd, LogPoint};
 
+use crate::disk_loss::DiskLoss;
+
 /// Version of this format.
 pub(crate) const FORMAT: u32 = 1;
 
@@ -79,6 +81,8 @@ pub(crate) struct Manifest {
     pub(crate) follows_loss: bool,
     /// Id of the last such loss.
     pub(crate) loss: Option<String>,
+    /// The last such loss within the period `keep`.
+    pub(crate) recent_loss: Option<DiskLoss>,
     /// The time at which the last complete full copy began, in milliseconds since 1970. No needed part is older.
     #[serde(default)]
     pub(crate) copied: u64,
@@ -231,9 +235,20 @@ impl Manifest {
         bytes as u64
     }
 
-    /// Returns the token with which a standby takes over, if the cluster was demoted.
+    /// Returns the token with which a standby takes over, if the cluster was demoted without a loss.
     pub(crate) fn token(&self) -> Option<String> {
+        if self.loss_in_demotion().is_some() {
+            return None;
+        }
         Some(format!("{}-{}", self.number, self.demotion.as_ref()?))
+    }
+
+    /// Returns the loss during the demotion that this manifest ends.
+    pub(crate) fn loss_in_demotion(&self) -> Option<&DiskLoss> {
+        let demotion = self.demotion.as_ref()?;
+        self.recent_loss
+            .as_ref()
+            .filter(|loss| loss.demotion.as_ref() == Some(demotion))
     }
 
     /// Returns whether this manifest ends the demotion of a token. After a repair, it has another number than the token.
@@ -393,6 +408,7 @@ pub(crate) mod tests {
             follows_gap: false,
             follows_restart: false,
             follows_loss: false,
+            recent_loss: None,
             loss: None,
             copied: 0,
             demotion: None,

@@ -58,7 +58,7 @@ pub(crate) struct Restored {
     /// The restored moment, in RFC 3339.
     pub(crate) time: String,
     pub(crate) takeover: Takeover,
-    /// The first damage whose loss was accepted. Messages from before `time` may be missing, too.
+    /// The first damage whose loss was accepted, or a recent loss on the writer's disk. Messages from before `time` may be missing, too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) damage: Option<String>,
     /// The end of the backup that this cluster continues. `None`: it needs an empty destination.
@@ -191,7 +191,7 @@ impl Parameters {
             .is_some_and(|it| it.cluster == manifest.cluster && it.index == manifest.end.index)
     }
 
-    /// Returns the origin of a restored cluster: `source`, `time`, `takeover`, and any accepted `damage`.
+    /// Returns the origin of a restored cluster: `source`, `time`, `takeover`, and any `damage`.
     pub fn restored(&self, topology: &Topology) -> Option<Json> {
         let mut value = find(topology, RESTORED, self.cluster_id)?;
         let fields = value.as_object_mut()?;

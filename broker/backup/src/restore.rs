@@ -35,6 +35,7 @@ use warren_storage::{Disk, FileDisk, Files, ReadOnlyDirectory, change_owner, che
 
 use crate::bucket::Bucket;
 use crate::catalog::RestorePoint;
+use crate::disk_loss::DiskLoss;
 use crate::downloaded_log::DownloadedLog;
 use crate::files::{remove_if_present, replace_file};
 use crate::history::{Downloaded, Relation};
@@ -93,7 +94,7 @@ pub async fn restore(
         let cluster_id = directory.finish(
             location,
             Takeover::Restore,
-            salvaged.losses.first().cloned(),
+            salvaged.describe_losses().into_iter().next(),
         )?;
         let log = FileDisk::open(data_dir.join("log"))?;
         replay(log, cluster_id, &salvaged)
@@ -141,6 +142,8 @@ struct State {
     origin: u64,
     #[serde(flatten)]
     end: Downloaded,
+    /// See [`Manifest::recent_loss`].
+    recent_loss: Option<DiskLoss>,
     /// Name of the file with the checkpoint.
     checkpoint: Option<String>,
     /// Number of needed bytes in each file.
@@ -180,6 +183,11 @@ impl RestoredDirectory {
     /// Returns the moment for which the directory has all files.
     pub(crate) fn moment(&self) -> Option<Moment> {
         self.state.as_ref().map(|state| state.end.moment)
+    }
+
+    /// Returns the writer's last loss before this moment.
+    pub(crate) fn recent_loss(&self) -> Option<&DiskLoss> {
+        self.state.as_ref()?.recent_loss.as_ref()
     }
 
     /// Returns the number of parts that were downloaded for the next moment.
@@ -438,7 +446,7 @@ impl RestoredDirectory {
 
     /// Makes the last complete moment the log of a new cluster, whose only member this node is. Returns the cluster's id.
     ///
-    /// `damage`: the first damage whose loss the user has accepted.
+    /// `damage`: see [`Restored::damage`].
     pub(crate) fn finish(
         mut self,
         source: &Location,
@@ -535,6 +543,7 @@ impl State {
             cluster: point.manifest.cluster.clone(),
             origin: point.manifest.origin,
             end: Downloaded::of(point),
+            recent_loss: point.manifest.recent_loss.clone(),
             checkpoint,
             used,
         };

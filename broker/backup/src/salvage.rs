@@ -22,6 +22,21 @@ pub(crate) struct Salvaged {
     pub(crate) losses: Vec<String>,
 }
 
+impl Salvaged {
+    /// Describes the omitted objects, and the messages that the writer had lost before the moment.
+    pub(crate) fn describe_losses(&self) -> Vec<String> {
+        let mut losses = self.losses.clone();
+        losses.extend(
+            self.point
+                .manifest
+                .recent_loss
+                .iter()
+                .map(ToString::to_string),
+        );
+        losses
+    }
+}
+
 /// Returns the last moment up to `time`, or the latest one. With `accepts_loss`, downloads its parts and omits the damaged ones.
 pub(crate) async fn find(
     bucket: &Bucket,

@@ -258,6 +258,9 @@ impl Standby {
             }
             break (directory, takeover);
         };
+        if let Some(loss) = directory.recent_loss() {
+            self.accept_loss(loss.to_string());
+        }
         let damage = self.damage.lock().take();
         block_in_place(|| directory.finish(&Location::of_restore(&self.config), takeover, damage))?;
         let source = &self.config.source;
@@ -266,7 +269,10 @@ impl Standby {
             Takeover::Restore | Takeover::Automatic => {
                 info!(source, time, "the backup is restored")
             }
-            Takeover::Planned => info!(source, time, "this standby takes over with all messages"),
+            Takeover::Planned => info!(
+                source,
+                time, "this standby takes over with all messages of the demoted broker"
+            ),
             Takeover::Forced => warn!(
                 source,
                 time,
@@ -478,7 +484,7 @@ impl Standby {
         let mut point = RestorePoint::at_end(&bucket, number).await?;
         while let Some(next) = bucket.intact_manifest(point.manifest.number + 1).await? {
             point.advance(&bucket, next)?;
-            directory.follow(&bucket, &point).await?;
+            follow_unless_lost(directory, &bucket, &point).await?;
         }
         Ok(())
     }
@@ -504,7 +510,7 @@ impl Standby {
             None => Source::open(&self.config, &self.reads).await?,
         };
         if self.config.standby {
-            directory.follow(&source.bucket, &source.point).await?;
+            follow_unless_lost(directory, &source.bucket, &source.point).await?;
         } else {
             directory.download(&source.bucket, &source.point).await?;
         }
@@ -637,6 +643,22 @@ impl Source {
             }
         }
     }
+}
+
+/// Lets a standby download `point`. If that ends a demotion with a loss, downloads the last moment before it, and fails.
+async fn follow_unless_lost(
+    directory: &mut RestoredDirectory,
+    bucket: &Bucket,
+    point: &RestorePoint,
+) -> anyhow::Result<()> {
+    let Some(loss) = point.manifest.loss_in_demotion() else {
+        return directory.follow(bucket, point).await;
+    };
+    if directory.moment().is_none_or(|own| own.time < loss.after) {
+        let whole = RestorePoint::find(bucket, Some(loss.after)).await?;
+        directory.follow(bucket, &whole).await?;
+    }
+    bail!(loss.explain_demotion())
 }
 
 /// Returns the result of `work`, or `None` if `reads` is not notified for `limit`.

@@ -90,7 +90,8 @@ struct State {
     copy_requested: u64,
     /// True if the node has stopped serving. Another leader may continue the backup.
     is_stopping: bool,
-    token: Option<String>,
+    /// The token of the demotion with which the backup has ended, or the reason why it has none.
+    demotion: Option<Result<String, String>>,
 }
 
 impl Backup {
@@ -127,6 +128,11 @@ impl Backup {
             })
             .await;
         state.is_ok_and(|state| state.has_uploaded(end.index))
+    }
+
+    /// Returns the time of the last moment in the bucket, in milliseconds since 1970.
+    pub(crate) fn latest(&self) -> Option<u64> {
+        self.state.borrow().archived.map(|moment| moment.time)
     }
 
     /// Returns whether [`Self::flush`] was called.
@@ -193,7 +199,8 @@ impl Backup {
             "damage": state.damage,
             "damaged_records": state.has_damaged_records,
             "problem": self.metrics.problems.message(&[ProblemKind::BackupFailed, ProblemKind::BackupUnverified]),
-            "demotion_token": state.token,
+            "demotion_token": state.demotion.clone().and_then(Result::ok),
+            "demotion_failure": state.demotion.clone().and_then(Result::err),
         })
     }
 
@@ -293,7 +300,7 @@ impl Backup {
                 warn!("the destination of the backup was emptied, so earlier moments are lost; beginning a new backup");
             }
             state.earliest = None;
-            state.token = None;
+            state.demotion = None;
             state.damaged = None;
         });
         self.state.borrow().is_emptied
@@ -316,6 +323,8 @@ impl Backup {
             "lacks recent messages"
         } else if failing_ms / 1_000 > limit {
             "cannot be reached"
+        } else if let Some(Err(reason)) = &state.demotion {
+            return self.metrics.problems.set(ProblemKind::BackupFailed, reason);
         } else if state.damaged.is_some() || state.has_damaged_records {
             "is damaged"
         } else {
@@ -336,13 +345,12 @@ impl Backup {
         problems.set(ProblemKind::BackupFailed, message);
     }
 
-    /// Reports the last manifest of the bucket, which this log continues. `token`: the backup ends here.
-    pub(crate) fn continues(&self, manifest: &Manifest, token: Option<String>) {
+    /// Reports the last manifest of the bucket, which this log continues. `has_ended`: it ends the current demotion.
+    pub(crate) fn continues(&self, manifest: &Manifest, has_ended: bool) {
         let end = manifest.end;
         let latest = &self.metrics.backup.latest;
         latest.set((end.time / 1_000) as i64);
         self.state.send_modify(|state| {
-            let has_ended = token.is_some();
             state
                 .pending
                 .retain(|moment| moment.index > end.index && !has_ended);
@@ -355,7 +363,11 @@ impl Backup {
             state.is_emptied = false;
             state.is_accepted = true;
             state.copied = Some(manifest.copied);
-            state.token = token;
+            state.demotion = match manifest.loss_in_demotion() {
+                _ if !has_ended => None,
+                Some(loss) => Some(Err(loss.explain_demotion())),
+                None => manifest.token().map(Ok),
+            };
         });
     }
 
@@ -404,7 +416,7 @@ impl Backup {
                 state.is_refused = true;
                 state.is_accepted = false;
                 state.archived = None;
-                state.token = None;
+                state.demotion = None;
                 self.needs.keep(Kept::None);
             }
         });
@@ -451,7 +463,7 @@ impl State {
         if self.pending.len() >= MOMENTS_MAX {
             self.pending = self.pending.iter().copied().step_by(2).collect();
         }
-        if self.token.is_none() {
+        if self.demotion.is_none() {
             self.pending.push(moment);
         }
         moment
@@ -459,7 +471,7 @@ impl State {
 
     /// Returns whether the bucket has all messages up to this record. Records after a demotion have none.
     fn has_uploaded(&self, index: u64) -> bool {
-        self.token.is_some() || self.archived.is_some_and(|last| last.index >= index)
+        self.demotion.is_some() || self.archived.is_some_and(|last| last.index >= index)
     }
 
     /// Returns the age of the oldest committed record that the bucket lacks.

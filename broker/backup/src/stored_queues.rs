@@ -14,6 +14,7 @@ use warren_core::{Location as LogLocation, Place, ShardId};
 use warren_node::alarms::Alarms;
 use warren_node::node_log::log::{LogReplay, replay_files};
 use warren_node::node_log::recovery::RecoveredState;
+use warren_platform::wall_clock::wall_clock_ms;
 use warren_storage::LogReader;
 
 use crate::bucket::Bucket;
@@ -51,9 +52,17 @@ impl StoredMoment {
     ///
     /// # Errors
     /// The backup has no such moment, or cannot be read.
-    pub async fn find(backup: &Backup, time: u64, accepts_loss: bool) -> anyhow::Result<Self> {
+    pub async fn find(backup: &Backup, mut time: u64, accepts_loss: bool) -> anyhow::Result<Self> {
+        let is_past = time <= wall_clock_ms();
         // Right after an accident, the moment may still wait for its upload. The search reports it if the upload fails.
-        let _ = timeout(UPLOAD_TIMEOUT, backup.upload_now()).await;
+        let is_complete = timeout(UPLOAD_TIMEOUT, backup.upload_now()).await == Ok(true);
+        // Unlike another reader of the bucket, its writer knows that the latest moment lasts until now.
+        if is_past
+            && is_complete
+            && let Some(latest) = backup.latest()
+        {
+            time = time.min(latest);
+        }
         let bucket = Bucket::open(&Location::of_backup(&backup.config))?
             .reporting_damage(Arc::clone(&backup.has_new_gaps));
         let found = salvage::find(&bucket, Some(time), accepts_loss).await;
@@ -76,9 +85,9 @@ impl StoredMoment {
         self.salvaged.point.moment.time
     }
 
-    /// Describes the damaged objects that are omitted.
-    pub fn losses(&self) -> &[String] {
-        &self.salvaged.losses
+    /// Describes the damaged objects that are omitted, and a recent loss on the writer's disk.
+    pub fn losses(&self) -> Vec<String> {
+        self.salvaged.describe_losses()
     }
 
     /// Replays the topology and these shards. The others would only need memory. Blocks the thread.
@@ -97,7 +106,7 @@ impl StoredMoment {
             shards,
             alarms,
         };
-        let accepts_loss = !self.losses().is_empty();
+        let accepts_loss = !self.salvaged.losses.is_empty();
         let log = replay_files(
             self.files.clone(),
             self.files.cluster()?,

@@ -30,7 +30,8 @@ pub struct Verified {
     pub messages: u64,
     /// Length of the log, in bytes.
     pub bytes: u64,
-    /// The damaged objects without which a restore has continued, and the messages that they are known to contain.
+    /// The damaged objects without which a restore has continued, and the messages that they are known to contain. Also a
+    /// recent loss on the writer's disk.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<String>,
 }
@@ -90,7 +91,7 @@ pub(crate) fn replay(
         queues: state.topology.queues().count() as u64,
         messages: totals.map(|totals| totals.messages.total()).sum(),
         bytes: log_bytes(point),
-        lost: losses.clone(),
+        lost: salvaged.describe_losses(),
     };
     if !losses.is_empty() {
         let reader = log.reader();

@@ -4176,8 +4176,8 @@ spec:
                 properties:
                   damage:
                     description: >-
-                      The first damage that acceptLoss has skipped. Messages from before the restored
-                      moment may be missing.
+                      The first damage that acceptLoss has skipped, or a recent loss on the old
+                      broker's disk. Messages from before the restored moment may be missing.
                     nullable: true
                     type: string
                   source:

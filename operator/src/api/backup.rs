@@ -224,7 +224,7 @@ pub struct RestoreStatus {
     #[schemars(with = "Takeover")]
     pub takeover: Option<Takeover>,
 
-    /// The first damage that acceptLoss has skipped. Messages from before the restored moment may be missing.
+    /// The first damage that acceptLoss has skipped, or a recent loss on the old broker's disk. Messages from before the restored moment may be missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub damage: Option<String>,
 }

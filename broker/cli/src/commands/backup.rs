@@ -284,6 +284,10 @@ impl Demote {
             // The node starts again meanwhile.
             let response = self.client.call(&Call::get(purpose, PATH, MANAGEMENT));
             let answer = response.as_ref().map(response_json).unwrap_or_default();
+            if let Some(reason) = answer["backup"]["demotion_failure"].as_str() {
+                let failure = "the node is demoted, but a planned swap would lose messages";
+                return Err(CommandError::new(failure, 1, reason, ERRORS).into());
+            }
             if let Some(token) = answer["backup"]["demotion_token"].as_str() {
                 check_records(
                     &answer["backup"],
@@ -307,7 +311,11 @@ impl Demote {
             return Err(CommandError::new(purpose, 1, reason, ERRORS));
         }
         check_records(backup, purpose)?;
-        match problem(&self.client, &[UNVERIFIED])? {
+        if let Some(damage) = backup["damage"].as_str() {
+            eprintln!("warning: {}", escape_control_characters(damage));
+        }
+        // The demotion restarts the node, which then loses the deleted files.
+        match problem(&self.client, &[UNVERIFIED, "files_missing"])? {
             Some(reason) => Err(CommandError::new(purpose, 1, reason, ERRORS)),
             None => Ok(()),
         }

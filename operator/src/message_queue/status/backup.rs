@@ -120,7 +120,7 @@ fn restored(input: &StatusInput<'_>) -> Option<Condition> {
     let (reason, mut message) = match restored.takeover {
         Some(Takeover::Planned) => (
             Reason::Promoted,
-            "the standby has taken over with all messages".to_owned(),
+            "the standby has taken over with all messages of the demoted broker".to_owned(),
         ),
         Some(Takeover::Forced) => (
             Reason::PromotedWithLoss,

@@ -183,7 +183,7 @@ impl Restore {
     fn restore(&self, moment: &StoredMoment) -> anyhow::Result<()> {
         self.report(|report| {
             report.time = Some(rfc3339(moment.time()));
-            report.lost = moment.losses().to_vec();
+            report.lost = moment.losses();
         });
         // Only the topology shows which shards have the queues.
         let queues = self.select(&moment.replay(BTreeSet::new(), &self.handles.alarms)?)?;
