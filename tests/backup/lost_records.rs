@@ -124,52 +124,30 @@ fn start_without_a_damaged_record_names_the_last_moment_that_has_it() -> Result<
     Ok(())
 }
 
-/// Demotes a broker with the messages 0 to 50, whose restart finds one of them damaged.
-fn demote_with_damage(store: &Store) -> Result<Node> {
+#[test]
+fn demotion_that_drops_a_record_has_no_token() -> Result<()> {
+    let store = Store::in_directory()?;
+    let following = format!("{}standby = true\n", store.source());
+    let standby = Node::start(&following)?;
     let node = Node::start(&store.backup())?;
     for messages in [0..50, 50..51] {
         publish(&node.broker, messages)?;
     }
     archived(&node.broker)?;
     damage_message(&node.directory.path().join("log"), 30)?;
-    assert_fails(node.run(&["demote"]), "during its demotion");
-    Ok(node)
-}
-
-#[test]
-fn standby_keeps_the_messages_that_a_demotion_drops() -> Result<()> {
-    let store = Store::in_directory()?;
-    let following = format!("{}standby = true\n", store.source());
-    let early = Node::start(&following)?;
-    let node = demote_with_damage(&store)?.restart(&store.backup())?;
-    assert!(archived(&node.broker)?["demotion_token"].is_null());
-    wait_for_problem(&node.broker, "backup_failed", true)?;
-    assert!(store.run("list", &[])?["demotion_token"].is_null());
-    for standby in [early, Node::start(&following)?] {
-        wait_for_reason(&standby, "during its demotion")?;
-        let standby = standby.restart(&format!("{following}accept_loss = true"))?;
-        let state = wait_for(&standby.broker, |it| it["restored"].is_object())?;
-        assert!(state["restored"]["damage"].is_null(), "{state}");
-        assert_eq!(
-            take_messages(standby.broker.address, "orders")?,
-            numbers(0..51)
-        );
-    }
-    Ok(())
-}
-
-#[test]
-fn second_demotion_after_a_restore_of_the_queue_has_a_token() -> Result<()> {
-    let store = Store::in_directory()?;
-    let following = format!("{}standby = true\n", store.source());
-    let standby = Node::start(&following)?;
-    let node = demote_with_damage(&store)?;
-    let gap = store.run("list", &[])?["gaps"][0].take();
-    let before = gap["after"].as_str().context("a time")?;
+    assert_fails(node.run(&["demote"]), "the demotion has no token");
+    wait_for_reason(&standby, "the demotion has no token")?;
     // A start with this checkpoint does not read the damaged record.
     wait_until(HANG, || {
         Ok(node.directory.path().join("log/checkpoint").exists())
     })?;
+    let node = node.restart(&store.backup())?;
+    assert!(archived(&node.broker)?["demotion_token"].is_null());
+    wait_for_problem(&node.broker, "backup_failed", true)?;
+    assert!(store.run("list", &[])?["demotion_token"].is_null());
+
+    let gap = store.run("list", &[])?["gaps"][0].take();
+    let before = gap["after"].as_str().context("a time")?;
     node.run(&["demote", "--end"])?;
     retry(HANG, || Connection::with_channel(node.broker.address))?.purge_queue("orders")?;
     node.run(&["restore-queue", "orders", "--time", before])?;

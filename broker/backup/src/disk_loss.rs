@@ -20,12 +20,12 @@ pub(crate) struct DiskLoss {
 }
 
 impl DiskLoss {
-    /// Explains why the demotion with this loss has no token, and names the remedies.
+    /// Explains why the demotion with this loss has no token, and names the remedy.
     pub(crate) fn explain_demotion(&self) -> String {
         format!(
-            "the broker has dropped damaged records of its disk during its demotion, so it has no token. Standbys stay at {}, \
-             the last moment before the loss. Promote one with accept_loss (acceptLoss). Or cancel the demotion, restore the \
-             queues to this time, and demote the broker again",
+            "the demotion has no token, because the broker has dropped damaged records of its disk. A forced swap can lack \
+             their messages, too. The last moment before this loss is {}, and `warren-broker backup list` shows any earlier \
+             loss. Cancel the demotion, restore the queues to this time with --append, and demote the broker again",
             rfc3339(self.after)
         )
     }

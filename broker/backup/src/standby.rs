@@ -484,7 +484,7 @@ impl Standby {
         let mut point = RestorePoint::at_end(&bucket, number).await?;
         while let Some(next) = bucket.intact_manifest(point.manifest.number + 1).await? {
             point.advance(&bucket, next)?;
-            follow_unless_lost(directory, &bucket, &point).await?;
+            directory.follow(&bucket, &point).await?;
         }
         Ok(())
     }
@@ -510,7 +510,7 @@ impl Standby {
             None => Source::open(&self.config, &self.reads).await?,
         };
         if self.config.standby {
-            follow_unless_lost(directory, &source.bucket, &source.point).await?;
+            directory.follow(&source.bucket, &source.point).await?;
         } else {
             directory.download(&source.bucket, &source.point).await?;
         }
@@ -524,6 +524,9 @@ impl Standby {
         }
         if !self.config.standby {
             return Ok(Some(Takeover::Restore));
+        }
+        if let Some(loss) = last.loss_in_demotion() {
+            bail!(loss.explain_demotion());
         }
         match self.config.token() {
             None => Ok(None),
@@ -643,22 +646,6 @@ impl Source {
             }
         }
     }
-}
-
-/// Lets a standby download `point`. If that ends a demotion with a loss, downloads the last moment before it, and fails.
-async fn follow_unless_lost(
-    directory: &mut RestoredDirectory,
-    bucket: &Bucket,
-    point: &RestorePoint,
-) -> anyhow::Result<()> {
-    let Some(loss) = point.manifest.loss_in_demotion() else {
-        return directory.follow(bucket, point).await;
-    };
-    if directory.moment().is_none_or(|own| own.time < loss.after) {
-        let whole = RestorePoint::find(bucket, Some(loss.after)).await?;
-        directory.follow(bucket, &whole).await?;
-    }
-    bail!(loss.explain_demotion())
 }
 
 /// Returns the result of `work`, or `None` if `reads` is not notified for `limit`.
