@@ -180,7 +180,7 @@ fn restore_does_not_push_messages_out_of_a_stream() -> Result<()> {
     let before = archived(&node.broker)?;
     assert_fails(
         restore(&node, &before, &["restore-queue", "history", "--append"]),
-        "--skip 3,",
+        "--skip 3 --total 10,",
     );
     let dropping = ["restore-queue", "history", "--skip", "3", "--accept-loss"];
     assert_eq!(
@@ -393,6 +393,15 @@ fn message_that_a_consumer_held_beyond_its_ttl_needs_a_new_one() -> Result<()> {
 
     let command = ["restore-queue", "orders", "--renew-ttl"];
     assert_fails(restore(&node, &before, &command[..2]), "Add --renew-ttl");
+    // A dead-letter queue can be full, or lead back to this one.
+    let route = json!({"dead-letter-exchange": "", "dead-letter-routing-key": "other"});
+    call(
+        broker,
+        "PUT",
+        policy,
+        &json!({"pattern": "orders", "definition": route}),
+    )?;
+    assert_fails(restore(&node, &before, &command[..2]), "Add --renew-ttl");
     restore(&node, &before, &command)?;
     assert_eq!(take_messages(broker.address, "orders")?, numbers(0..1));
     let report = restore(
@@ -432,5 +441,76 @@ fn running_broker_restores_any_past_time_after_its_last_record() -> Result<()> {
     assert_fails(restore("2200-01-01T00:00:00Z"), "after the latest moment");
     restore(&k8s_openapi::jiff::Timestamp::now().to_string())?;
     assert_eq!(take_messages(node.broker.address, "orders")?, [0, 1, 0, 1]);
+    Ok(())
+}
+
+#[test]
+fn restore_continues_only_with_the_same_messages_and_their_queue() -> Result<()> {
+    let store = Store::in_directory()?;
+    let node = Node::start(&store.backup())?;
+    publish(&node.broker, 0..10)?;
+    let before = archived(&node.broker)?;
+    let resume = |total| {
+        restore(
+            &node,
+            &before,
+            &["restore-vhost", "/", "--skip", "4", "--total", total],
+        )
+    };
+    assert_fails(resume("12"), "10 messages instead of 12");
+    assert_eq!(resume("10")?["queues"][0]["restored"], 6);
+    call(&node.broker, "DELETE", "/api/queues/%2F/orders", &json!({}))?;
+    assert_fails(resume("10"), "was deleted or has expired");
+    Ok(())
+}
+
+#[test]
+fn deleted_exchanges_come_back_with_the_bindings_that_lead_to_the_queue() -> Result<()> {
+    let store = Store::in_directory()?;
+    let node = Node::start(&store.backup())?;
+    let broker = &node.broker;
+    publish(broker, 0..1)?;
+    let exchanges = ["/api/exchanges/%2F/outer", "/api/exchanges/%2F/inner"];
+    for path in exchanges {
+        call(
+            broker,
+            "PUT",
+            path,
+            &json!({"type": "fanout", "durable": true}),
+        )?;
+    }
+    for route in [
+        "amq.direct/e/amq.fanout",
+        "amq.fanout/e/outer",
+        "outer/e/inner",
+        "inner/e/outer",
+        "inner/q/orders",
+    ] {
+        call(
+            broker,
+            "POST",
+            &format!("/api/bindings/%2F/e/{route}"),
+            &json!({}),
+        )?;
+    }
+    let before = archived(broker)?;
+    let others = [
+        "/api/queues/%2F/orders",
+        "/api/bindings/%2F/e/amq.direct/e/amq.fanout/~",
+    ];
+    for path in exchanges.into_iter().chain(others) {
+        call(broker, "DELETE", path, &json!({}))?;
+    }
+
+    let report = restore(&node, &before, &["restore-queue", "orders"])?;
+    let omitted = report["omitted_bindings"].as_array().context("a list")?;
+    assert!(
+        omitted.len() == 1 && omitted[0]["source"] == "amq.direct",
+        "{report}"
+    );
+    publish_to(broker, "amq.fanout", "", &json!({}))?;
+    let (messages, _) =
+        Connection::with_channel(broker.address)?.declare_queue("orders", true, true)?;
+    assert_eq!(messages, 2);
     Ok(())
 }

@@ -14,6 +14,8 @@ pub(crate) struct Report {
     pub(super) time: Option<String>,
     /// Number of messages that a repeated restore can skip.
     pub(super) handled: u64,
+    /// Number of messages that the selected queues had at the moment.
+    pub(super) total: Option<u64>,
     /// The queues that had messages.
     pub(super) queues: Vec<RestoredQueue>,
     /// The damaged objects that are omitted.
@@ -49,6 +51,7 @@ impl Report {
             reason: None,
             time: None,
             handled: skipped,
+            total: None,
             queues: Vec::new(),
             lost: Vec::new(),
             omitted_bindings: Vec::new(),

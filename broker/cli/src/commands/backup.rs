@@ -54,11 +54,14 @@ pub struct QueueRestore {
     /// Omit this number of messages, to continue an interrupted restore. Implies --append.
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     skip: u64,
+    /// Fail unless the moment has this number of messages. Otherwise new or repaired damage lets --skip omit the wrong ones.
+    #[arg(long, value_name = "COUNT")]
+    total: Option<u64>,
     /// Give messages their whole time to live again, instead of the rest that they had at the moment.
     #[arg(long)]
     renew_ttl: bool,
     /// Continue without damaged objects of the backup, and list the loss. Also restore queues that have lost their dead-letter
-    /// route or drop expired messages, and let full streams drop their oldest messages.
+    /// route, restore expired messages, and let full streams drop their oldest messages.
     #[arg(long)]
     accept_loss: bool,
     #[command(flatten)]
@@ -77,6 +80,7 @@ impl QueueRestore {
             "time": self.time,
             "append": self.append,
             "skip": self.skip,
+            "total": self.total,
             "renew_ttl": self.renew_ttl,
             "accept_loss": self.accept_loss,
         });
@@ -120,7 +124,8 @@ impl QueueRestore {
             let hint = match report["handled"].as_u64().unwrap_or_default() {
                 handled if handled == self.skip => ERRORS.to_owned(),
                 handled => format!(
-                    "to continue, repeat the command with --skip {handled}, unless the restored messages were deleted meanwhile"
+                    "to continue, repeat the command with --skip {handled} --total {}, unless the restored messages were deleted meanwhile",
+                    report["total"]
                 ),
             };
             return Err(CommandError::new(purpose, 1, reason, &hint).into());
@@ -191,6 +196,10 @@ pub fn status(output: &OutputFlags, client: &ManagementClient) -> anyhow::Result
         eprintln!(
             "the node is demoted and refuses clients; `warren-broker backup demote --end` ends that"
         );
+    }
+    if let Some(reason) = answer["restore_problem"].as_str() {
+        print(output, backup)?;
+        return Err(CommandError::unhealthy(reason.to_owned(), ERRORS).into());
     }
     if backup.is_null() {
         let hint = "set backup.destination, or spec.backup of the MessageQueue";
@@ -284,6 +293,13 @@ impl Demote {
             // The node starts again meanwhile.
             let response = self.client.call(&Call::get(purpose, PATH, MANAGEMENT));
             let answer = response.as_ref().map(response_json).unwrap_or_default();
+            if answer["demoted"] == false {
+                let reason = "somebody has cancelled the demotion, or the node's disk has lost it with other records";
+                let hint = "run `warren-broker backup status`";
+                return Err(
+                    CommandError::new("the node serves clients again", 1, reason, hint).into(),
+                );
+            }
             if let Some(reason) = answer["backup"]["demotion_failure"].as_str() {
                 let failure = "the node is demoted, but a planned swap would lose messages";
                 return Err(CommandError::new(failure, 1, reason, ERRORS).into());

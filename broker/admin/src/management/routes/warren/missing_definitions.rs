@@ -1,10 +1,11 @@
 //! The objects that a restore of queues has to declare again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde_json::{Value as Json, json};
 use warren_core::topology::{Topology, Vhost};
 
+use crate::management::routes::bindings::BindingView;
 use crate::management::routes::{bindings, definitions, permissions, policies, queues};
 
 /// Maximum number of omitted bindings in a report.
@@ -12,8 +13,8 @@ const SHOWN_BINDINGS: usize = 100;
 
 /// Returns a definitions document with the objects of `stored` that `current` lacks.
 ///
-/// A deleted queue comes back with its bindings and their exchanges. A deleted virtual host comes back with all its
-/// exchanges and policies, and the permissions of users that still exist. Shovels never come back, because they would start.
+/// A deleted queue comes back with its bindings, their exchanges, and the bindings to those. A deleted virtual host comes back
+/// with all its exchanges and policies, and the permissions of users that still exist. Shovels never come back, because they would start.
 pub(super) fn missing_definitions(
     stored: &Topology,
     current: &Topology,
@@ -31,14 +32,18 @@ pub(super) fn missing_definitions(
         |name: &str| definitions::is_own(name) && now.and_then(|now| now.exchange(name)).is_none();
 
     let mut bindings = bindings::explicit(old, stored);
-    bindings.retain(|binding| match binding.to_queue {
-        true if lacks_queue(&binding.destination) => true,
-        true => queue.is_none() && lacks_exchange(&binding.source),
-        false => {
-            queue.is_none()
-                && (lacks_exchange(&binding.source) || lacks_exchange(&binding.destination))
-        }
-    });
+    match queue {
+        Some(name) if lacks_queue(name) => bindings = routes_to(name, bindings, lacks_exchange),
+        Some(_) => bindings.clear(),
+        None => bindings.retain(|binding| {
+            let lacks_destination = if binding.to_queue {
+                lacks_queue(&binding.destination)
+            } else {
+                lacks_exchange(&binding.destination)
+            };
+            lacks_destination || lacks_exchange(&binding.source)
+        }),
+    }
     let is_needed =
         |name: &str| queue.is_none() || bindings.iter().any(|binding| binding.source == name);
     let exchanges = old
@@ -60,33 +65,61 @@ pub(super) fn missing_definitions(
     document
 }
 
-/// Returns the first bindings of a queue, or of a virtual host, that `stored` has and `current` lacks.
+/// Returns the first bindings that `stored` has and `current` lacks, on the routes to a queue or in a virtual host.
 pub(super) fn omitted_bindings(
     stored: &Topology,
     current: &Topology,
     vhost: &str,
     queue: Option<&str>,
 ) -> Vec<Json> {
-    let existing: BTreeSet<String> = selected_bindings(current, vhost, queue)
-        .map(|it| it.to_string())
+    let existing: BTreeSet<String> = bindings_of(current, vhost)
+        .iter()
+        .map(|binding| definitions::binding(binding).to_string())
         .collect();
-    selected_bindings(stored, vhost, queue)
+    let mut selected = bindings_of(stored, vhost);
+    if let Some(name) = queue {
+        selected = routes_to(name, selected, |_| true);
+    }
+    selected
+        .iter()
+        .map(definitions::binding)
         .filter(|binding| !existing.contains(&binding.to_string()))
         .take(SHOWN_BINDINGS)
         .collect()
 }
 
-fn selected_bindings(
-    topology: &Topology,
-    vhost: &str,
-    queue: Option<&str>,
-) -> impl Iterator<Item = Json> {
+fn bindings_of(topology: &Topology, vhost: &str) -> Vec<BindingView> {
     topology
         .vhost(vhost)
-        .into_iter()
-        .flat_map(|vhost| bindings::explicit(vhost, topology))
-        .filter(move |it| queue.is_none_or(|name| it.to_queue && it.destination == name))
-        .map(|binding| definitions::binding(&binding))
+        .map_or_else(Vec::new, |vhost| bindings::explicit(vhost, topology))
+}
+
+/// Returns the bindings that lead to a queue, directly or through exchanges that `passes` accepts.
+fn routes_to(
+    queue: &str,
+    bindings: Vec<BindingView>,
+    passes: impl Fn(&str) -> bool,
+) -> Vec<BindingView> {
+    let mut pending = VecDeque::new();
+    let mut to_exchange: BTreeMap<String, Vec<BindingView>> = BTreeMap::new();
+    for binding in bindings {
+        if !binding.to_queue {
+            to_exchange
+                .entry(binding.destination.clone())
+                .or_default()
+                .push(binding);
+        } else if binding.destination == queue {
+            pending.push_back(binding);
+        }
+    }
+    let mut routes = Vec::new();
+    while let Some(binding) = pending.pop_front() {
+        if passes(&binding.source) {
+            pending.extend(to_exchange.remove(&binding.source).unwrap_or_default());
+        }
+        routes.push(binding);
+    }
+    routes
 }
 
 /// Adds a virtual host with its policies and permissions.

@@ -50,7 +50,7 @@ pub(crate) const ROUTES: &[Route] = &[
         PATH,
         Access::Administrator,
         "Begin to publish the messages again that the `queue` in the `vhost` had at a `time` of the backup. Without `queue`, \
-         restore all queues of the virtual host. Optional: `append`, `skip`, `renew_ttl`, `accept_loss`.",
+         restore all queues of the virtual host. Optional: `append`, `skip`, `total`, `renew_ttl`, `accept_loss`.",
         Sync(begin),
     ),
     get(
@@ -92,6 +92,8 @@ struct Selection {
     /// Number of messages that an interrupted restore has handled.
     #[serde(default)]
     skip: u64,
+    /// Number of messages that the moment had for that restore.
+    total: Option<u64>,
     /// True to give messages their whole time to live instead of the rest.
     #[serde(default)]
     renew_ttl: bool,
@@ -192,12 +194,7 @@ impl Restore {
         if !self.selection.append && self.selection.skip == 0 {
             self.check_empty(&stored, &queues)?;
         }
-        let mut skipped = self.selection.skip;
-        let all: usize = queues.iter().map(|it| stored.messages(it).count()).sum();
-        ensure!(
-            skipped <= all as u64,
-            "cannot skip {skipped} messages, because the moment has {all}"
-        );
+        let skipped = self.skipped_messages(&stored, &queues)?;
         self.declare(&stored)?;
         if !self.selection.accept_loss {
             self.check_dead_letter_routes(&stored, &queues)?;
@@ -205,10 +202,7 @@ impl Restore {
         for queue in &queues {
             self.check_expired(&stored, queue, moment.time())?;
         }
-        for queue in &queues {
-            let messages = stored.messages(queue).count() as u64;
-            let skip = skipped.min(messages);
-            skipped -= skip;
+        for (queue, skip) in queues.iter().zip(skipped) {
             self.publish(&stored, queue, moment.time(), skip)
                 .with_context(|| format!("queue '{}' is incomplete", queue.name))?;
         }
@@ -234,6 +228,47 @@ impl Restore {
             );
         }
         Ok(queues)
+    }
+
+    /// Returns the number of messages that an interrupted restore has handled in each queue.
+    fn skipped_messages(
+        &self,
+        stored: &StoredQueues<'_>,
+        queues: &[Arc<QueueRecord>],
+    ) -> anyhow::Result<Vec<u64>> {
+        let lengths: Vec<u64> = queues
+            .iter()
+            .map(|it| stored.messages(it).count() as u64)
+            .collect();
+        let total = lengths.iter().sum();
+        self.report(|report| report.total = Some(total));
+        if let Some(expected) = self.selection.total {
+            ensure!(
+                total == expected,
+                "the moment has {total} messages instead of {expected}, so the selection or the damage of the backup has \
+                 changed. Begin again with --append"
+            );
+        }
+        let mut rest = self.selection.skip;
+        ensure!(
+            rest <= total,
+            "cannot skip {rest} messages, because the moment has {total}"
+        );
+        let topology = self.handles.topology.load_full();
+        let mut skipped = Vec::new();
+        for (queue, length) in queues.iter().zip(lengths) {
+            let skip = rest.min(length);
+            if skip > 0 && topology.queue(&queue.vhost, &queue.name).is_none() {
+                let loss = format!(
+                    "queue '{}' was deleted or has expired with up to {skip} restored messages",
+                    queue.name
+                );
+                self.accept_loss(loss, "Run restore-queue for it without --skip and --total")?;
+            }
+            rest -= skip;
+            skipped.push(skip);
+        }
+        Ok(skipped)
     }
 
     /// Refuses queues that have messages. Nobody may have purged them, or they may be restored already.
@@ -319,7 +354,7 @@ impl Restore {
         Ok(())
     }
 
-    /// Refuses a queue that would drop messages at once because they have no time to live, or lists this accepted loss.
+    /// Refuses a queue whose messages would expire at once, or lists this accepted loss.
     fn check_expired(
         &self,
         stored: &StoredQueues<'_>,
@@ -335,14 +370,12 @@ impl Restore {
             .messages(queue)
             .filter(|it| keeps_none || self.deadline_ms(queue, it).is_some_and(|end| end <= time))
             .count();
-        if expired == 0
-            || queue.delayed_exchange().is_some()
-            || !topology.dead_letter_queues(current).is_empty()
-        {
+        if expired == 0 || queue.delayed_exchange().is_some() {
             return Ok(());
         }
+        // A dead-letter queue is no safe place. It can be full, or lead back to this one.
         let loss = format!(
-            "{expired} messages of queue '{}' have no time to live, so it drops them",
+            "{expired} messages of queue '{}' have no time to live, so it drops or dead-letters them",
             queue.name
         );
         let remedy = if keeps_none {
@@ -350,6 +383,11 @@ impl Restore {
         } else {
             "Add --renew-ttl to keep them"
         };
+        self.accept_loss(loss, remedy)
+    }
+
+    /// Lists a loss, or fails unless the user accepts it.
+    fn accept_loss(&self, loss: String, remedy: &str) -> anyhow::Result<()> {
         ensure!(
             self.selection.accept_loss,
             "{loss}. {remedy}, or add --accept-loss"
