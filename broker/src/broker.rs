@@ -50,6 +50,9 @@ impl Broker {
         // The shovels of a restored broker must not start, and its archiver has to know whose backup it may continue.
         node.while_leading(parameters.record_restore(&config.data_dir))
             .await??;
+        if let Some(restore) = &config.restore {
+            parameters.check_restore(restore, &node.handles().metrics.problems)?;
+        }
         let backup = match config.backup.clone() {
             Some(settings) => Some(start_archiver(
                 settings,

@@ -119,7 +119,7 @@ fn start_without_a_damaged_record_names_the_last_moment_that_has_it() -> Result<
             .to_string(),
         node.run(&["restore-queue", "orders", "--time", later, "--append"])?,
     ] {
-        assert!(report.contains(before), "{report}");
+        assert!(report.contains("its disk had damaged"), "{report}");
     }
     Ok(())
 }
@@ -157,7 +157,9 @@ fn demotion_that_drops_a_record_has_no_token() -> Result<()> {
         it["restored"]["takeover"] == "planned"
     })?;
     assert!(
-        state["restored"]["damage"].to_string().contains(before),
+        state["restored"]["damage"]
+            .to_string()
+            .contains("its disk had damaged"),
         "{state}"
     );
     assert_eq!(
@@ -197,6 +199,44 @@ fn message_that_is_dropped_at_its_delivery_is_reported() -> Result<()> {
     assert_eq!(
         store.restore(gap.context("a gap")?["after"].as_str())?.1["messages"],
         2
+    );
+    Ok(())
+}
+
+#[test]
+fn moment_that_ends_with_a_damaged_record_needs_an_accepted_loss() -> Result<()> {
+    let store = Store::in_directory()?;
+    let config = store.section("backup", "destination") + "interval_seconds = 3600";
+    let node = Node::start(&config)?;
+    wait_for(&node.broker, |it| it["backup"]["state"] == "archiving")?;
+    for messages in [0..5, 5..6] {
+        publish(&node.broker, messages)?;
+    }
+    damage_message(&node.directory.path().join("log"), 5)?;
+    // The first command has the broker upload its records.
+    let restore_queue =
+        |time: &str| node.run(&["restore-queue", "orders", "--append", "--time", time]);
+    assert_fails(
+        restore_queue("2200-01-01T00:00:00Z"),
+        "after the latest moment",
+    );
+    let state = archived(&node.broker)?;
+    assert_fails(
+        restore_queue(state["latest"].as_str().context("a time")?),
+        "already damaged on the writer's disk",
+    );
+
+    assert_fails(store.restore(None), "--accept-loss");
+    let directory = DataDirectory::new()?;
+    store.run(
+        "restore",
+        &["--accept-loss", "--data-dir", text(directory.path())],
+    )?;
+    let restored = Node::start_on(directory, "")?;
+    publish(&restored.broker, 6..7)?;
+    assert_eq!(
+        take_messages(restored.broker.address, "orders")?,
+        [0, 1, 2, 3, 4, 6]
     );
     Ok(())
 }

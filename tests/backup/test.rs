@@ -12,6 +12,7 @@ mod repairs;
 mod s3;
 mod setup;
 mod standby;
+mod used_volume;
 
 use std::fs;
 

@@ -573,12 +573,11 @@ impl Archiver {
     /// Returns [`Manifest::recent_loss`] for the manifest after `last`.
     fn recent_loss(&self, last: &Manifest, follows_loss: bool) -> Option<DiskLoss> {
         // The repair of a demoted broker's backup must not give it a token.
-        if self.ends_demotion(last) && last.loss_in_demotion().is_some() {
+        if self.ends_demotion(last) && last.has_loss_in_demotion() {
             return last.recent_loss.clone();
         }
         if follows_loss {
             return Some(DiskLoss {
-                after: last.end.time,
                 noticed: wall_clock_ms(),
                 demotion: self.demotion.clone(),
             });

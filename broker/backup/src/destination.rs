@@ -56,6 +56,11 @@ impl Destination {
         }
     }
 
+    /// Returns the section `[restore]`.
+    pub(crate) fn restore(&self) -> Option<&RestoreConfig> {
+        self.restore.as_ref()
+    }
+
     /// Looks at the destination once.
     pub(crate) async fn examine(&mut self) -> Finding {
         match catch_panic(self.try_examine()).await {

@@ -8,27 +8,18 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use warren_platform::wall_clock::rfc3339;
 
+/// The reason why a demotion with a loss has no token. It names no time, because only a survey knows which moments are intact.
+pub(crate) const NO_TOKEN: &str = "the demotion has no token, because the broker has dropped damaged records of its disk. A forced \
+    swap can lack their messages, too. `warren-broker backup status` shows the last time before the loss, as `after` of a \
+    damaged gap. Cancel the demotion, restore the queues to this time with --append, and demote the broker again";
+
 /// A loss, as later manifests repeat it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DiskLoss {
-    /// The time of the last moment before it, in milliseconds since 1970.
-    pub(crate) after: u64,
     /// The time at which the writer has reported it, in milliseconds since 1970.
     pub(crate) noticed: u64,
     /// Id of the demotion during which the writer has reported it.
     pub(crate) demotion: Option<String>,
-}
-
-impl DiskLoss {
-    /// Explains why the demotion with this loss has no token, and names the remedy.
-    pub(crate) fn explain_demotion(&self) -> String {
-        format!(
-            "the demotion has no token, because the broker has dropped damaged records of its disk. A forced swap can lack \
-             their messages, too. The last moment before this loss is {}, and `warren-broker backup list` shows any earlier \
-             loss. Cancel the demotion, restore the queues to this time with --append, and demote the broker again",
-            rfc3339(self.after)
-        )
-    }
 }
 
 /// Describes the messages that later moments lack.
@@ -36,9 +27,9 @@ impl fmt::Display for DiskLoss {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             formatter,
-            "any messages that the writer dropped after {} because its disk had damaged them, unless they were restored since. \
-             `warren-broker backup list` shows the last moment before each such loss",
-            rfc3339(self.after)
+            "any messages that the writer dropped by {} because its disk had damaged them, unless they were restored since. \
+             `warren-broker backup list` shows the last time before each such loss, as `after` of a damaged gap",
+            rfc3339(self.noticed)
         )
     }
 }

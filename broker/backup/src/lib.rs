@@ -38,7 +38,7 @@
 //! | `bucket` | the objects of a backup |
 //! | `location` | the credentials and the client of an object store |
 //! | `manifest`, `http`, `files` | the format of a backup; the transport of that client; small files in the data directory |
-//! | `disk_loss` | messages that the writer's disk has lost after their upload |
+//! | `disk_loss`, `restore_settings` | messages that the writer's disk has lost after their upload; a restore on a used volume |
 
 mod archiver;
 mod bucket;
@@ -56,6 +56,7 @@ mod maintenance;
 mod manifest;
 pub mod parameters;
 mod restore;
+mod restore_settings;
 mod salvage;
 mod scheduled_check;
 pub mod standby;

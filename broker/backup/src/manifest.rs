@@ -237,18 +237,19 @@ impl Manifest {
 
     /// Returns the token with which a standby takes over, if the cluster was demoted without a loss.
     pub(crate) fn token(&self) -> Option<String> {
-        if self.loss_in_demotion().is_some() {
+        if self.has_loss_in_demotion() {
             return None;
         }
         Some(format!("{}-{}", self.number, self.demotion.as_ref()?))
     }
 
-    /// Returns the loss during the demotion that this manifest ends.
-    pub(crate) fn loss_in_demotion(&self) -> Option<&DiskLoss> {
-        let demotion = self.demotion.as_ref()?;
-        self.recent_loss
-            .as_ref()
-            .filter(|loss| loss.demotion.as_ref() == Some(demotion))
+    /// Returns whether this manifest ends a demotion during which the writer has reported a loss.
+    pub(crate) fn has_loss_in_demotion(&self) -> bool {
+        self.demotion.is_some()
+            && self
+                .recent_loss
+                .as_ref()
+                .is_some_and(|loss| loss.demotion == self.demotion)
     }
 
     /// Returns whether this manifest ends the demotion of a token. After a repair, it has another number than the token.

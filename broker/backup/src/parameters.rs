@@ -7,36 +7,26 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use arc_swap::ArcSwap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 use tokio::sync::watch;
 use tracing::warn;
-use warren_config::parse_time;
-use warren_contract::names::SHOVELS_STOPPED;
+use warren_config::{RestoreConfig, parse_time};
+use warren_contract::names::{BACKUP_DIVERGED, BACKUP_LOSS, DEMOTED, RESTORED, SHOVELS_STOPPED};
 use warren_core::ConnectionId;
 use warren_core::session::MetadataRequest;
 use warren_core::topology::{Action, Administration, Identity, Request, Shovel, Topology, Vhost};
 use warren_node::lifecycle::Handles;
 use warren_node::mailbox::metadata::MetadataHandle;
+use warren_node::observability::problems::{ProblemKind, Problems};
 use warren_platform::random::random;
 use warren_platform::wall_clock::wall_clock_ms;
 
 use crate::files::{remove_if_present, replace_file};
 use crate::manifest::{Manifest, cluster_name};
-
-/// The parameter with [`Restored`].
-const RESTORED: &str = "warren_restored";
-
-/// The parameter of a cluster that serves no clients, because a standby takes over.
-const DEMOTED: &str = "warren_demoted";
-
-/// The parameter of a cluster whose log differs from its backup. Its nodes may delete the segment that proves it.
-const DIVERGED: &str = "warren_backup_diverged";
-
-/// The parameter of a cluster that has dropped damaged records. The node may restart before a manifest reports that.
-const LOSS: &str = "warren_backup_loss";
+use crate::restore_settings::{Effect, RestoreSettings};
 
 /// The file in the data directory with [`Restored`], until the log has it.
 const RESTORED_FILE: &str = "restored.json";
@@ -57,6 +47,8 @@ pub(crate) struct Restored {
     pub(crate) source: String,
     /// The restored moment, in RFC 3339.
     pub(crate) time: String,
+    /// `None`: an earlier release has restored the cluster.
+    pub(crate) settings: Option<RestoreSettings>,
     pub(crate) takeover: Takeover,
     /// The first damage whose loss was accepted, or a recent loss on the writer's disk. Messages from before `time` may be missing, too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -182,12 +174,39 @@ impl Parameters {
         Ok(remove_if_present(&data_dir.join(RESTORED_FILE))?)
     }
 
+    /// Reports a problem if the section `[restore]` asks for another moment than the one with which this cluster began.
+    ///
+    /// # Errors
+    /// The section asks for a promotion that this cluster has not made. Clients would get old messages.
+    pub fn check_restore(&self, config: &RestoreConfig, problems: &Problems) -> anyhow::Result<()> {
+        let used = match self.origin().map(|restored| restored.settings) {
+            Some(Some(settings)) => settings,
+            Some(None) => return Ok(()),
+            None => RestoreSettings::default(),
+        };
+        let effect = used.effect_of(config);
+        if effect == Effect::Applied {
+            return Ok(());
+        }
+        let message = format!(
+            "the restore or promotion from {} has no effect, because this broker had a log before it got these settings. To \
+             get the messages of that backup, use empty volumes. To keep the present ones, remove the section [restore] \
+             (spec.restore or spec.standbyOf), and restart the broker",
+            config.source
+        );
+        ensure!(effect == Effect::Ignored, message);
+        problems.set(ProblemKind::RestoreFailed, message);
+        Ok(())
+    }
+
+    fn origin(&self) -> Option<Restored> {
+        serde_json::from_value(find(&self.topology.load(), RESTORED, self.cluster_id)?).ok()
+    }
+
     /// Returns whether this cluster began with the end of this manifest, and may write the next one.
     pub(crate) fn is_successor_of(&self, manifest: &Manifest) -> bool {
-        let predecessor = find(&self.topology.load(), RESTORED, self.cluster_id)
-            .and_then(|value| serde_json::from_value::<Restored>(value).ok())
-            .and_then(|restored| restored.predecessor);
-        predecessor
+        self.origin()
+            .and_then(|restored| restored.predecessor)
             .is_some_and(|it| it.cluster == manifest.cluster && it.index == manifest.end.index)
     }
 
@@ -197,6 +216,7 @@ impl Parameters {
         let fields = value.as_object_mut()?;
         fields.remove("cluster");
         fields.remove("original");
+        fields.remove("settings");
         fields.remove("predecessor");
         Some(value)
     }
@@ -238,7 +258,7 @@ impl Parameters {
 
     /// Returns the destination whose backup differs from the cluster's log.
     pub(crate) fn diverged_from(&self) -> Option<String> {
-        let value = find(&self.topology.load(), DIVERGED, self.cluster_id)?;
+        let value = find(&self.topology.load(), BACKUP_DIVERGED, self.cluster_id)?;
         Some(value["destination"].as_str()?.to_owned())
     }
 
@@ -250,11 +270,11 @@ impl Parameters {
         let cluster = cluster_name(self.cluster_id);
         let administration = match destination {
             Some(destination) => put(
-                DIVERGED,
+                BACKUP_DIVERGED,
                 &json!({"cluster": cluster, "destination": destination}),
             ),
             None => Administration::DeleteGlobalParameter {
-                name: DIVERGED.to_owned(),
+                name: BACKUP_DIVERGED.to_owned(),
             },
         };
         self.change(administration).await
@@ -262,7 +282,7 @@ impl Parameters {
 
     /// Returns the id of the last loss of damaged records.
     pub(crate) fn loss(&self) -> Option<String> {
-        let value = find(&self.topology.load(), LOSS, self.cluster_id)?;
+        let value = find(&self.topology.load(), BACKUP_LOSS, self.cluster_id)?;
         Some(value["id"].as_str()?.to_owned())
     }
 
@@ -270,7 +290,7 @@ impl Parameters {
     pub(crate) async fn record_loss(&self) -> anyhow::Result<()> {
         let id = format!("{:016x}", random() as u64);
         let value = json!({"cluster": cluster_name(self.cluster_id), "id": id});
-        self.change(put(LOSS, &value)).await
+        self.change(put(BACKUP_LOSS, &value)).await
     }
 
     async fn change(&self, change: Administration) -> anyhow::Result<()> {

@@ -42,6 +42,7 @@ use crate::history::{Downloaded, Relation};
 use crate::location::Location;
 use crate::manifest::{Manifest, Moment, Part, StoredFile, cluster_name};
 use crate::parameters::{Predecessor, Restored, Takeover};
+use crate::restore_settings::RestoreSettings;
 use crate::salvage;
 use crate::verify::{Verified, replay};
 
@@ -93,6 +94,7 @@ pub async fn restore(
     block_in_place(|| {
         let cluster_id = directory.finish(
             location,
+            RestoreSettings::of_command(&location.url, time),
             Takeover::Restore,
             salvaged.describe_losses().into_iter().next(),
         )?;
@@ -450,6 +452,7 @@ impl RestoredDirectory {
     pub(crate) fn finish(
         mut self,
         source: &Location,
+        settings: RestoreSettings,
         takeover: Takeover,
         damage: Option<String>,
     ) -> anyhow::Result<u128> {
@@ -471,6 +474,7 @@ impl RestoredDirectory {
             original: state.cluster.clone(),
             source: source.url.clone(),
             time: rfc3339(state.end.moment.time),
+            settings: Some(settings),
             takeover,
             damage,
             predecessor: (takeover == Takeover::Automatic).then(|| Predecessor {

@@ -12,6 +12,7 @@
 
 use std::convert::Infallible;
 use std::fs;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -40,12 +41,14 @@ use warren_platform::wall_clock::rfc3339;
 use crate::bucket::Bucket;
 use crate::catalog::RestorePoint;
 use crate::destination::{Destination, Finding, last_manifest};
+use crate::disk_loss::NO_TOKEN;
 use crate::files::replace_file;
 use crate::lag::LagWatch;
 use crate::location::Location;
 use crate::manifest::{DAMAGED_RECORDS, Damaged, Manifest, Moment};
 use crate::parameters::Takeover;
 use crate::restore::{RestoredDirectory, has_data, is_download_from, is_unfinished};
+use crate::restore_settings::RestoreSettings;
 use crate::salvage::{self, Salvaged};
 use crate::scheduled_check::ScheduledCheck;
 use crate::status::{catch_panic, reason};
@@ -261,8 +264,22 @@ impl Standby {
         if let Some(loss) = directory.recent_loss() {
             self.accept_loss(loss.to_string());
         }
+        let settings = match &self.destination {
+            Some(destination) => destination
+                .restore()
+                .map(RestoreSettings::of)
+                .unwrap_or_default(),
+            None => RestoreSettings::of(&self.config),
+        };
         let damage = self.damage.lock().take();
-        block_in_place(|| directory.finish(&Location::of_restore(&self.config), takeover, damage))?;
+        block_in_place(|| {
+            directory.finish(
+                &Location::of_restore(&self.config),
+                settings,
+                takeover,
+                damage,
+            )
+        })?;
         let source = &self.config.source;
         let time = self.time();
         match takeover {
@@ -442,6 +459,10 @@ impl Standby {
                     }
                     return;
                 }
+                // The source works and has further messages, and a broker with a full volume would block its publishers.
+                Some(Err(error)) if is_volume_full(&error) => {
+                    self.failed(&error.context("the promotion waits for a larger volume; a new broker can restore the backup instead"));
+                }
                 Some(Err(error)) => {
                     self.failed(&error);
                     is_source_damaged |= error.is::<Damaged>();
@@ -525,9 +546,7 @@ impl Standby {
         if !self.config.standby {
             return Ok(Some(Takeover::Restore));
         }
-        if let Some(loss) = last.loss_in_demotion() {
-            bail!(loss.explain_demotion());
-        }
+        ensure!(!last.has_loss_in_demotion(), NO_TOKEN);
         match self.config.token() {
             None => Ok(None),
             Some(given) if last.accepts_token(given) => Ok(Some(Takeover::Planned)),
@@ -646,6 +665,15 @@ impl Source {
             }
         }
     }
+}
+
+fn is_volume_full(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<io::Error>().is_some_and(|cause| {
+        matches!(
+            cause.kind(),
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+        )
+    })
 }
 
 /// Returns the result of `work`, or `None` if `reads` is not notified for `limit`.

@@ -19,6 +19,7 @@ use warren_node::observability::problems::ProblemKind;
 use warren_platform::wall_clock::{rfc3339, wall_clock_ms};
 use warren_replication::{Member, SharedMember};
 
+use crate::disk_loss::NO_TOKEN;
 use crate::manifest::{DAMAGED_RECORDS, Manifest, Moment, cluster_name};
 use crate::survey::{Gap, Survey};
 
@@ -91,7 +92,7 @@ struct State {
     /// True if the node has stopped serving. Another leader may continue the backup.
     is_stopping: bool,
     /// The token of the demotion with which the backup has ended, or the reason why it has none.
-    demotion: Option<Result<String, String>>,
+    demotion: Option<Result<String, &'static str>>,
 }
 
 impl Backup {
@@ -323,7 +324,7 @@ impl Backup {
             "lacks recent messages"
         } else if failing_ms / 1_000 > limit {
             "cannot be reached"
-        } else if let Some(Err(reason)) = &state.demotion {
+        } else if let Some(Err(reason)) = state.demotion {
             return self.metrics.problems.set(ProblemKind::BackupFailed, reason);
         } else if state.damaged.is_some() || state.has_damaged_records {
             "is damaged"
@@ -336,7 +337,8 @@ impl Backup {
             (None, Some(_)) => "the broker uploads its log again",
             (None, None) if state.has_damaged_records => &format!(
                 "{DAMAGED_RECORDS}, so a restore has to accept their loss. After a cluster has repaired its log, cancel any demotion and run \
-                 `warren-broker backup full-copy`. Otherwise consume or move the older messages"
+                 `warren-broker backup full-copy`. Otherwise consume or move the older messages. The newest segment of the log \
+                 keeps its damage until further messages have filled it"
             ),
             (None, None) => "the store does not respond, or is slower than the publishers",
         };
@@ -363,11 +365,7 @@ impl Backup {
             state.is_emptied = false;
             state.is_accepted = true;
             state.copied = Some(manifest.copied);
-            state.demotion = match manifest.loss_in_demotion() {
-                _ if !has_ended => None,
-                Some(loss) => Some(Err(loss.explain_demotion())),
-                None => manifest.token().map(Ok),
-            };
+            state.demotion = has_ended.then(|| manifest.token().ok_or(NO_TOKEN));
         });
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
 use tokio::time::timeout;
 use warren_config::LimitsConfig;
 use warren_core::command::Message;
@@ -15,11 +15,11 @@ use warren_node::alarms::Alarms;
 use warren_node::node_log::log::{LogReplay, replay_files};
 use warren_node::node_log::recovery::RecoveredState;
 use warren_platform::wall_clock::wall_clock_ms;
-use warren_storage::LogReader;
+use warren_storage::{LogReader, OpenError};
 
 use crate::bucket::Bucket;
 use crate::location::Location;
-use crate::manifest::Damaged;
+use crate::manifest::{DAMAGED_RECORDS, Damaged};
 use crate::salvage::{self, Salvaged};
 use crate::status::Backup;
 use crate::stored_log::StoredLog;
@@ -113,7 +113,7 @@ impl StoredMoment {
             accepts_loss,
             &mut replay,
         )
-        .map_err(|error| self.files.explain(error))?;
+        .map_err(|error| self.explain(error))?;
         let expected = self.salvaged.point.moment.last();
         ensure!(
             log.last() == expected,
@@ -124,6 +124,17 @@ impl StoredMoment {
             state: replay.state,
             reader: log.reader(),
         })
+    }
+
+    /// Replaces an error of the log, which blames this node's disk, by its cause in the backup.
+    fn explain(&self, mut error: anyhow::Error) -> anyhow::Error {
+        if error.is::<OpenError>() && self.salvaged.point.contents.has_damaged_records() {
+            error = anyhow!(
+                "{DAMAGED_RECORDS} at this moment. Choose the time `after` of the damaged gap in `warren-broker backup \
+                 status`. Unless they are the last records, --accept-loss omits them"
+            );
+        }
+        self.files.explain(error)
     }
 }
 

@@ -81,8 +81,9 @@ pub(crate) fn replay(
     let log = replay_files(disk, cluster_id, !losses.is_empty(), &mut state)?;
     let last = log.last();
     let expected = point.moment.last();
+    // Damage of the last records looks like an interrupted write.
     ensure!(
-        last == expected,
+        last == expected || (last < expected && !losses.is_empty()),
         "the log ends with record {last}, but its manifest with record {expected}"
     );
     let totals = state.shards.values().map(|shard| shard.totals());

@@ -3,6 +3,18 @@
 /// The global parameter that keeps shovels and the migration from running after a restore.
 pub const SHOVELS_STOPPED: &str = "warren_shovels_stopped";
 
+/// The global parameter with the origin of a restored cluster.
+pub const RESTORED: &str = "warren_restored";
+
+/// The global parameter of a cluster that serves no clients, because a standby takes over.
+pub const DEMOTED: &str = "warren_demoted";
+
+/// The global parameter of a cluster whose log differs from its backup. Its nodes may delete the segment that proves it.
+pub const BACKUP_DIVERGED: &str = "warren_backup_diverged";
+
+/// The global parameter of a cluster that has dropped damaged records. The node may restart before its backup reports that.
+pub const BACKUP_LOSS: &str = "warren_backup_loss";
+
 /// The global parameter with the times of the last dropped messages of teams. Its prefix hides it from them.
 pub const RECENT_DROPS: &str = "warren_recent_drops";
 

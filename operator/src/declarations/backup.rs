@@ -67,6 +67,8 @@ pub enum BackupReport {
         backup: Option<Box<RunningBackup>>,
         /// `None`: the cluster began without messages.
         restored: Option<RestoreStatus>,
+        /// The reason why the settings of a restore or promotion have no effect.
+        restore_problem: Option<String>,
         /// True if the broker refuses clients.
         is_demoted: bool,
     },
@@ -197,6 +199,7 @@ async fn running(api: &BrokerApi, spec: &BackupSpec) -> Result<BackupReport, Bro
             takeover: serde_json::from_value(restored["takeover"].clone()).ok(),
             damage: text(&restored["damage"]),
         }),
+        restore_problem: text(&state["restore_problem"]),
         is_demoted: spec.demoted.unwrap_or(is_demoted),
     })
 }
@@ -245,6 +248,7 @@ mod tests {
                 ..RunningBackup::default()
             })),
             restored: None,
+            restore_problem: None,
             is_demoted: false,
         }
     }

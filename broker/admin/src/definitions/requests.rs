@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value as Json};
-use warren_contract::names::RECENT_DROPS;
+use warren_contract::names::{
+    BACKUP_DIVERGED, BACKUP_LOSS, DEMOTED, RECENT_DROPS, RESTORED, SHOVELS_STOPPED,
+};
 use warren_core::topology::{
     Action, Administration, ApplyTo, Bind, ExchangeDeclaration, Identity, PasswordHash,
     PolicyDeclaration, QueueDeclaration, Request, SecretJson, UserLimits, VhostLimits,
@@ -32,12 +34,17 @@ pub(super) const RESERVED_PREFIX: &str = "amq.";
 const NO_ROUTING_KEY: &str = "$.";
 
 /// Global parameters that describe the cluster of the export itself.
-const CLUSTER_PARAMETERS: [&str; 5] = [
+const CLUSTER_PARAMETERS: [&str; 10] = [
     "cluster_name",
     "cluster_tags",
     "internal_cluster_id",
     DIGEST_PARAMETER,
     RECENT_DROPS,
+    BACKUP_DIVERGED,
+    BACKUP_LOSS,
+    DEMOTED,
+    RESTORED,
+    SHOVELS_STOPPED,
 ];
 
 /// Returns the requests for a document.

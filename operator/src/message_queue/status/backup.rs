@@ -105,6 +105,12 @@ fn restored(input: &StatusInput<'_>) -> Option<Condition> {
             let Problem { reason, message } = problem(input).or_else(|| state(input))?;
             return Some(input.condition(RESTORED, false, reason, &message));
         }
+        Some(BackupReport::Running {
+            restore_problem: Some(problem),
+            ..
+        }) if source.is_some() => {
+            return Some(input.condition(RESTORED, false, Reason::VolumeNotEmpty, problem));
+        }
         Some(BackupReport::Running { restored, .. }) => restored.as_ref(),
     };
     let is_expected = |restored: &&RestoreStatus| {
@@ -209,6 +215,7 @@ mod tests {
         BackupReport::Running {
             backup: Some(Box::new(backup)),
             restored: None,
+            restore_problem: None,
             is_demoted: false,
         }
     }
@@ -232,6 +239,28 @@ mod tests {
             };
             let found = backup_ready(&input).unwrap();
             assert_eq!(format!("{} {}", found.status, found.reason), expected);
+        }
+    }
+
+    #[test]
+    fn earlier_restore_from_the_same_source_does_not_count() {
+        let source = json!({"source": "s3://backups/old"});
+        let queue = MessageQueue::new(
+            "orders",
+            serde_json::from_value(json!({"restore": source})).unwrap(),
+        );
+        for (problem, expected) in [(None, "Restored"), (Some("no effect"), "VolumeNotEmpty")] {
+            let report = BackupReport::Running {
+                backup: None,
+                restored: serde_json::from_value(source.clone()).unwrap(),
+                restore_problem: problem.map(str::to_owned),
+                is_demoted: false,
+            };
+            let input = StatusInput {
+                backup: Some(report),
+                ..StatusInput::of(&queue)
+            };
+            assert_eq!(restored(&input).unwrap().reason, expected);
         }
     }
 }

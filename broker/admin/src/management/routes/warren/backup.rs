@@ -2,6 +2,7 @@
 
 use serde_json::json;
 use warren_backup::parameters;
+use warren_node::observability::problems::ProblemKind;
 
 use crate::management::ApiHandles;
 use crate::management::request::ApiRequest;
@@ -16,7 +17,7 @@ pub(crate) const ROUTES: &[Route] = &[
         "/api/warren/backup",
         Access::Monitoring,
         ResponseSize::Fixed,
-        "The state of the `backup`, the origin of a `restored` broker, and whether it is `demoted`. Absent parts are `null`.",
+        "The state of the `backup`, the origin of a `restored` broker, a `restore_problem` if its settings have no effect, and whether it is `demoted`. Absent parts are `null`.",
         Sync(show),
     ),
     post(
@@ -44,6 +45,7 @@ fn show(request: &ApiRequest) -> ApiResult {
     Ok(ApiResponse::Json(json!({
         "backup": handles.backup.as_ref().map(|backup| backup.to_json()),
         "restored": handles.parameters.restored(&request.topology),
+        "restore_problem": request.handles.metrics.problems.message(&[ProblemKind::RestoreFailed]),
         "demoted": is_demoted(request),
     })))
 }
