@@ -37,6 +37,14 @@ fn standby_takes_over_with_the_current_token_and_all_messages() -> Result<()> {
     let old_token = primary.run(&["demote"])?;
     assert!(Connection::open(primary.broker.address).is_err());
     let management = primary.broker.management;
+    let (status, _) = request_as(
+        "guest:guest",
+        management,
+        "GET",
+        "/api/health/checks/is-in-service",
+        None,
+    )?;
+    assert_eq!(status, 503);
     let queue = "/api/queues/%2F/late";
     let (status, _) = request_as("guest:guest", management, "PUT", queue, Some(&json!({})))?;
     assert_eq!(status, 400);

@@ -267,3 +267,17 @@ fn shovels_of_a_restored_broker_wait_for_an_administrator() -> Result<()> {
         Ok(broker.api("/api/shovels")?[0]["state"] == "running")
     })
 }
+
+#[test]
+fn backup_on_only_one_node_is_a_problem() -> Result<()> {
+    let store = Store::in_directory()?;
+    let mut cluster = Cluster::start(3)?;
+    let follower = cluster.followers()?[0];
+    cluster.kill(follower)?;
+    cluster.add_sections(follower, &store.backup());
+    cluster.start_node(follower)?;
+    wait_until(HANG, || {
+        let problems = cluster.node(follower)?.api("/api/warren/problems");
+        Ok(problems.is_ok_and(|it| it.to_string().contains("backup_differs")))
+    })
+}

@@ -146,6 +146,9 @@ struct State {
     end: Downloaded,
     /// See [`Manifest::recent_loss`].
     recent_loss: Option<DiskLoss>,
+    /// True if the writer has marked some of the bytes as damaged.
+    #[serde(default)]
+    has_damaged_records: bool,
     /// Name of the file with the checkpoint.
     checkpoint: Option<String>,
     /// Number of needed bytes in each file.
@@ -214,6 +217,15 @@ impl RestoredDirectory {
         {
             self.remove_replacement()?;
             return self.extend(bucket, point).await;
+        }
+        if let Some(state) = &self.state {
+            ensure!(
+                state.has_damaged_records || !point.contents.has_damaged_records(),
+                "the writer has uploaded its log again with damaged records, and this standby may have their last intact \
+                 copy. It keeps its moment, {}, also in a forced promotion, until the writer's backup is intact. Unless a \
+                 cluster repairs the records, promote this standby away from your applications, and move its messages",
+                rfc3339(state.end.moment.time)
+            );
         }
         let replacement = match self.replacement.take() {
             Some(replacement) => replacement,
@@ -548,6 +560,7 @@ impl State {
             origin: point.manifest.origin,
             end: Downloaded::of(point),
             recent_loss: point.manifest.recent_loss.clone(),
+            has_damaged_records: point.contents.has_damaged_records(),
             checkpoint,
             used,
         };
@@ -644,6 +657,9 @@ mod tests {
         let lost = broken.contents.parts().last().unwrap().object.clone();
         bucket.delete(PARTS, &[lost]).await.unwrap();
         directory.follow(&bucket, &broken).await.unwrap_err();
+        let mut marked = point(&bucket, 2).await;
+        marked.contents.segments.get_mut(&0).unwrap().parts[0].has_damaged_records = true;
+        directory.follow(&bucket, &marked).await.unwrap_err();
         assert_has(&directory, 1);
         directory
             .follow(&bucket, &point(&bucket, 3).await)

@@ -218,7 +218,12 @@ pub fn status(output: &OutputFlags, client: &ManagementClient) -> anyhow::Result
         )
         .into());
     }
-    let kinds = ["backup_failed", UNVERIFIED, "backup_window_broken"];
+    let kinds = [
+        "backup_failed",
+        UNVERIFIED,
+        "backup_window_broken",
+        "backup_differs",
+    ];
     let damage = backup["damage"].as_str().map(String::from);
     match problem(client, &kinds)?.or(damage) {
         Some(reason) => Err(CommandError::unhealthy(reason, ERRORS).into()),

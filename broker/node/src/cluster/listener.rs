@@ -318,6 +318,7 @@ impl LocalNode {
             generation: own.generation,
             membership: self.consensus.membership(),
             release: Some(env!("CARGO_PKG_VERSION").into()),
+            backup_destination: Some(self.backup_destination.clone()),
         }
     }
 

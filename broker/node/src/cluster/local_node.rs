@@ -20,6 +20,8 @@ pub struct LocalNode {
     pub(super) peers: Peers,
     /// The time of the queues, which each message between nodes contains.
     pub(super) clock: Clock,
+    /// `backup.destination`, or an empty text.
+    pub(super) backup_destination: String,
     /// Progress of a copy of the whole log.
     pub(crate) copy: CopyProgress,
     /// The records for nodes with a damaged log. Used until [`log`](Self::log) is set.
@@ -38,11 +40,17 @@ pub struct LocalNode {
 }
 
 impl LocalNode {
-    pub(super) fn new(consensus: Consensus, dialer: Dialer, clock: Clock) -> Self {
+    pub(super) fn new(
+        consensus: Consensus,
+        dialer: Dialer,
+        clock: Clock,
+        backup_destination: String,
+    ) -> Self {
         Self {
             consensus,
             dialer,
             clock,
+            backup_destination,
             peers: Peers::default(),
             copy: CopyProgress::default(),
             offered_log: Mutex::new(OfferedLog::Closed),
@@ -69,7 +77,7 @@ impl LocalNode {
         let dialer = Dialer::new(&settings, &member.content, metrics.problems);
         let consensus = member.lead_alone(&mut log).expect("there are no others");
         (
-            Self::new(consensus, dialer, Clock::start(directory)).into(),
+            Self::new(consensus, dialer, Clock::start(directory), String::new()).into(),
             log,
         )
     }

@@ -254,6 +254,7 @@ struct Peer {
     address: Arc<str>,
     process: ProcessId,
     release: Option<Arc<str>>,
+    backup_destination: Option<String>,
     connected_at: Instant,
     /// `None`: the node is not connected.
     messages: Option<mpsc::Sender<Message>>,
@@ -287,6 +288,19 @@ impl Peers {
         self.nodes.lock().get(&node)?.release.clone()
     }
 
+    /// Returns the address and the backup destination of a connected node whose destination is not `own`.
+    pub(super) fn other_backup_destination(&self, own: &str) -> Option<(Arc<str>, String)> {
+        for peer in self.nodes.lock().values() {
+            if peer.is_connected()
+                && let Some(other) = &peer.backup_destination
+                && other.trim_end_matches('/') != own.trim_end_matches('/')
+            {
+                return Some((Arc::clone(&peer.address), other.clone()));
+            }
+        }
+        None
+    }
+
     /// Returns whether the connection to another node is younger than `age`.
     pub(super) fn has_new_connection(&self, age: Duration) -> bool {
         let nodes = self.nodes.lock();
@@ -312,6 +326,7 @@ impl Peers {
             address: Arc::clone(address),
             process: welcome.process,
             release: welcome.release.as_deref().map(Arc::from),
+            backup_destination: welcome.backup_destination.clone(),
             connected_at: Instant::now(),
             messages,
         };

@@ -29,6 +29,9 @@ const LAG_SECONDS: usize = 10;
 const FOLLOWER_LAGS: &str = "this node lacks messages that the cluster confirmed more than 10 s ago, so it does not protect \
                              them. Check its disk and its network, and stop no other node until it has caught up";
 
+/// Time after the start of a node in which a rolling restart may still change the settings of the others.
+const ROLLOUT_STEP: Duration = Duration::from_secs(30);
+
 /// Reports that this node has stopped taking part in its cluster, which lasts as long as the process.
 pub(super) async fn report_stop(node: Arc<LocalNode>) {
     let mut view = node.consensus.view();
@@ -82,6 +85,26 @@ pub(super) async fn report_missing_commits(node: Arc<LocalNode>) {
             }
             problems.clear(ProblemKind::CommitsStalled);
         }
+    }
+}
+
+/// Reports that another node would not continue the backup of this leader. Never returns.
+pub(super) async fn report_other_backup(node: Arc<LocalNode>) {
+    let problems = &node.dialer.problems;
+    let own = &node.backup_destination;
+    loop {
+        match node.peers.other_backup_destination(own) {
+            None => problems.clear(ProblemKind::BackupDiffers),
+            Some(_) if node.peers.has_new_connection(ROLLOUT_STEP) => {}
+            Some((address, other)) => problems.set(
+                ProblemKind::BackupDiffers,
+                format!(
+                    "backup.destination is {own:?} on the leader, but {other:?} on {address}. Only the leader writes its \
+                     backup, so the other one lacks new messages. Give all nodes the same section [backup], and restart them"
+                ),
+            ),
+        }
+        sleep(Duration::from_secs(1)).await;
     }
 }
 

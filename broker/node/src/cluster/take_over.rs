@@ -69,7 +69,7 @@ impl Cluster {
             .opened()
             .map(|opened| opened.log.terms().clone())
             .unwrap_or_default();
-        let node = LocalNode::start(dialer, &ports, member, terms, found.damage())?;
+        let node = LocalNode::start(config, dialer, &ports, member, terms, found.damage())?;
         let log_dir = config.data_dir.join("log");
         tokio::spawn(problems::report_set_aside(ports.problems.clone(), log_dir));
         let restored = async {
@@ -94,6 +94,7 @@ impl Cluster {
 impl LocalNode {
     /// Connects to the other nodes. `log`: the terms of this node's log. `damage`: present if it does not open.
     fn start(
+        config: &Config,
         dialer: Dialer,
         ports: &ClusterPorts,
         member: StoredMember,
@@ -107,7 +108,17 @@ impl LocalNode {
             .map_err(|error| cannot_listen(settings.listen, error))?;
         let consensus = Consensus::new(member.content, log, Some(&settings), damage);
         proof::offer(&consensus);
-        let node = Arc::new(Self::new(consensus, dialer, ports.clock.clone()));
+        let backup_destination = config
+            .backup
+            .as_ref()
+            .map(|backup| backup.destination.clone())
+            .unwrap_or_default();
+        let node = Arc::new(Self::new(
+            consensus,
+            dialer,
+            ports.clock.clone(),
+            backup_destination,
+        ));
         ports.node.send_replace(Some(Arc::clone(&node)));
         let clients = ports.clients.clone();
         tokio::spawn(listener::listen(listener, Arc::clone(&node), clients));
@@ -237,6 +248,7 @@ impl LocalNode {
             log = begun => log?,
             () = should_resign(&self.consensus) => bail!(MustRestart),
         };
+        tokio::spawn(problems::report_other_backup(Arc::clone(self)));
         tokio::spawn(problems::report_missing_commits(Arc::clone(self)));
         // The replay of the log can stall, too.
         tokio::spawn(leave_stalled_read(

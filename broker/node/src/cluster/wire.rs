@@ -169,6 +169,9 @@ pub(super) struct Welcome {
     /// Release of the node. Absent in the first protocol with JSON.
     #[serde(default)]
     pub(super) release: Option<String>,
+    /// Its `backup.destination`, or an empty text. Earlier releases do not report it.
+    #[serde(default)]
+    pub(super) backup_destination: Option<String>,
 }
 
 /// The state of a node that its followers need. They ask the leader.

@@ -56,6 +56,8 @@ pub enum ProblemKind {
     BackupUnverified,
     /// The backup lacks a manifest of its window, or has moments in the future.
     BackupWindowBroken,
+    /// The nodes of a cluster have different backup destinations.
+    BackupDiffers,
     /// A node cannot fill its data directory from a backup.
     RestoreFailed,
     /// A shovel has been unable to move messages for some time.
@@ -71,7 +73,7 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    const ALL: [Self; 25] = [
+    const ALL: [Self; 26] = [
         Self::RepairFailed,
         Self::FilesMissing,
         Self::SecondCluster,
@@ -91,6 +93,7 @@ impl ProblemKind {
         Self::BackupFailed,
         Self::BackupUnverified,
         Self::BackupWindowBroken,
+        Self::BackupDiffers,
         Self::RestoreFailed,
         Self::ShovelFailed,
         Self::DefinitionsIncomplete,
@@ -136,6 +139,7 @@ impl ProblemKind {
             Self::BackupFailed => "backup_failed",
             Self::BackupUnverified => "backup_unverified",
             Self::BackupWindowBroken => "backup_window_broken",
+            Self::BackupDiffers => "backup_differs",
             Self::RestoreFailed => "restore_failed",
             Self::ShovelFailed => "shovel_failed",
             Self::DefinitionsIncomplete => "definitions_incomplete",

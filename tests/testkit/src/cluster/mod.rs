@@ -181,6 +181,11 @@ impl Cluster {
         Ok(())
     }
 
+    /// Adds sections to the configuration with which a node starts the next time.
+    pub fn add_sections(&mut self, node: usize, sections: &str) {
+        self.nodes[node].config += &format!("\n{sections}");
+    }
+
     /// Returns a running node.
     ///
     /// # Errors

@@ -101,8 +101,7 @@ pub(super) const ROUTES: &[Route] = &[
     ),
 ];
 
-const IN_SERVICE: &str =
-    "Checks that the node is not stopping, and that a follower stores new messages.";
+const IN_SERVICE: &str = "Checks that the node is neither stopping nor demoted, and that a follower stores new messages.";
 
 const LEADERS: &str = "Always passes: a running node leads all its queues.";
 
@@ -184,6 +183,12 @@ fn alarms(request: &ApiRequest) -> ApiResult {
 
 /// The leader answers all requests, but the client asks about the node to which it has connected.
 fn in_service(request: &ApiRequest) -> ApiResult {
+    if request.handles.parameters.has_started_demoted() {
+        let reason = "the broker is demoted and refuses clients; unless a standby has taken over, `warren-broker backup demote --end` ends that";
+        return Ok(ApiResponse::Unhealthy(
+            json!({"status": "failed", "reason": reason}),
+        ));
+    }
     let Some(follower) = request.via else {
         return not_stopping(request);
     };

@@ -20,6 +20,7 @@ use tracing::{info, warn};
 use warren_amqp::{BasicProperties, Header, Table, TableBuilder, content, queue};
 use warren_backup::{Backup, StoredMoment, StoredQueues};
 use warren_config::parse_time;
+use warren_core::QueueId;
 use warren_core::command::Message;
 use warren_core::queue::{
     Amount, QueueFilter, QueueKind, QueueSettings, QueueStatistics, StoredMessage,
@@ -416,6 +417,7 @@ impl Restore {
         if messages.peek().is_none() {
             return Ok(());
         }
+        let id = self.running_id(queue);
         let mut client = self.runtime.block_on(self.connect(queue))?;
         self.report(|report| report.queues.push(RestoredQueue::new(&queue.name)));
         while messages.peek().is_some() {
@@ -475,6 +477,10 @@ impl Restore {
                 }
                 refused => refused?,
             };
+            ensure!(
+                self.running_id(queue) == id,
+                "it was deleted with its restored messages. Restore it again without --skip"
+            );
             // A repeated restore has to begin before these messages.
             ensure!(
                 refused == 0,
@@ -527,6 +533,17 @@ impl Restore {
             .block_on(self.handles.statistics.queues(&topology, &filter));
         let statistics = &reports.first().context("it was deleted")?.statistics;
         Ok(statistics.clone())
+    }
+
+    /// Returns the id of the running queue with this name. A queue that is declared again has another one.
+    fn running_id(&self, queue: &QueueRecord) -> Option<QueueId> {
+        Some(
+            self.handles
+                .topology
+                .load()
+                .queue(&queue.vhost, &queue.name)?
+                .id,
+        )
     }
 
     /// Returns the settings of the running queue with this name.
