@@ -381,7 +381,20 @@ fn heartbeat_names_the_changes_whose_parts_the_store_refuses() -> Result<()> {
     publish(&node.broker, 30..40)?;
     wait_until(HANG, || {
         Ok(store.run("list", &[])?["missing_until"].is_string())
-    })
+    })?;
+    node.broker.kill()?;
+    fs::remove_file(store.path("parts"))?;
+    fs::rename(store.path("removed"), store.path("parts"))?;
+    let expected = store.run("list", &[])?["missing_until"].take();
+    assert_eq!(store.run("verify", &[])?["missing_until"], expected);
+    assert_eq!(store.restore(None)?.1["missing_until"], expected);
+    for keys in ["", "standby = true\naccept_loss = true"] {
+        let restored = Node::start(&(store.source() + keys))?;
+        wait_for(&restored.broker, |it| {
+            it["restored"]["missing_until"] == expected
+        })?;
+    }
+    Ok(())
 }
 
 #[test]

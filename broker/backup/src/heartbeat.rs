@@ -13,7 +13,7 @@ use warren_platform::random::random;
 use warren_platform::wall_clock::{rfc3339, wall_clock_ms};
 
 use crate::bucket::Bucket;
-use crate::manifest::{Damaged, Moment};
+use crate::manifest::{Damaged, Manifest, Moment};
 
 /// Number of the backup's intervals between two heartbeats.
 const INTERVALS_PER_BEAT: u64 = 3;
@@ -51,6 +51,14 @@ impl Beat {
     pub(crate) async fn read(bucket: &Bucket) -> anyhow::Result<Option<Self>> {
         let bytes = bucket.heartbeat().await?.unwrap_or_default();
         Ok(serde_json::from_slice(&bytes).ok())
+    }
+
+    /// Returns the time of the writer's last change in RFC 3339, if the backup up to `last` lacks it.
+    pub(crate) fn missing_until(&self, last: &Manifest) -> Option<String> {
+        let committed = self.committed?;
+        // The records after a demotion contain no messages.
+        let is_missing = last.demotion.is_none() && committed.is_after(&last.end);
+        is_missing.then(|| rfc3339(committed.time))
     }
 
     /// Returns the time until the next heartbeat.

@@ -53,6 +53,9 @@ pub(crate) struct Restored {
     /// The first damage whose loss was accepted, or a recent loss on the writer's disk. Messages from before `time` may be missing, too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) damage: Option<String>,
+    /// The time of the old writer's last known change in RFC 3339, if its backup lacked it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) missing_until: Option<String>,
     /// The end of the backup that this cluster continues. `None`: it needs an empty destination.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) predecessor: Option<Predecessor>,
@@ -210,7 +213,7 @@ impl Parameters {
             .is_some_and(|it| it.cluster == manifest.cluster && it.index == manifest.end.index)
     }
 
-    /// Returns the origin of a restored cluster: `source`, `time`, `takeover`, and any `damage`.
+    /// Returns the origin of a restored cluster: `source`, `time`, `takeover`, and any `damage` or `missing_until`.
     pub fn restored(&self, topology: &Topology) -> Option<Json> {
         let mut value = find(topology, RESTORED, self.cluster_id)?;
         let fields = value.as_object_mut()?;

@@ -97,6 +97,7 @@ pub async fn restore(
             RestoreSettings::of_command(&location.url, time),
             Takeover::Restore,
             salvaged.describe_losses().into_iter().next(),
+            salvaged.missing_until.clone(),
         )?;
         let log = FileDisk::open(data_dir.join("log"))?;
         replay(log, cluster_id, &salvaged)
@@ -460,13 +461,14 @@ impl RestoredDirectory {
 
     /// Makes the last complete moment the log of a new cluster, whose only member this node is. Returns the cluster's id.
     ///
-    /// `damage`: see [`Restored::damage`].
+    /// See [`Restored`] for the arguments.
     pub(crate) fn finish(
         mut self,
         source: &Location,
         settings: RestoreSettings,
         takeover: Takeover,
         damage: Option<String>,
+        missing_until: Option<String>,
     ) -> anyhow::Result<u128> {
         self.adopt_replacement()?;
         self.remove_replacement()?;
@@ -489,6 +491,7 @@ impl RestoredDirectory {
             settings: Some(settings),
             takeover,
             damage,
+            missing_until,
             predecessor: (takeover == Takeover::Automatic).then(|| Predecessor {
                 cluster: state.cluster.clone(),
                 index: state.end.moment.index,

@@ -10,7 +10,7 @@ use warren_platform::wall_clock::rfc3339;
 
 use crate::bucket::{Bucket, PARTS};
 use crate::catalog::{Catalog, RestorePoint};
-use crate::heartbeat::Written;
+use crate::heartbeat::{Beat, Written};
 use crate::manifest::{Contents, DAMAGED_RECORDS, Damaged, Manifest, Part};
 
 /// Maximum number of manifests by which a restore goes back to find an intact end.
@@ -20,9 +20,20 @@ const STEPS_MAX: usize = 256;
 pub(crate) struct Salvaged {
     pub(crate) point: RestorePoint,
     pub(crate) losses: Vec<String>,
+    /// See [`Beat::missing_until`]. Only the latest moment has it.
+    pub(crate) missing_until: Option<String>,
 }
 
 impl Salvaged {
+    /// `beat`: a heartbeat that was read before the manifests.
+    pub(crate) fn new(point: RestorePoint, losses: Vec<String>, beat: Option<Beat>) -> Self {
+        Self {
+            missing_until: beat.and_then(|beat| beat.missing_until(&point.manifest)),
+            point,
+            losses,
+        }
+    }
+
     /// Describes the omitted objects, and the messages that the writer had lost before the moment.
     pub(crate) fn describe_losses(&self) -> Vec<String> {
         let mut losses = self.losses.clone();
@@ -48,14 +59,15 @@ pub(crate) async fn find(
         intact: BTreeSet::new(),
         losses: Vec::new(),
     };
+    let beat = match time {
+        Some(_) => None,
+        None => Beat::read(bucket).await?,
+    };
     // The time of the wanted moment, if its manifests are intact.
     let mut wanted = None;
-    let mut point = match find_complete(bucket, time).await {
+    let mut point = match find_complete(bucket, time, beat.and_then(|beat| beat.written)).await {
         Ok(point) if !accepts_loss => {
-            return Ok(Salvaged {
-                point,
-                losses: Vec::new(),
-            });
+            return Ok(Salvaged::new(point, Vec::new(), beat));
         }
         Ok(point) => {
             wanted = Some(point.moment.time);
@@ -82,10 +94,7 @@ pub(crate) async fn find(
                     .losses
                     .push(format!("any changes after {}", rfc3339(point.moment.time)));
             }
-            return Ok(Salvaged {
-                point,
-                losses: salvage.losses,
-            });
+            return Ok(Salvaged::new(point, salvage.losses, beat));
         };
         salvage.losses.clear();
         point = salvage
@@ -98,13 +107,13 @@ pub(crate) async fn find(
     )
 }
 
-/// Like [`RestorePoint::find`], but fails for the latest moment if the bucket has lost its newest manifests.
-async fn find_complete(bucket: &Bucket, time: Option<u64>) -> anyhow::Result<RestorePoint> {
-    if time.is_some() {
-        return RestorePoint::find(bucket, time).await;
-    }
-    let written = Written::read(bucket).await?;
-    let point = RestorePoint::find(bucket, None).await?;
+/// Like [`RestorePoint::find`], but fails if the bucket has lost the manifests up to `written`.
+async fn find_complete(
+    bucket: &Bucket,
+    time: Option<u64>,
+    written: Option<Written>,
+) -> anyhow::Result<RestorePoint> {
+    let point = RestorePoint::find(bucket, time).await?;
     if let Some(written) = written {
         written.check_history(&point.moment)?;
         ensure!(

@@ -43,6 +43,7 @@ use crate::catalog::RestorePoint;
 use crate::destination::{Destination, Finding, last_manifest};
 use crate::disk_loss::NO_TOKEN;
 use crate::files::replace_file;
+use crate::heartbeat::Beat;
 use crate::lag::LagWatch;
 use crate::location::Location;
 use crate::manifest::{DAMAGED_RECORDS, Damaged, Manifest, Moment};
@@ -93,6 +94,8 @@ pub struct Standby {
     lag: Mutex<Option<String>>,
     /// The first damage whose loss is accepted.
     damage: Mutex<Option<String>>,
+    /// See [`Source::missing_until`].
+    missing_until: Mutex<Option<String>>,
     /// The time at which the problem was set.
     problem_since: Mutex<Instant>,
     /// Notified after each successful request to the source.
@@ -105,6 +108,8 @@ struct Source {
     point: RestorePoint,
     /// The damaged objects that `point` omits.
     losses: Vec<String>,
+    /// See [`Beat::missing_until`]. Unknown after the first moment.
+    missing_until: Option<String>,
     /// The number of the last manifest that was found unchanged, and the time at which the store has received it.
     compared: Option<(u64, u64)>,
     /// Earliest time of the next search for manifests behind a missing one.
@@ -199,6 +204,7 @@ impl Standby {
             is_writer_demoted: AtomicBool::new(false),
             lag: Mutex::new(None),
             damage: Mutex::new(None),
+            missing_until: Mutex::new(None),
             problem_since: Mutex::new(Instant::now()),
             reads: Arc::default(),
         })
@@ -272,12 +278,20 @@ impl Standby {
             None => RestoreSettings::of(&self.config),
         };
         let damage = self.damage.lock().take();
+        let missing_until = self.missing_until.lock().take();
+        if missing_until.is_some() {
+            warn!(
+                missing_until,
+                "the backup lacks the last changes that the heartbeat of its writer names"
+            );
+        }
         block_in_place(|| {
             directory.finish(
                 &Location::of_restore(&self.config),
                 settings,
                 takeover,
                 damage,
+                missing_until,
             )
         })?;
         let source = &self.config.source;
@@ -530,6 +544,7 @@ impl Standby {
             Some(source) => source.advance().await?,
             None => Source::open(&self.config, &self.reads).await?,
         };
+        self.missing_until.lock().clone_from(&source.missing_until);
         if self.config.standby {
             directory.follow(&source.bucket, &source.point).await?;
         } else {
@@ -597,12 +612,14 @@ impl Standby {
 impl Source {
     async fn open(config: &RestoreConfig, reads: &Arc<Notify>) -> anyhow::Result<Self> {
         let bucket = Bucket::open(&Location::of_restore(config))?.notifying(Arc::clone(reads));
-        let Salvaged { point, losses } = if config.standby {
+        let Salvaged {
+            point,
+            losses,
+            missing_until,
+        } = if config.standby {
             // In a copy of the bucket, the heartbeat can arrive before the last manifests.
-            Salvaged {
-                point: RestorePoint::find(&bucket, None).await?,
-                losses: Vec::new(),
-            }
+            let beat = Beat::read(&bucket).await.unwrap_or_default();
+            Salvaged::new(RestorePoint::find(&bucket, None).await?, Vec::new(), beat)
         } else {
             salvage::find(&bucket, config.time_ms(), config.accept_loss).await?
         };
@@ -610,6 +627,7 @@ impl Source {
             bucket,
             point,
             losses,
+            missing_until,
             compared: None,
             next_search: Instant::now() + SEARCH_PERIOD,
         })
@@ -648,6 +666,7 @@ impl Source {
 
     /// Continues with the last manifest.
     async fn advance(mut self) -> anyhow::Result<Self> {
+        self.missing_until = None;
         loop {
             let number = self.point.manifest.number;
             match self.bucket.find_manifest(number + 1).await? {
@@ -742,6 +761,7 @@ mod tests {
             bucket: bucket.clone(),
             point: RestorePoint::at_end(&bucket, number).await.unwrap(),
             losses: Vec::new(),
+            missing_until: None,
             compared: None,
             next_search: Instant::now(),
         };
@@ -759,6 +779,7 @@ mod tests {
             bucket: bucket.clone(),
             point: RestorePoint::at_end(&bucket, 5).await.unwrap(),
             losses: Vec::new(),
+            missing_until: None,
             compared: Some((5, 0)),
             next_search: Instant::now(),
         };

@@ -92,17 +92,9 @@ pub async fn list(location: &Location) -> anyhow::Result<Summary> {
     let bucket = Bucket::open(location)?;
     let beat = Beat::read(&bucket).await?;
     let survey = Survey::of(&bucket, Depth::Listing).await?;
-    let mut missing_until = None;
-    // The records after a demotion contain no messages.
-    if survey.last.demotion.is_none()
-        && let Some(committed) = beat.and_then(|beat| beat.committed)
-        && committed.is_after(&survey.last.end)
-    {
-        missing_until = Some(rfc3339(committed.time));
-    }
     Ok(Summary {
         last_heartbeat: beat.map(|beat| rfc3339(beat.time)),
-        missing_until,
+        missing_until: beat.and_then(|beat| beat.missing_until(&survey.last)),
         earliest: survey.period.map(|(first, _)| rfc3339(first)),
         latest: survey.period.map(|(_, last)| rfc3339(last)),
         bytes: survey.bytes,

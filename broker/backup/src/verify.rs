@@ -24,6 +24,9 @@ use crate::survey::{Depth, Survey};
 pub struct Verified {
     /// The moment, in RFC 3339.
     pub time: String,
+    /// The time of the writer's last known change in RFC 3339, if the latest moment lacks it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub missing_until: Option<String>,
     /// Number of queues.
     pub queues: u64,
     /// Number of messages in them.
@@ -76,7 +79,11 @@ pub(crate) fn replay(
     cluster_id: u128,
     salvaged: &Salvaged,
 ) -> anyhow::Result<Verified> {
-    let Salvaged { point, losses } = salvaged;
+    let Salvaged {
+        point,
+        losses,
+        missing_until,
+    } = salvaged;
     let mut state = RecoveredState::empty(&LimitsConfig::default(), u64::MAX, false);
     let log = replay_files(disk, cluster_id, !losses.is_empty(), &mut state)?;
     let last = log.last();
@@ -89,6 +96,7 @@ pub(crate) fn replay(
     let totals = state.shards.values().map(|shard| shard.totals());
     let mut verified = Verified {
         time: rfc3339(point.moment.time),
+        missing_until: missing_until.clone(),
         queues: state.topology.queues().count() as u64,
         messages: totals.map(|totals| totals.messages.total()).sum(),
         bytes: log_bytes(point),
