@@ -442,37 +442,6 @@ fn policy_of_rabbitmq_3_applies_with_its_old_values() -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn migration_does_not_begin_without_the_policies_of_its_source() -> Result<()> {
-    let source_directory = DataDirectory::new()?;
-    let source = start(&source_directory, "")?;
-    source.put("/api/queues/%2F/orders", &json!({"durable": true}))?;
-    source.put(
-        "/api/policies/%2F/long",
-        &json!({"pattern": "", "definition": {"max-length": 9999}}),
-    )?;
-    let directory = DataDirectory::new()?;
-    let broker = start(&directory, "")?;
-    broker.put("/api/queues/%2F/other", &json!({"durable": true}))?;
-    broker.put("/api/vhost-limits/%2F/max-queues", &json!({"value": 1}))?;
-
-    let settings = json!({"management_uri": format!("http://{}", source.management), "username": "guest", "password": "guest"});
-    let (status, answer) = request_as(
-        "guest:guest",
-        broker.management,
-        "PUT",
-        "/api/warren/migration",
-        Some(&settings),
-    )?;
-
-    assert_eq!(status, 400, "{answer}");
-    ensure!(
-        answer.to_string().contains("without the source's policies"),
-        "{answer}"
-    );
-    Ok(())
-}
-
 fn has_incomplete_definitions(broker: &Broker) -> Result<bool> {
     let problems = broker.api("/api/warren/problems")?;
     Ok(problems.to_string().contains("definitions_incomplete"))

@@ -24,6 +24,7 @@ mod legacy_encodings;
 mod limits;
 mod log_inspect;
 mod metrics;
+mod migration;
 mod ordering;
 mod pika;
 mod prometheus;

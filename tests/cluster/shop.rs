@@ -1,13 +1,12 @@
 //! The example shop of `deploy/shop`, with Celery, Spring Boot and pika behind a sidecar, while its broker fails.
 
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufReader, Read};
 use std::net::Ipv4Addr;
-use std::path::Path;
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result, bail, ensure};
-use warren_testkit::applications::shop::build;
-use warren_testkit::command::{output_of, tail};
+use anyhow::{Context, Result, ensure};
+use warren_testkit::applications::shop::{build, last_lines, wait_until_open};
+use warren_testkit::command::output_of;
 use warren_testkit::release::workspace;
 use warren_testkit::sample::sample_size;
 use warren_testkit::{Cluster, HANG, PodFiles, Service, wait_until};
@@ -66,17 +65,6 @@ fn ledger_finds_each_kind_of_problem() -> Result<()> {
     Ok(())
 }
 
-/// Reads the progress of `run.py` until all parts work. `run.py` exits if they hang.
-fn wait_until_open(progress: &mut impl BufRead) -> Result<()> {
-    let mut text = String::new();
-    while !text.contains("The shop is open") {
-        if progress.read_line(&mut text)? == 0 {
-            bail!("the shop did not open:\n{text}");
-        }
-    }
-    Ok(())
-}
-
 /// Kills leaders, and then restarts each node as an upgrade does, the leader last.
 fn disturb(cluster: &mut Cluster, service: &Service) -> Result<()> {
     let consumers = cluster.node(cluster.leader()?)?.metric(CONSUMERS)?;
@@ -104,17 +92,4 @@ fn disturb(cluster: &mut Cluster, service: &Service) -> Result<()> {
         restart(cluster, node)?;
     }
     Ok(())
-}
-
-/// Returns the end of each log in `directory`.
-fn last_lines(directory: &Path) -> String {
-    let mut text = String::new();
-    let Ok(logs) = std::fs::read_dir(directory) else {
-        return text;
-    };
-    for log in logs.flatten() {
-        let path = log.path();
-        text += &format!("{}:{}\n", path.display(), tail(&path));
-    }
-    text
 }

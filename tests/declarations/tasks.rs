@@ -118,6 +118,7 @@ fn spec(managed: &ManagedBroker, auth: Value) -> Result<DeclarationSpec> {
         auth: serde_json::from_value::<Auth>(auth)?,
         topology: Topology::default(),
         migrate_from: None,
+        service_aliases: Vec::new(),
         backup: BackupSpec::default(),
     })
 }

@@ -19,7 +19,7 @@
 //! | --- | --- |
 //! | `startup` | the handles of each feature |
 //! | `management` | the API, whose `routes` have a file for each noun, and the UI |
-//! | `migration` | the move of all queues from a running RabbitMQ |
+//! | `migration` | the move of virtual hosts from a running RabbitMQ or Warren |
 //! | `definitions` | RabbitMQ's export format |
 //! | `shovel` | tasks that move messages between queues and brokers |
 //! | `amqp_client` | an AMQP client for this broker and others |

@@ -160,7 +160,8 @@ impl Parameters {
         };
         let topology = self.topology.load_full();
         let mut shovels = topology.vhosts().flat_map(Vhost::shovels);
-        let moves_messages = shovels.next().is_some() || topology.migration().is_some();
+        let is_migrating = topology.migration().is_some_and(|it| !it.vhosts.is_empty());
+        let moves_messages = shovels.next().is_some() || is_migrating;
         // A restored move cannot be told from a new one.
         let has_move = topology
             .vhosts()

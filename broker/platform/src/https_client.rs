@@ -246,7 +246,7 @@ impl HttpsClient {
             .map_err(|_| UrlError::Malformed)?;
         request.headers_mut().insert(header::HOST, host);
         let json = header::HeaderValue::from_static("application/json");
-        request.headers_mut().insert(header::ACCEPT, json);
+        request.headers_mut().entry(header::ACCEPT).or_insert(json);
         timeout(self.timeout, self.exchange(&target, request))
             .await
             .map_err(|_| HttpsError::Timeout(self.timeout))?

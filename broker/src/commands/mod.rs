@@ -49,7 +49,7 @@ enum Command {
     /// Print or change the nodes of a cluster.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
-    /// Take over the queues of a running RabbitMQ.
+    /// Move virtual hosts from a running RabbitMQ or Warren to this node.
     #[command(subcommand, after_help = migration::EXAMPLES)]
     Migration(migration::Migration),
     /// List, verify or restore a backup, or swap with a standby.

@@ -2203,7 +2203,7 @@ spec:
                     description: |-
                       Secret in the same namespace with the login for the source: uri (the management API, such as
                       http://old-rabbitmq:15672), username and password of an administrator, and optionally ca.crt with
-                      the CA certificates of the source.
+                      the CA certificates of the source. The uri must not use a Service in service.aliases.
                     properties:
                       name:
                         description: Name of the Secret.
@@ -2213,6 +2213,35 @@ spec:
                     required:
                     - name
                     type: object
+                  maxPauseSeconds:
+                    description: |-
+                      Seconds for which clients wait for the backlog in a switch or an undo. After that, new messages can
+                      overtake old ones. Default: 60.
+                    format: int32
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
+                  step:
+                    default: Plan
+                    description: |-
+                      Wanted step. Plan reports blockers and warnings in status.migration, and changes no broker. Prepare copies
+                      the definitions. Switch locks clients out of the source, moves the backlog, and admits them here. Undo does
+                      the reverse. Finish checks that the source is empty, and forgets its login. Default: Plan.
+                    enum:
+                    - Plan
+                    - Prepare
+                    - Switch
+                    - Undo
+                    - Finish
+                    type: string
+                  vhosts:
+                    description: "Virtual hosts that move. Default: all."
+                    items:
+                      maxLength: 255
+                      minLength: 1
+                      type: string
+                    maxItems: 256
+                    type: array
                 required:
                 - managementSecretRef
                 type: object
@@ -2849,6 +2878,19 @@ spec:
                   type: ClusterIP
                 description: Service through which clients connect.
                 properties:
+                  aliases:
+                    description: |-
+                      Names of further Services in this namespace that lead to the AMQP ports. The operator creates missing ones
+                      with the type ClusterIP. It redirects an existing one at the switch of migrateFrom. Clients with TLS need the
+                      name in tls.dnsNames.
+                    items:
+                      maxLength: 63
+                      type: string
+                    maxItems: 8
+                    type: array
+                    x-kubernetes-validations:
+                    - message: "service.aliases must be names of Services: lower-case letters, digits and -"
+                      rule: self.all(name, name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$'))
                   annotations:
                     additionalProperties:
                       type: string
@@ -3936,7 +3978,7 @@ spec:
                   specification. PublishersBlocked: an alarm of the broker blocks publishers. TLSReady: connections are encrypted with the
                   specified certificate. UsersReady and TopologyReady: the broker matches spec.auth and
                   spec.topology. ConsumersReady: the broker reports the load of all consumers, and their
-                  targets can be scaled. CutOver: the source of spec.migrateFrom has neither messages nor clients. Paused: the annotation warrenmq.dev/paused stops all changes.
+                  targets can be scaled. CutOver: this broker serves the virtual hosts of spec.migrateFrom, and the source is empty. Paused: the annotation warrenmq.dev/paused stops all changes.
                   UpgradePending: the broker pods come from another release of the operator. BackupReady: the broker
                   uploads new messages to spec.backup. Restored: the broker began with the messages of a backup.
                 items:
@@ -4112,11 +4154,26 @@ spec:
                 description: Progress of `spec.migrateFrom`.
                 nullable: true
                 properties:
-                  clients:
-                    default: 0
-                    description: Number of clients that are connected to the source.
-                    format: int64
-                    type: integer
+                  blockers:
+                    description: Reasons for which the migration cannot go beyond the step Plan.
+                    items:
+                      type: string
+                    type: array
+                  phase:
+                    description: Progress of a step. The aliases are the names in the management API.
+                    enum:
+                    - Planned
+                    - Prepared
+                    - Closing
+                    - Moving
+                    - Draining
+                    - Switched
+                    - Returning
+                    - Reopening
+                    - Undone
+                    - Finished
+                    nullable: true
+                    type: string
                   queues:
                     description: Queues of the source, unfinished ones first. At most 256.
                     items:
@@ -4124,24 +4181,25 @@ spec:
                       properties:
                         messages:
                           default: 0
-                          description: Number of messages at the source.
+                          description: Number of messages that have not moved.
                           format: int64
                           type: integer
                         name:
                           description: Name of the queue.
                           type: string
                         reason:
-                          description: Reason for the state Failed.
+                          description: Reason why the messages do not move.
                           nullable: true
                           type: string
                         state:
                           description: |-
-                            Waiting: clients still consume from the source. Moving: its messages move. Drained: the source
-                            has no messages. Failed: see the reason; the broker tries again.
+                            Waiting: the switch has not begun, or messages are unacknowledged or delayed. Moving or Moved. Failed: see the
+                            reason. SetAside: the queue has messages that the other broker refuses. The broker tries both again.
                           enum:
                           - Waiting
                           - Moving
-                          - Drained
+                          - Moved
+                          - SetAside
                           - Failed
                           - Unknown
                           type: string
@@ -4153,6 +4211,11 @@ spec:
                       - state
                       - vhost
                       type: object
+                    type: array
+                  warnings:
+                    description: Differences that applications can notice.
+                    items:
+                      type: string
                     type: array
                 type: object
               observedGeneration:

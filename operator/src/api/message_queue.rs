@@ -565,6 +565,16 @@ pub struct Service {
         "service.loadBalancerSourceRanges must be networks, for example 192.0.2.0/24"
     ))]
     pub load_balancer_source_ranges: Vec<String>,
+
+    /// Names of further Services in this namespace that lead to the AMQP ports. The operator creates missing ones
+    /// with the type ClusterIP. It redirects an existing one at the switch of migrateFrom. Clients with TLS need the
+    /// name in tls.dnsNames.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 8), inner(length(max = 63)))]
+    #[x_kube(validation = Rule::new("self.all(name, name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$'))").message(
+        "service.aliases must be names of Services: lower-case letters, digits and -"
+    ))]
+    pub aliases: Vec<String>,
 }
 
 /// Ports on the nodes, by the port of the Service.
@@ -754,7 +764,7 @@ pub struct MessageQueueStatus {
     /// specification. PublishersBlocked: an alarm of the broker blocks publishers. TLSReady: connections are encrypted with the
     /// specified certificate. UsersReady and TopologyReady: the broker matches spec.auth and
     /// spec.topology. ConsumersReady: the broker reports the load of all consumers, and their
-    /// targets can be scaled. CutOver: the source of spec.migrateFrom has neither messages nor clients. Paused: the annotation warrenmq.dev/paused stops all changes.
+    /// targets can be scaled. CutOver: this broker serves the virtual hosts of spec.migrateFrom, and the source is empty. Paused: the annotation warrenmq.dev/paused stops all changes.
     /// UpgradePending: the broker pods come from another release of the operator. BackupReady: the broker
     /// uploads new messages to spec.backup. Restored: the broker began with the messages of a backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

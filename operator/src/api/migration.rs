@@ -1,4 +1,4 @@
-//! `spec.migrateFrom`: a running RabbitMQ whose queues move to this broker.
+//! `spec.migrateFrom`: a running RabbitMQ or Warren whose virtual hosts move to this broker.
 
 #![expect(
     unreachable_pub,
@@ -9,15 +9,14 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A running RabbitMQ whose queues move to this broker. Clients can work on both meanwhile. The operator
-/// imports users, permissions, policies, exchanges, queues and bindings. The messages of a queue move as
-/// soon as no client consumes them at the source.
+/// A running RabbitMQ or Warren whose virtual hosts move to this broker, with users, policies, exchanges, queues,
+/// bindings and messages. A virtual host is never in use on both brokers.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct MigrateFrom {
     /// Secret in the same namespace with the login for the source: uri (the management API, such as
     /// http://old-rabbitmq:15672), username and password of an administrator, and optionally ca.crt with
-    /// the CA certificates of the source.
+    /// the CA certificates of the source. The uri must not use a Service in service.aliases.
     pub management_secret_ref: SecretRef,
 
     /// AMQP port of the source, such as amqps://old-rabbitmq:5671. Default: the port that the management
@@ -28,6 +27,73 @@ pub struct MigrateFrom {
         "migrateFrom.amqpUri must be a host and a port without a login, for example amqp://old-rabbitmq:5672"
     ))]
     pub amqp_uri: Option<String>,
+
+    /// Wanted step. Plan reports blockers and warnings in status.migration, and changes no broker. Prepare copies
+    /// the definitions. Switch locks clients out of the source, moves the backlog, and admits them here. Undo does
+    /// the reverse. Finish checks that the source is empty, and forgets its login. Default: Plan.
+    #[serde(default)]
+    pub step: MigrationStep,
+
+    /// Virtual hosts that move. Default: all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 256), inner(length(min = 1, max = 255)))]
+    pub vhosts: Vec<String>,
+
+    /// Seconds for which clients wait for the backlog in a switch or an undo. After that, new messages can
+    /// overtake old ones. Default: 60.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0))]
+    pub max_pause_seconds: Option<i32>,
+}
+
+/// Step of a migration.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum MigrationStep {
+    /// Reads the source.
+    #[default]
+    Plan,
+    /// Copies its definitions, and follows their changes.
+    Prepare,
+    /// Moves clients and messages to this broker.
+    Switch,
+    /// Moves them back.
+    Undo,
+    /// Forgets the source.
+    Finish,
+}
+
+/// Progress of a step. The aliases are the names in the management API.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MigrationPhase {
+    /// The source was read, and no broker has changed.
+    Planned,
+    /// The source serves, and this broker follows its definitions.
+    #[serde(alias = "prepared")]
+    Prepared,
+    /// The source loses its clients.
+    #[serde(alias = "closing")]
+    Closing,
+    /// Clients wait while the backlog moves.
+    #[serde(alias = "moving")]
+    Moving,
+    /// This broker serves, and the rest of the backlog moves.
+    #[serde(alias = "draining")]
+    Draining,
+    /// This broker serves.
+    #[serde(alias = "switched")]
+    Switched,
+    /// Clients wait while the backlog moves back.
+    #[serde(alias = "returning")]
+    Returning,
+    /// The source serves, and the rest of the backlog moves back.
+    #[serde(alias = "reopening")]
+    Reopening,
+    /// The source serves, and has all messages.
+    #[serde(alias = "undone")]
+    Undone,
+    /// This broker serves, and has forgotten the source.
+    #[serde(alias = "finished")]
+    Finished,
 }
 
 /// Reference to a Secret in the same namespace.
@@ -41,9 +107,18 @@ pub struct SecretRef {
 /// Progress of `spec.migrateFrom`.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct MigrationStatus {
-    /// Number of clients that are connected to the source.
-    #[serde(default)]
-    pub clients: i64,
+    /// Planned, Prepared or Undone: the source serves. Closing, Moving or Returning: clients wait. Draining, Switched or
+    /// Finished: this broker serves. Reopening: the source serves, and messages still return.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub phase: Option<MigrationPhase>,
+
+    /// Differences that applications can notice.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+
+    /// Reasons for which the migration cannot go beyond the step Plan.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blockers: Vec<String>,
 
     /// Queues of the source, unfinished ones first. At most 256.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -59,15 +134,15 @@ pub struct MigratedQueue {
     /// Name of the queue.
     pub name: String,
 
-    /// Waiting: clients still consume from the source. Moving: its messages move. Drained: the source
-    /// has no messages. Failed: see the reason; the broker tries again.
+    /// Waiting: the switch has not begun, or messages are unacknowledged or delayed. Moving or Moved. Failed: see the
+    /// reason. SetAside: the queue has messages that the other broker refuses. The broker tries both again.
     pub state: MigrationState,
 
-    /// Number of messages at the source.
+    /// Number of messages that have not moved.
     #[serde(default)]
     pub messages: i64,
 
-    /// Reason for the state Failed.
+    /// Reason why the messages do not move.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -75,15 +150,18 @@ pub struct MigratedQueue {
 /// State of a queue in a migration. The aliases are the names in the management API.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MigrationState {
-    /// Clients still consume from the source.
+    /// The messages cannot move yet.
     #[serde(alias = "waiting")]
     Waiting,
     /// The messages move.
     #[serde(alias = "moving")]
     Moving,
-    /// The source has no messages.
-    #[serde(alias = "drained")]
-    Drained,
+    /// All messages have moved.
+    #[serde(alias = "moved")]
+    Moved,
+    /// The other broker refuses the messages.
+    #[serde(alias = "set-aside")]
+    SetAside,
     /// The broker cannot move the messages, and tries again.
     #[serde(alias = "failed")]
     Failed,

@@ -40,7 +40,10 @@ pub use message_queue::{
     Resources, Role, Service, ServiceType, Storage, UpgradePolicy,
 };
 
-pub use migration::{MigrateFrom, MigratedQueue, MigrationState, MigrationStatus, SecretRef};
+pub use migration::{
+    MigrateFrom, MigratedQueue, MigrationPhase, MigrationState, MigrationStatus, MigrationStep,
+    SecretRef,
+};
 pub use monitoring::Monitoring;
 pub use network_policy::NetworkAccess;
 pub use object_problem::{ObjectProblem, ObjectReason};

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use http::{Method, StatusCode};
+use http::{Method, StatusCode, Uri};
 use k8s_openapi::api::core::v1::Secret;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::api::{MigrateFrom, MigratedQueue, MigrationState, MigrationStatus};
+use crate::api::{MigrateFrom, MigrationPhase, MigrationState, MigrationStatus, MigrationStep};
 use crate::broker_api::{Answer, BrokerApi, BrokerError};
 
 const PATH: &str = "/api/warren/migration";
@@ -18,6 +18,9 @@ const IMPORT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Name of this operator in the settings of the migration. It never ends migrations that others have begun.
 const MANAGER: &str = "operator";
 
+/// Default of `maxPauseSeconds`.
+const MAX_PAUSE_SECONDS: i32 = 60;
+
 /// Limit for the queues in the status.
 const QUEUES_MAX: usize = 256;
 
@@ -26,22 +29,13 @@ const QUEUES_MAX: usize = 256;
 pub(crate) struct MigrationReport {
     /// Progress of all queues.
     pub(crate) status: MigrationStatus,
-    /// True if the source has neither messages nor clients.
+    /// True if the step that the broker works on is complete.
     pub(crate) is_complete: bool,
-    /// Reason why the migration does not begin, or why the source cannot be read.
+    /// Reason why the wanted step is refused or does not advance.
     pub(crate) problem: Option<String>,
 }
 
-impl MigrationReport {
-    pub(super) fn failed(problem: String) -> Self {
-        Self {
-            problem: Some(problem),
-            ..Self::default()
-        }
-    }
-}
-
-/// Returns the body of the call that begins the migration.
+/// Returns the source in the format of the management API.
 ///
 /// # Errors
 /// The Secret does not exist or lacks an entry.
@@ -54,7 +48,7 @@ pub(super) fn settings(from: &MigrateFrom, secret: Option<&Secret>) -> Result<Va
         "password": required_entry(secret, name, "password")?,
         "ca_certificates": secret_entry(secret, "ca.crt"),
         "amqp_uri": from.amqp_uri,
-        "managed_by": MANAGER,
+        "vhosts": from.vhosts,
     }))
 }
 
@@ -72,34 +66,129 @@ fn required_entry(secret: &Secret, secret_name: &str, key: &str) -> Result<Strin
     }
 }
 
-/// Begins the migration unless it runs, and returns its state.
-pub(super) async fn continue_migration(
-    api: &BrokerApi,
-    settings: &Value,
-) -> Result<MigrationReport, BrokerError> {
-    let begun = api
-        .call_within(IMPORT_TIMEOUT, Method::PUT, PATH, Some(settings))
-        .await?;
-    if !begun.status.is_success() {
-        return Ok(MigrationReport::failed(begun.reason()));
+/// Checks that the switch does not redirect the addresses of the `source` themselves.
+pub(super) fn check_addresses(
+    source: Value,
+    aliases: &[String],
+    namespace: &str,
+) -> Result<Value, String> {
+    for field in ["management_uri", "amqp_uri"] {
+        let uri: Option<Uri> = source[field].as_str().and_then(|it| it.parse().ok());
+        let mut labels = uri
+            .as_ref()
+            .and_then(Uri::host)
+            .unwrap_or_default()
+            .split('.');
+        let service = labels.next().unwrap_or_default();
+        if aliases.iter().any(|alias| alias == service)
+            && labels.next().is_none_or(|it| it == namespace)
+        {
+            return Err(format!(
+                "the switch leads Service {service} to this broker, so the migration needs another address of the source, such as its headless Service"
+            ));
+        }
     }
-    let answer = api.call(Method::GET, PATH, None).await?;
-    serde_json::from_value(answer.body)
-        .map(report)
-        .map_err(|error| BrokerError::invalid_answer(PATH, error))
+    Ok(source)
 }
 
-/// Ends a migration that this operator has begun.
-pub(super) async fn end_migration(api: &BrokerApi) -> Result<(), BrokerError> {
+/// Requests the wanted step, and returns the state of the migration. `source`: see [`settings`].
+pub(super) async fn continue_migration(
+    api: &BrokerApi,
+    from: &MigrateFrom,
+    source: Result<Value, String>,
+) -> Result<MigrationReport, BrokerError> {
+    let mut current = read(api).await?;
+    if current.status.phase == Some(MigrationPhase::Finished) {
+        // The Secret is no longer needed.
+        if from.step == MigrationStep::Finish && source.is_err() {
+            return Ok(report(current));
+        }
+        // It may be the migration from another source.
+        current = Migration::default();
+    }
+    let source = match source {
+        Ok(source) => source,
+        Err(problem) => return Ok(refused(current, problem)),
+    };
+    let step = match from.step {
+        MigrationStep::Plan if current.status.phase.is_none() => return plan(api, &source).await,
+        MigrationStep::Plan => {
+            return Ok(refused(
+                current,
+                "the migration has begun; choose another step than Plan".to_owned(),
+            ));
+        }
+        MigrationStep::Prepare => "prepare",
+        MigrationStep::Switch => "switch",
+        MigrationStep::Undo => "undo",
+        MigrationStep::Finish if current.step == "switch" && !current.complete => "switch",
+        MigrationStep::Finish => "finish",
+    };
+    let max_pause = from.max_pause_seconds.unwrap_or(MAX_PAUSE_SECONDS);
+    let body = json!({"step": step, "source": source, "max_pause_seconds": max_pause, "managed_by": MANAGER});
+    let answer = api
+        .call_within(IMPORT_TIMEOUT, Method::PUT, PATH, Some(&body))
+        .await?;
+    if !answer.status.is_success() {
+        return Ok(refused(current, answer.reason()));
+    }
+    parse(answer).map(report)
+}
+
+async fn plan(api: &BrokerApi, source: &Value) -> Result<MigrationReport, BrokerError> {
+    let answer = api
+        .call_within(
+            IMPORT_TIMEOUT,
+            Method::POST,
+            &format!("{PATH}/plan"),
+            Some(source),
+        )
+        .await?;
+    if !answer.status.is_success() {
+        return Ok(refused(Migration::default(), answer.reason()));
+    }
+    let mut plan = parse(answer)?;
+    plan.status.phase = Some(MigrationPhase::Planned);
+    plan.problem = plan.status.blockers.first().cloned();
+    Ok(report(plan))
+}
+
+/// Ends a migration that this operator has begun, as soon as its last step is complete. Returns its state until then.
+pub(super) async fn end_migration(api: &BrokerApi) -> Result<Option<MigrationReport>, BrokerError> {
+    let current = read(api).await?;
+    if current.managed_by.as_deref() != Some(MANAGER) {
+        return Ok(None);
+    }
+    let steps: &[&str] = match current.status.phase {
+        Some(MigrationPhase::Prepared) => &["undo", "finish"],
+        _ if current.complete => &["finish"],
+        _ => return Ok(Some(report(current))),
+    };
+    for step in steps {
+        let body = json!({"step": step, "managed_by": MANAGER});
+        let answer = api
+            .call_within(IMPORT_TIMEOUT, Method::PUT, PATH, Some(&body))
+            .await?;
+        if !answer.status.is_success() {
+            return Ok(Some(refused(current, answer.reason())));
+        }
+    }
+    Ok(None)
+}
+
+async fn read(api: &BrokerApi) -> Result<Migration, BrokerError> {
     let answer = api.call(Method::GET, PATH, None).await?;
     // A broker of an earlier release has no migrations.
     if answer.status == StatusCode::NOT_FOUND {
-        return Ok(());
+        return Ok(Migration::default());
     }
-    if succeeded(answer)?.body["managed_by"] != MANAGER {
-        return Ok(());
-    }
-    succeeded(api.call(Method::DELETE, PATH, None).await?).map(drop)
+    parse(succeeded(answer)?)
+}
+
+fn parse(answer: Answer) -> Result<Migration, BrokerError> {
+    serde_json::from_value(answer.body)
+        .map(Option::unwrap_or_default)
+        .map_err(|error| BrokerError::invalid_answer(PATH, error))
 }
 
 fn succeeded(answer: Answer) -> Result<Answer, BrokerError> {
@@ -109,31 +198,38 @@ fn succeeded(answer: Answer) -> Result<Answer, BrokerError> {
     Err(BrokerError::Unavailable(answer.reason()))
 }
 
-/// The state of a migration in the broker's format.
-#[derive(Deserialize)]
+/// The state or the plan of a migration in the broker's format. The default stands for no migration.
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct Migration {
+    step: String,
     complete: bool,
     problem: Option<String>,
-    clients: i64,
-    queues: Vec<MigratedQueue>,
+    managed_by: Option<String>,
+    #[serde(flatten)]
+    status: MigrationStatus,
 }
 
 fn report(migration: Migration) -> MigrationReport {
-    let mut queues = migration.queues;
+    let mut status = migration.status;
     // The sort is stable.
-    queues.sort_by_key(|queue| match queue.state {
-        MigrationState::Failed => 0,
-        MigrationState::Drained => 2,
+    status.queues.sort_by_key(|queue| match queue.state {
+        MigrationState::Failed | MigrationState::SetAside => 0,
+        MigrationState::Moved => 2,
         _ => 1,
     });
-    queues.truncate(QUEUES_MAX);
+    status.queues.truncate(QUEUES_MAX);
     MigrationReport {
-        status: MigrationStatus {
-            clients: migration.clients,
-            queues,
-        },
+        status,
         is_complete: migration.complete,
         problem: migration.problem,
+    }
+}
+
+fn refused(migration: Migration, problem: String) -> MigrationReport {
+    MigrationReport {
+        problem: Some(problem),
+        ..report(migration)
     }
 }
 
@@ -142,13 +238,9 @@ mod tests {
     use k8s_openapi::ByteString;
 
     use super::*;
-    use crate::api::SecretRef;
 
     fn from() -> MigrateFrom {
-        MigrateFrom {
-            management_secret_ref: SecretRef { name: "old".into() },
-            amqp_uri: None,
-        }
+        serde_json::from_value(json!({"managementSecretRef": {"name": "old"}})).unwrap()
     }
 
     fn secret(entries: &[(&str, &str)]) -> Secret {
@@ -182,11 +274,28 @@ mod tests {
     fn unfinished_queues_come_first() {
         let queue = |name: &str, state: &str| json!({"vhost": "/", "name": name, "state": state, "messages": 1});
         let answer = json!({
-            "complete": false, "problem": null, "clients": 2,
-            "queues": [queue("a", "drained"), queue("b", "waiting"), queue("c", "moving"), queue("d", "failed")]
+            "complete": false, "problem": null, "phase": "moving",
+            "queues": [queue("a", "moved"), queue("b", "waiting"), queue("c", "moving"), queue("d", "failed")]
         });
         let report = report(serde_json::from_value(answer).unwrap());
         let names: Vec<_> = report.status.queues.iter().map(|it| &it.name).collect();
         assert_eq!(names, ["d", "b", "c", "a"]);
+    }
+
+    #[test]
+    fn source_must_not_be_reached_through_an_alias() {
+        for (uri, is_usable) in [
+            ("http://rabbitmq:15672", false),
+            ("http://rabbitmq.shop.svc:15672", false),
+            ("http://rabbitmq.other:15672", true),
+            ("http://rabbitmq-headless:15672", true),
+        ] {
+            let checked = check_addresses(
+                json!({"management_uri": uri}),
+                &["rabbitmq".to_owned()],
+                "shop",
+            );
+            assert_eq!(checked.is_ok(), is_usable, "{uri}");
+        }
     }
 }

@@ -42,6 +42,8 @@ pub struct DeclarationSpec {
     pub topology: Topology,
     /// Another broker whose queues move to this one.
     pub migrate_from: Option<MigrateFrom>,
+    /// Services that the switch of the migration redirects.
+    pub service_aliases: Vec<String>,
     /// The backup of the broker, and the one that it restores.
     pub backup: BackupSpec,
 }
@@ -278,6 +280,7 @@ mod tests {
             auth: serde_json::from_value(auth).unwrap(),
             topology: Topology::default(),
             migrate_from: None,
+            service_aliases: Vec::new(),
             backup: BackupSpec::default(),
         }
     }

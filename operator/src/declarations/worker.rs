@@ -38,7 +38,9 @@ use super::read_limiter::ReadQuota;
 use super::sync::{SyncCache, SyncReport, synchronize};
 use super::tasks::{DeclarationSpec, DeclarationStatus, SharedOutput, lock};
 use crate::api::names::{FIELD_MANAGER, QueueRef};
-use crate::api::{Auth, MigrateFrom, ObjectProblem, ObjectReason, QueueMeta, SecretKey, Topology};
+use crate::api::{
+    Auth, MigrationStep, ObjectProblem, ObjectReason, QueueMeta, SecretKey, Topology,
+};
 use crate::broker_api::credentials::Credentials;
 use crate::broker_api::{Alarm, BrokerApi, BrokerError, BrokerProblem, Endpoint};
 use crate::platform::api_server::{KubernetesObject, error_message, with_timeout};
@@ -413,19 +415,18 @@ impl Worker {
         with_timeout(TIMEOUT, api.get_opt(name)).await
     }
 
-    /// Reads the alarms and the problems of the broker, if that is due. They stay the same while it does not respond.
+    /// Reads the alarms, the problems and the migration of the broker, if that is due. They stay the same while it does not respond.
     async fn check_alarms(&mut self, spec: &DeclarationSpec, endpoint: &Endpoint) {
-        if Instant::now() < self.next_alarm_check {
+        let step = spec.migrate_from.as_ref().map(|from| from.step);
+        if Instant::now() >= self.next_alarm_check {
+            self.next_alarm_check = Instant::now() + jittered(ALARM_PERIOD);
+            if let Err(error) = self.read_alarms(endpoint).await {
+                debug!(object = %self.queue, %error, "cannot read the broker's alarms and problems");
+            }
+        } else if !matches!(step, Some(MigrationStep::Switch | MigrationStep::Undo)) {
             return;
         }
-        self.next_alarm_check = Instant::now() + jittered(ALARM_PERIOD);
-        if let Err(error) = self.read_alarms(endpoint).await {
-            debug!(object = %self.queue, %error, "cannot read the broker's alarms and problems");
-        }
-        match self
-            .check_migration(spec.migrate_from.as_ref(), endpoint)
-            .await
-        {
+        match self.check_migration(spec, endpoint).await {
             Ok(report) => self.publish_migration(report),
             Err(error) => debug!(object = %self.queue, %error, "cannot check the migration"),
         }
@@ -465,20 +466,20 @@ impl Worker {
         }
     }
 
-    /// Begins or ends the migration, and returns its state.
+    /// Continues or ends the migration, and returns its state.
     async fn check_migration(
         &mut self,
-        from: Option<&MigrateFrom>,
+        spec: &DeclarationSpec,
         endpoint: &Endpoint,
     ) -> Result<Option<MigrationReport>, BrokerError> {
         if self.has_no_migration {
             return Ok(None);
         }
         let api = BrokerApi::new(endpoint)?;
-        let Some(from) = from else {
-            end_migration(&api).await?;
-            self.has_no_migration = true;
-            return Ok(None);
+        let Some(from) = &spec.migrate_from else {
+            let report = end_migration(&api).await?;
+            self.has_no_migration = report.is_none();
+            return Ok(report);
         };
         let name = &from.management_secret_ref.name;
         let settings = match self.read_secret(name).await {
@@ -488,10 +489,10 @@ impl Worker {
                 Err(format!("Secret {name} cannot be read: {reason}"))
             }
         };
-        match settings {
-            Ok(settings) => continue_migration(&api, &settings).await.map(Some),
-            Err(problem) => Ok(Some(MigrationReport::failed(problem))),
-        }
+        let source = settings.and_then(|it| {
+            migration::check_addresses(it, &spec.service_aliases, &self.queue.namespace)
+        });
+        continue_migration(&api, from, source).await.map(Some)
     }
 
     /// Writes the state of the migration to the output. Requests a reconcile if it has changed.

@@ -15,11 +15,12 @@
 //! `validate`, `resources` and `status` are pure, so unit tests cover them without a cluster.
 //!
 //! `resources` describes only Kubernetes objects. Changes that take several reconciles have their
-//! own modules: [`auth`], [`tls`], [`volumes`], `replication`, `upgrade` and [`managing_operator`].
+//! own modules: `aliases`, [`auth`], [`tls`], [`volumes`], `replication`, `upgrade` and [`managing_operator`].
 //!
 //! Through its [`context`], a reconcile also starts the tasks of [`crate::declarations`] and
 //! [`crate::scaling`], and offers its broker to teams in [`shared_brokers`].
 
+mod aliases;
 pub mod apply;
 pub mod auth;
 pub mod context;

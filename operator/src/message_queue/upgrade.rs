@@ -130,6 +130,7 @@ fn settings_hash(plan: &Plan) -> String {
         external_traffic_policy: _,
         load_balancer_class: _,
         load_balancer_source_ranges: _,
+        aliases: _,
     } = service;
     let tls = match &plan.tls {
         PlannedTls::Disabled => None,

@@ -2,22 +2,24 @@
 //!
 //! The old broker is a pod with Warren's image, which has RabbitMQ's API. `tests/compatibility/differential` migrates from RabbitMQ itself.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use warren_testkit::applications::client::{Client, Program};
-use warren_testkit::command::output_of;
 use warren_testkit::installation::{TIMEOUT, wait_until_ready};
 use warren_testkit::kubernetes::Kubernetes;
 use warren_testkit::release::Release;
+use warren_testkit::{HANG, wait_until};
 
 use crate::orders::{NAMESPACE, Orders, manifest};
-use crate::plugin::warren;
 
 /// Name of the old broker's pod and Service, and of the Secret for its management API.
 const OLD: &str = "old-rabbitmq";
 
 /// The Secret with the address that programs use, before and after the migration.
 const BINDING: &str = "old-rabbitmq-user";
+
+/// A Service of the old broker that the switch does not change.
+const FOR_MOVERS: &str = "old-rabbitmq-nodes";
 
 const NEW: &str = "migrated";
 
@@ -33,21 +35,52 @@ pub(crate) fn check(kubernetes: &Kubernetes, release: &Release) -> Result<()> {
     }
     run(kubernetes, "publish")?;
 
-    let from = json!({"managementSecretRef": {"name": OLD}});
-    let spec = json!({"storage": {"size": "1Gi"}, "tls": {"plainPort": true}, "migrateFrom": from});
+    let spec = json!({
+        "storage": {"size": "1Gi"},
+        "tls": {"plainPort": true},
+        "service": {"aliases": [OLD]},
+        "migrateFrom": {"managementSecretRef": {"name": OLD}},
+    });
     kubernetes.apply(&manifest(NEW, spec))?;
     let queue = format!("mq/{NEW}");
+    let service = format!("service/{OLD}");
+    let before = shop.field(&service, "{.spec}")?;
+    for (step, phase, is_redirected) in [
+        ("Plan", "Planned", false),
+        ("Prepare", "Prepared", false),
+        ("Switch", "Switched", true),
+        ("Undo", "Undone", false),
+        ("Switch", "Switched", true),
+        ("Finish", "Finished", true),
+    ] {
+        let patch = json!({"spec": {"migrateFrom": {"step": step}}}).to_string();
+        shop.kubectl(&["patch", &queue, "--type=merge", "-p", &patch])?;
+        shop.wait_for(
+            &format!("jsonpath={{.status.migration.phase}}={phase}"),
+            &queue,
+        )?;
+        wait_until(HANG, || {
+            Ok((shop.field(&service, "{.spec}")? != before) == is_redirected)
+        })
+        .context(step)?;
+    }
     shop.wait_for("condition=CutOver", &queue)?;
-    let progress = shop.field(&queue, "{.status.migration.queues[*]['name','state']}")?;
-    ensure!(progress == "invoices Drained", "{progress}");
-
-    let take = ["take-service", NEW, OLD];
-    let early = warren(kubernetes, &take)?.output()?;
-    ensure!(early.status.code() == Some(1), "{early:?}");
     let end = json!({"spec": {"migrateFrom": null}}).to_string();
     shop.kubectl(&["patch", &queue, "--type=merge", "-p", &end])?;
+
+    // A GitOps tool applies the old manifest, and Helm then deletes it.
+    let old_selector =
+        json!([{"op": "replace", "path": "/spec/selector", "value": {"app": OLD}}]).to_string();
+    let revert = ["patch", &service, "--type=json", "-p", &old_selector];
+    for command in [&revert[..], &["delete", &service, "--wait=false"]] {
+        shop.kubectl(command)?;
+        wait_until(HANG, || {
+            Ok(shop
+                .field(&service, "{.spec.selector}")
+                .is_ok_and(|it| it.contains(NEW)))
+        })?;
+    }
     shop.kubectl(&["delete", "pod", OLD, TIMEOUT])?;
-    output_of(&mut warren(kubernetes, &take)?)?;
     let output = run(kubernetes, "consume")?;
     ensure!(output == ["got 100 messages in order"], "{output:?}");
     shop.kubectl(&["delete", &queue, TIMEOUT]).map(drop)
@@ -63,7 +96,7 @@ fn run(kubernetes: &Kubernetes, role: &str) -> Result<Vec<String>> {
     Client::in_pod(kubernetes, NAMESPACE, BINDING, program)?.finish()
 }
 
-fn old_broker(release: &Release) -> [Value; 4] {
+fn old_broker(release: &Release) -> [Value; 5] {
     let object = |kind: &str, name: &str, field: &str, content: Value| {
         let metadata = json!({"name": name, "namespace": NAMESPACE, "labels": {"app": OLD}});
         json!({"apiVersion": "v1", "kind": kind, "metadata": metadata, field: content})
@@ -82,17 +115,13 @@ fn old_broker(release: &Release) -> [Value; 4] {
     });
     let pod = json!({"containers": [container], "volumes": [{"name": "data", "emptyDir": {}}]});
     let ports = json!([{"name": "amqp", "port": 5672}, {"name": "management", "port": 15672}]);
-    let api =
-        json!({"uri": format!("http://{OLD}:15672"), "username": "admin", "password": "secret"});
+    let service = json!({"selector": {"app": OLD}, "ports": ports});
+    let api = json!({"uri": format!("http://{FOR_MOVERS}:15672"), "username": "admin", "password": "secret"});
     let binding = json!({"uri": format!("amqp://app:secret@{OLD}/%2f"), "ca.crt": ""});
     [
         object("Pod", OLD, "spec", pod),
-        object(
-            "Service",
-            OLD,
-            "spec",
-            json!({"selector": {"app": OLD}, "ports": ports}),
-        ),
+        object("Service", OLD, "spec", service.clone()),
+        object("Service", FOR_MOVERS, "spec", service),
         object("Secret", OLD, "stringData", api),
         object("Secret", BINDING, "stringData", binding),
     ]

@@ -1,7 +1,7 @@
 //! An AMQP client with one channel, for other brokers and for this one.
 //!
-//! The management API publishes and fetches messages with it, so AMQP's rules apply. A shovel prepares its connections with it,
-//! and then moves the messages itself.
+//! The management API publishes and fetches messages with it, so AMQP's rules apply. Shovels and migrations prepare their
+//! connections with it, and then move the messages themselves.
 
 mod properties;
 
@@ -40,6 +40,10 @@ pub(crate) struct AmqpClient<S = DuplexStream> {
     frame_max: u32,
     /// Number of messages that [`Self::receive_confirms`] has waited for.
     confirmed: u64,
+    /// Free bytes in `received` before each read.
+    read_bytes: usize,
+    /// The broker has introduced itself as [`PRODUCT`].
+    is_warren: bool,
 }
 
 /// The SASL mechanism of a login.
@@ -100,9 +104,28 @@ pub(crate) enum ClientError {
     Malformed,
 }
 
+impl ClientError {
+    /// Returns whether the broker refuses the size, the properties or the headers of a message.
+    pub(crate) fn is_about_content(&self) -> bool {
+        use ReplyCode::{ContentTooLarge, FrameError, PreconditionFailed, SyntaxError};
+        matches!(
+            self,
+            Self::Closed {
+                code: ContentTooLarge | FrameError | PreconditionFailed | SyntaxError,
+                ..
+            }
+        )
+    }
+
+    /// Returns whether the broker refuses the request itself, and does not merely stop.
+    pub(crate) fn is_about_request(&self) -> bool {
+        matches!(self, Self::Closed { code, .. } if *code != ReplyCode::ConnectionForced)
+    }
+}
+
 /// A frame from the broker, without its envelope.
 #[derive(Debug)]
-enum ReceivedFrame {
+pub(crate) enum ReceivedFrame {
     Method(Bytes),
     Header(Bytes),
     Body(Bytes),
@@ -149,11 +172,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
             received: BytesMut::new(),
             frame_max: login.frame_max,
             confirmed: 0,
+            read_bytes: 0,
+            is_warren: false,
         };
         client.send(b"AMQP\x00\x00\x09\x01").await;
-        client
+        let start = client
             .answer(|answer| matches!(answer, ToClient::ConnectionStart(_)))
             .await?;
+        if let ToClient::ConnectionStart(start) = decode(&start)? {
+            // Both brokers name RabbitMQ as their product.
+            client.is_warren = matches!(start.server_properties.get("warren_version"), Ok(Some(_)));
+        }
         client.log_in(login).await?;
         let open = ToServer::ConnectionOpen(warren_amqp::connection::Open {
             virtual_host: login.vhost,
@@ -227,6 +256,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
         })
         .await
         .map(drop)
+    }
+
+    /// Returns whether the broker is Warren.
+    pub(crate) fn is_warren(&self) -> bool {
+        self.is_warren
+    }
+
+    /// Reads up to `bytes` at once. This needs more memory, and fewer system calls for many messages.
+    pub(crate) fn set_read_bytes(&mut self, bytes: usize) {
+        self.read_bytes = bytes;
     }
 
     /// Returns the negotiated frame size in bytes.
@@ -467,6 +506,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
         Ok(())
     }
 
+    /// Starts a consumer that gets up to `prefetch_count` unacknowledged messages.
+    pub(crate) async fn consume(
+        &mut self,
+        prefetch_count: u16,
+        consume: basic::Consume<'_>,
+    ) -> Result<(), ClientError> {
+        let qos = basic::Qos {
+            prefetch_size: 0,
+            prefetch_count,
+            global: false,
+        };
+        self.send_method(CHANNEL, &ToServer::BasicQos(qos)).await;
+        let is_ok = |answer: &ToClient<'_>| matches!(answer, ToClient::BasicConsumeOk(_));
+        self.request(CHANNEL, ToServer::BasicConsume(consume), is_ok)
+            .await
+            .map(drop)
+    }
+
     /// Settles all messages up to this delivery tag.
     pub(crate) async fn settle(&mut self, delivery_tag: u64, settle: SettleMode) {
         let nack = |requeue| {
@@ -501,13 +558,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
         self.answer(is_answer).await
     }
 
-    async fn send_method(&mut self, channel: u16, method: &ToServer<'_>) {
+    pub(crate) async fn send_method(&mut self, channel: u16, method: &ToServer<'_>) {
         let mut octets = Vec::new();
         method.encode(channel, &mut octets);
         self.send(&octets).await;
     }
 
-    async fn send(&mut self, octets: &[u8]) {
+    pub(crate) async fn send(&mut self, octets: &[u8]) {
         // If the broker has closed the connection, its reason can still be read.
         let _ = self.stream.write_all(octets).await;
         let _ = self.stream.flush().await;
@@ -526,11 +583,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
         }
     }
 
-    /// Receives the next frame. A frame that closes the channel or the connection is an error.
-    async fn receive(&mut self) -> Result<ReceivedFrame, ClientError> {
+    /// Receives the next frame. A frame that closes the channel or the connection is an error. The caller may cancel the wait.
+    pub(crate) async fn receive(&mut self) -> Result<ReceivedFrame, ClientError> {
         loop {
             let found = decode_frame(&self.received, self.frame_max);
             let Some((frame, length)) = found.map_err(|_| ClientError::Malformed)? else {
+                self.received.reserve(self.read_bytes);
                 let read = self.stream.read_buf(&mut self.received).await;
                 if read.unwrap_or_default() == 0 {
                     return Err(ClientError::Lost);

@@ -81,6 +81,11 @@ fn with_vhost_for_each_queue_type() -> Result<Topology, DefinitionsError> {
 }
 
 fn apply_to_empty_node(definitions: Definitions) -> Vec<Skipped> {
+    trial_topology(definitions).1
+}
+
+/// Returns the topology of an empty node after an import, and the entries that it would skip.
+pub(crate) fn trial_topology(definitions: Definitions) -> (Topology, Vec<Skipped>) {
     let Definitions {
         list, mut skipped, ..
     } = definitions;
@@ -104,5 +109,5 @@ fn apply_to_empty_node(definitions: Definitions) -> Vec<Skipped> {
         }
     }
     report_once(&mut skipped);
-    skipped
+    (topology, skipped)
 }

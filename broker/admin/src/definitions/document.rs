@@ -14,6 +14,8 @@ pub(super) struct Document {
     pub(super) vhost: String,
     /// True if all entries go into `vhost`, whichever virtual host they name.
     pub(super) has_target: bool,
+    /// True if queues whose names a broker has generated are declared, too.
+    pub(super) has_generated_names: bool,
 }
 
 impl Document {
@@ -38,6 +40,7 @@ impl Document {
         Ok(Self {
             vhost: target.or(original).unwrap_or(DEFAULT_VHOST).to_owned(),
             has_target: target.is_some(),
+            has_generated_names: false,
             keys,
         })
     }

@@ -33,7 +33,7 @@ pub use check::{check, check_files};
 pub(crate) use files::FileVersion;
 pub use files::load;
 pub(crate) use passwords::password_hash;
-pub(crate) use requests::{count_limit, known_limits, limit, policy_target};
+pub(crate) use requests::{GENERATED_PREFIX, count_limit, known_limits, limit, policy_target};
 pub use restrictions::UnusableRestriction;
 
 /// The content of a definitions document.
@@ -90,13 +90,6 @@ enum Missing {
     Policies(Arc<str>),
 }
 
-impl Skipped {
-    /// Returns true if a virtual host has kept its earlier policies.
-    pub(crate) fn concerns_policies(&self) -> bool {
-        matches!(self.missing, Some(Missing::Policies(_)))
-    }
-}
-
 impl fmt::Display for Skipped {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let result = if self.is_restriction {
@@ -134,6 +127,13 @@ pub(crate) fn report(skipped: &[Skipped]) -> Vec<String> {
 /// The document is not a JSON object.
 pub(crate) fn read(bytes: &[u8], target: Option<&str>) -> Result<Definitions, DefinitionsError> {
     Ok(requests::of_document(Document::parse(bytes, target)?))
+}
+
+/// Like [`read`], and also declares queues whose names a broker has generated. A migration needs them for their messages.
+pub(crate) fn read_with_generated_names(bytes: &[u8]) -> Result<Definitions, DefinitionsError> {
+    let mut document = Document::parse(bytes, None)?;
+    document.has_generated_names = true;
+    Ok(requests::of_document(document))
 }
 
 /// Why a definitions document cannot be used.

@@ -30,6 +30,9 @@ use crate::shovel;
 /// Names with this prefix belong to the broker. RabbitMQ skips such entries too.
 pub(super) const RESERVED_PREFIX: &str = "amq.";
 
+/// The start of the names that a broker generates for queues.
+pub(crate) const GENERATED_PREFIX: &str = "amq.gen-";
+
 /// A pattern that matches no text.
 const NO_ROUTING_KEY: &str = "$.";
 
@@ -53,6 +56,7 @@ pub(super) fn of_document(mut document: Document) -> Definitions {
         definitions: Definitions::default(),
         entry: Arc::from(""),
         is_restriction: false,
+        has_generated_names: document.has_generated_names,
     };
     // A target keeps its own description, tags and default queue type, as in RabbitMQ.
     if !document.has_target {
@@ -150,6 +154,8 @@ struct RequestBuilder {
     entry: Arc<str>,
     /// Set if that entry has permissions or a policy.
     is_restriction: bool,
+    /// See [`Document::has_generated_names`].
+    has_generated_names: bool,
 }
 
 impl RequestBuilder {
@@ -533,7 +539,10 @@ impl RequestBuilder {
         if entry.name.is_empty() {
             return Err(String::from("the queue has no name").into());
         }
-        if entry.name.starts_with(RESERVED_PREFIX) {
+        let mut generated_name = String::new();
+        if self.has_generated_names && entry.name.starts_with(GENERATED_PREFIX) {
+            generated_name.clone_from(&entry.name);
+        } else if entry.name.starts_with(RESERVED_PREFIX) {
             let reason = format!("names with the prefix '{RESERVED_PREFIX}' belong to the broker");
             return Err(Refusal {
                 is_reserved: true,
@@ -546,7 +555,7 @@ impl RequestBuilder {
         let declaration = QueueDeclaration {
             arguments: table(&entry.arguments)?,
             name: entry.name,
-            generated_name: String::new(),
+            generated_name,
             passive: false,
             durable: entry.durable,
             exclusive: false,

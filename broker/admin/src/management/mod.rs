@@ -9,7 +9,6 @@ mod diagnosis;
 mod dispatch;
 mod form;
 mod handles;
-mod json;
 mod listing;
 mod memory;
 mod queue_restore_report;

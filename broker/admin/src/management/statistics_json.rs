@@ -12,7 +12,7 @@ use warren_node::statistics::{
 };
 use warren_platform::wall_clock;
 
-use super::json::{of_table, of_value};
+use crate::json::tables::{of_table, of_value};
 
 /// The fields of a JSON object.
 pub(super) type Fields = Map<String, Json>;

@@ -1,332 +1,342 @@
-//! Moves all queues of a running RabbitMQ to this broker, while clients work on both.
+//! Moves virtual hosts from a running RabbitMQ or Warren to this broker.
 //!
-//! [`crate::management`] imports the definitions when a migration begins. [`run_migration`] then compares the queues of both
-//! brokers every few seconds, and starts and stops a move for each of them: [`plan`] has the rules, [`source`] reads the other
-//! broker, and [`crate::shovel`] moves the messages.
+//! A virtual host is never in use on both brokers, because events, replies and retries would not cross between them. An
+//! administrator requests a step, and a task repeats short *passes* until the step is complete. Each pass starts from the stored
+//! [`state`] and the current content of both brokers, so it continues after any failure.
+//!
+//! | modules | contain |
+//! | --- | --- |
+//! | [`plan`], [`prepare`], [`switch`], [`undo`], [`finish`] | the steps |
+//! | [`snapshot`], [`difference`], [`copy`], [`copy_back`] | the definitions |
+//! | [`lockout`] | the clients of the source |
+//! | [`backlog`], [`movers`] | the messages |
+//! | [`run`], [`source`] | the access to this broker, and to the management API of the source |
+//! | [`settings`], [`state`], [`status`] | the input, the stored progress, and the output |
 
+mod backlog;
+mod copy;
+mod copy_back;
+mod difference;
+mod finish;
+mod lockout;
+mod movers;
 mod plan;
+mod prepare;
+mod run;
 mod settings;
+mod snapshot;
 mod source;
+mod state;
+mod status;
+mod switch;
+mod undo;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context, Result, bail, ensure};
 use arc_swap::ArcSwap;
-use sha2::{Digest, Sha256};
-use tokio::sync::watch;
-use tokio::time::sleep;
-use tracing::{info, warn};
+use serde::Deserialize;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
+use tracing::info;
 use warren_backup::parameters::Parameters;
-use warren_core::QueueId;
-use warren_core::queue::QueueFilter;
 use warren_core::topology::Topology;
 use warren_node::alarms::Alarms;
+use warren_node::amqp_server::AmqpServer;
+use warren_node::connections::Connections;
 use warren_node::mailbox::stopping::Stopping;
+use warren_node::observability::problems::{ProblemKind, Problems};
+use warren_node::overload::vhost_quotas::VhostQuotas;
 use warren_node::statistics::Statistics;
+use warren_platform::random::random;
 use warren_platform::sync::Mutex;
 
-use crate::definitions::{self, Importer};
-use crate::json::size::parsed_bytes;
-use crate::shovel::{MovedQueue, QueueMove, Shovels};
-use plan::{QueuePlan, has_slot, progress};
-use source::SourceQueue;
+use crate::definitions::Importer;
+use crate::limits::SHOVEL_FAILURE_TIME;
+use plan::Plan;
+use run::{Memory, Run};
+use snapshot::Snapshot;
+use source::{Source, path};
+use state::{Phase, State, Step};
+use status::{QueueState, Report, Status};
 
-pub(crate) use plan::Progress;
 pub(crate) use settings::Settings;
-pub(crate) use source::Source;
 
-/// Time between two polls of the source. RabbitMQ updates its numbers every five seconds.
-const INTERVAL: Duration = Duration::from_secs(5);
+/// Pause between two passes while messages move or clients wait.
+const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Polls in a row at which the source must be empty. Its counts may not include the last messages of a client that has gone.
-const EMPTY_POLLS: u32 = 3;
+/// Pause after a pass that has failed, or waits for messages.
+const WAITING_PAUSE: Duration = Duration::from_secs(1);
+
+/// Pause between two passes after a step is complete.
+const IDLE_PAUSE: Duration = Duration::from_secs(5);
+
+/// The user of the migration in the audit log and the connections of this broker.
+const MIGRATION_USER: &str = "warren-migration";
+
+const STOPPED: &str =
+    "a restore or a demotion has stopped the migration; see `warren-broker backup --help`";
 
 /// The parts of the node that a migration uses.
 pub(crate) struct MigrationHandles {
     pub(crate) topology: Arc<ArcSwap<Topology>>,
-    /// Changes whenever the topology may have another migration.
-    pub(crate) changes: watch::Sender<()>,
-    /// Declares the queues of the source.
     pub(crate) importer: Importer,
-    /// Move the messages.
-    pub(crate) shovels: Arc<Shovels>,
+    pub(crate) amqp: Arc<AmqpServer>,
+    pub(crate) connections: Arc<Connections>,
+    pub(crate) quotas: Arc<VhostQuotas>,
+    pub(crate) problems: Problems,
     pub(crate) statistics: Arc<Statistics>,
     pub(crate) alarms: Arc<Alarms>,
     /// A restore or a demotion stops the migration.
     pub(crate) parameters: Arc<Parameters>,
 }
 
+/// The request for a step.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct StepRequest {
+    step: Step,
+    /// Required for the first step. Later, it can replace the address or the login.
+    source: Option<Settings>,
+    max_pause_seconds: Option<u32>,
+    /// Finishes without a check of the source.
+    #[serde(default)]
+    force: bool,
+    /// The application that repeats this request. A person can then not request other steps.
+    managed_by: Option<String>,
+}
+
 /// The migration of this node.
 pub(crate) struct Migration {
     handles: MigrationHandles,
-    report: Mutex<Option<Report>>,
-}
-
-/// The state of a migration.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Report {
-    /// Why the source could not be read the last time.
-    pub(crate) problem: Option<String>,
-    /// Clients that are connected to the source.
-    pub(crate) clients: usize,
-    pub(crate) queues: Vec<QueueProgress>,
-    /// Polls in a row at which the source had neither messages nor clients.
-    empty_polls: u32,
-}
-
-/// The progress of one queue.
-#[derive(Debug, Clone)]
-pub(crate) struct QueueProgress {
-    pub(crate) vhost: String,
-    pub(crate) name: String,
-    /// Messages that are still at the source.
-    pub(crate) messages: u64,
-    pub(crate) progress: Progress,
-}
-
-impl Report {
-    /// Returns whether the source has neither messages nor clients, so that it can be removed.
-    pub(crate) fn is_complete(&self) -> bool {
-        self.empty_polls >= EMPTY_POLLS
-    }
-
-    fn is_empty(&self) -> bool {
-        let is_drained = |queue: &QueueProgress| queue.progress == Progress::Drained;
-        self.problem.is_none() && self.clients == 0 && self.queues.iter().all(is_drained)
-    }
+    /// A random number, by which this process recognises its own requests.
+    pub(crate) instance: u128,
+    /// Passes and requests hold this lock, so that they take turns.
+    memory: tokio::sync::Mutex<Memory>,
+    report: Mutex<Report>,
+    /// Ends the pause before the next pass.
+    requested: Notify,
 }
 
 impl Migration {
     pub(crate) fn new(handles: MigrationHandles) -> Self {
         Self {
             handles,
+            instance: random(),
+            memory: tokio::sync::Mutex::default(),
             report: Mutex::default(),
+            requested: Notify::new(),
         }
     }
 
-    /// Returns the state. `None`: the node has not polled the source yet.
-    pub(crate) fn report(&self) -> Option<Report> {
-        self.report.lock().clone()
+    /// Returns the status. `None`: there is no migration.
+    pub(crate) fn status(&self) -> Option<Status> {
+        Some(Status::new(self.state()?, self.report.lock().clone()))
     }
-}
 
-/// Virtual host and name of a queue.
-type QueueKey = (String, String);
-
-/// The moves of all queues of the source.
-#[derive(Default)]
-struct Work {
-    queues: BTreeMap<QueueKey, QueueWork>,
-    /// Queues that this broker cannot declare, so that it does not import the definitions for them again.
-    undeclarable: BTreeSet<QueueKey>,
-}
-
-/// The plan and the move of one queue.
-#[derive(Default)]
-struct QueueWork {
-    plan: QueuePlan,
-    current: Option<QueueMove>,
-}
-
-/// Migrates queues whenever the topology has settings for that, until the node stops.
-pub(crate) async fn run_migration(migration: Arc<Migration>, stopping: Stopping) {
-    let handles = &migration.handles;
-    let mut stopping = stopping.subscribe();
-    let mut changes = handles.changes.subscribe();
-    loop {
-        let current = active_settings(handles);
-        let mut work = Work::default();
-        *migration.report.lock() = None;
-        let poll = async {
-            while let Some(settings) = &current {
-                poll_source(&migration, settings, &mut work).await;
-                sleep(INTERVAL).await;
-            }
-            pending().await
+    /// Returns the plan for a source.
+    ///
+    /// # Errors
+    /// The source cannot be read.
+    pub(crate) async fn plan(&self, settings: Settings) -> Result<Plan> {
+        let mut memory = self.memory.lock().await;
+        let state = match self.state() {
+            Some(state) if state.phase.is_source_unchanged() => State { settings, ..state },
+            _ => State::new(settings),
         };
-        let change = async {
-            while active_settings(handles) == current {
-                let _ = changes.changed().await;
-            }
+        let run = self.begin_run(state, &mut memory);
+        run.source.check_is_other_broker(self.instance).await?;
+        let snapshot = Snapshot::read(&run.source, &run.state.settings.vhosts).await?;
+        run.plan(&snapshot, true).await
+    }
+
+    /// Performs a step, or begins one that takes longer. Each step can be repeated.
+    ///
+    /// # Errors
+    /// The step is not possible now.
+    pub(crate) async fn request(&self, request: StepRequest, user: &str) -> Result<()> {
+        if self
+            .state()
+            .is_some_and(|state| request.is_repetition(&state))
+        {
+            return Ok(());
+        }
+        ensure!(
+            !request.force || request.step == Step::Finish,
+            "only the step finish can be forced"
+        );
+        ensure!(
+            request.force || !self.handles.parameters.are_shovels_stopped(),
+            STOPPED
+        );
+        let mut memory = self.memory.lock().await;
+        let before = self.state();
+        let state = request.apply_to(before.clone())?;
+        info!(user, step = ?request.step, force = request.force, "a step of the migration is requested");
+        memory.forget_passes();
+        let mut run = self.begin_run(state, &mut memory);
+        if !run.state.phase.is_source_unchanged()
+            && before.is_some_and(|it| it.settings != run.state.settings)
+        {
+            // The lockout must not reach another broker.
+            let mover = run.source.get(&path("users", &[&run.state.mover()])).await;
+            mover.context(
+                "the new address or login does not lead to the source of this migration",
+            )?;
+            run.state.amqp_uri = run.find_amqp_uri(&run.source.overview().await?)?;
+        }
+        let result = match request.step {
+            Step::Prepare => run.prepare().await,
+            Step::Switch => run.switch().await,
+            Step::Undo => run.undo().await,
+            Step::Finish if request.force => run.finish_by_force().await,
+            Step::Finish => run.finish().await,
         };
+        *self.report.lock() = run.report;
+        self.requested.notify_one();
+        result
+    }
+
+    /// Repeats passes until the node stops.
+    pub(crate) async fn run(self: Arc<Self>, stopping: Stopping) {
+        let mut stopping = stopping.subscribe();
         tokio::select! {
-            () = poll => {}
-            () = change => {}
-            _ = stopping.wait_for(|is_stopping| *is_stopping) => return,
+            () = self.repeat_passes() => {}
+            _ = stopping.wait_for(|is_stopping| *is_stopping) => {}
         }
     }
-}
 
-/// Returns the settings of the migration, unless a restore or a demotion has stopped it.
-fn active_settings(handles: &MigrationHandles) -> Option<Settings> {
-    if handles.parameters.are_shovels_stopped() {
-        return None;
-    }
-    stored_settings(&handles.topology.load())
-}
-
-/// Returns the settings of the migration. `None`: there is none.
-pub(crate) fn stored_settings(topology: &Topology) -> Option<Settings> {
-    serde_json::from_str(&topology.migration()?.0).ok()
-}
-
-async fn poll_source(migration: &Migration, settings: &Settings, work: &mut Work) {
-    let handles = &migration.handles;
-    let source = Source::new(settings, &handles.alarms);
-    let before = migration.report().unwrap_or_default();
-    let empty_polls = before.empty_polls;
-    let mut report = match update_moves(handles, settings, &source, work).await {
-        Ok(report) => report,
-        Err(reason) => {
-            warn!(
-                source = settings.management_uri,
-                reason, "cannot read the source of the migration"
-            );
-            Report {
-                problem: Some(reason),
-                ..before
+    async fn repeat_passes(&self) {
+        let mut healthy_at = Instant::now();
+        loop {
+            let pause = Box::pin(self.pass()).await;
+            let failure = self.report.lock().failure();
+            match failure {
+                None => {
+                    healthy_at = Instant::now();
+                    self.handles.problems.clear(ProblemKind::MigrationFailed);
+                }
+                Some(reason) if healthy_at.elapsed() >= SHOVEL_FAILURE_TIME => {
+                    let message = format!(
+                        "the migration does not advance; `warren-broker migration status` has the details. Reason: {reason}"
+                    );
+                    self.handles
+                        .problems
+                        .set(ProblemKind::MigrationFailed, message);
+                }
+                Some(_) => {}
+            }
+            match pause {
+                Some(pause) => drop(timeout(pause, self.requested.notified()).await),
+                None => {
+                    self.requested.notified().await;
+                    healthy_at = Instant::now();
+                }
             }
         }
-    };
-    report.empty_polls = match report.is_empty() {
-        true => empty_polls.saturating_add(1),
-        false => 0,
-    };
-    *migration.report.lock() = Some(report);
-}
-
-/// Starts and stops moves, and returns the state of all queues.
-async fn update_moves(
-    handles: &MigrationHandles,
-    settings: &Settings,
-    source: &Source,
-    work: &mut Work,
-) -> Result<Report, String> {
-    let clients = source.clients().await?;
-    let queues = source.queues().await?;
-    declare_missing(handles, source, &queues, &mut work.undeclarable).await?;
-    let topology = handles.topology.load_full();
-    let consumed_here = consumed_here(handles, &topology).await;
-    // Moves of queues that the source no longer has end here.
-    let keys: BTreeSet<_> = queues.iter().map(SourceQueue::key).collect();
-    work.queues.retain(|key, _| keys.contains(key));
-    let mut moves = work
-        .queues
-        .values()
-        .filter(|it| it.current.is_some())
-        .count();
-    let mut report = Report {
-        clients,
-        ..Report::default()
-    };
-    for queue in queues {
-        let here = topology.queue(&queue.vhost, &queue.name);
-        let work = work.queues.entry(queue.key()).or_default();
-        let is_wanted = here.map(|here| {
-            work.plan
-                .should_move(&queue, consumed_here.contains(&here.id))
-        });
-        moves -= usize::from(work.current.is_some());
-        if is_wanted != Some(true) || !has_slot(&queue, moves) {
-            work.current = None;
-        } else if work.current.is_none() {
-            work.current = Some(begin_move(handles, settings, &queue)?);
-        }
-        moves += usize::from(work.current.is_some());
-        report.queues.push(work.progress(queue, is_wanted));
     }
-    Ok(report)
-}
 
-impl QueueWork {
-    /// `is_wanted`: whether the messages should move; `None` if this broker lacks the queue.
-    fn progress(&self, queue: SourceQueue, is_wanted: Option<bool>) -> QueueProgress {
-        let state = self.current.as_ref().map(|current| current.status.get().0);
-        QueueProgress {
-            progress: match is_wanted {
-                Some(true) => progress(&queue, state.as_ref()),
-                Some(false) => Progress::Waiting,
-                None => Progress::Failed("this broker cannot declare the queue".to_owned()),
-            },
-            messages: queue.messages.unwrap_or_default(),
-            vhost: queue.vhost,
-            name: queue.name,
+    /// Runs a pass, and returns the pause before the next one. `None`: only a request brings more work.
+    async fn pass(&self) -> Option<Duration> {
+        let mut memory = self.memory.lock().await;
+        let is_active = |state: &State| !matches!(state.phase, Phase::Undone | Phase::Finished);
+        let Some(state) = self.state().filter(is_active) else {
+            *memory = Memory::default();
+            *self.report.lock() = Report::default();
+            return None;
+        };
+        if self.handles.parameters.are_shovels_stopped() {
+            *self.report.lock() = Report {
+                problem: Some(STOPPED.to_owned()),
+                ..Report::default()
+            };
+            return Some(IDLE_PAUSE);
+        }
+        let mut run = self.begin_run(state, &mut memory);
+        run.pass().await;
+        let pause = pause_after(run.state.phase, &run.report);
+        *self.report.lock() = run.report;
+        Some(pause)
+    }
+
+    fn state(&self) -> Option<State> {
+        State::load(&self.handles.topology.load())
+    }
+
+    fn begin_run<'a>(&'a self, state: State, memory: &'a mut Memory) -> Run<'a> {
+        Run {
+            handles: &self.handles,
+            instance: self.instance,
+            source: Source::new(&state.settings, &self.handles.alarms),
+            state,
+            memory,
+            report: self.report.lock().clone(),
         }
     }
 }
 
-fn begin_move(
-    handles: &MigrationHandles,
-    settings: &Settings,
-    queue: &SourceQueue,
-) -> Result<QueueMove, String> {
-    let uri = settings.vhost_uri(&queue.vhost)?;
-    let moved = MovedQueue {
-        name: &queue.name,
-        is_stream: queue.is_stream(),
-        id: move_id(settings.id, queue),
-    };
-    Ok(QueueMove::begin(&handles.shovels, uri, &moved))
-}
-
-/// Returns the id of a queue's move, which is the same after a restart.
-fn move_id(migration: u64, queue: &SourceQueue) -> u128 {
-    let mut digest = Sha256::new_with_prefix(migration.to_le_bytes());
-    digest.update(queue.vhost.len().to_le_bytes());
-    digest.update(&queue.vhost);
-    digest.update(&queue.name);
-    let digest = digest.finalize();
-    let bytes = digest.iter().take(16);
-    bytes.fold(0, |id, byte| id << 8 | u128::from(*byte))
-}
-
-/// Declares queues that clients have created at the source since the migration has begun, with their exchanges, bindings and virtual hosts.
-async fn declare_missing(
-    handles: &MigrationHandles,
-    source: &Source,
-    queues: &[SourceQueue],
-    undeclarable: &mut BTreeSet<QueueKey>,
-) -> Result<(), String> {
-    let missing = || {
-        let topology = handles.topology.load_full();
-        let queues = queues.iter();
-        queues.filter(move |queue| topology.queue(&queue.vhost, &queue.name).is_none())
-    };
-    let is_new = |queue: &&SourceQueue| !undeclarable.contains(&queue.key());
-    let Some(new) = missing().find(is_new) else {
-        return Ok(());
-    };
-    info!(
-        vhost = new.vhost,
-        queue = new.name,
-        "the source has new queues; importing them"
-    );
-    let document = source.definitions().await?;
-    let _memory = source.reserve(parsed_bytes(&document))?;
-    let mut read = definitions::read(&document, None).map_err(|error| error.to_string())?;
-    let new_queues = missing().map(SourceQueue::key).collect();
-    read.retain_for_queues(&new_queues, &handles.topology.load());
-    if let Err(error) = read.check_restrictions() {
-        // The other queues keep moving.
-        warn!(%error, "the new queues of the source cannot be imported");
+fn pause_after(phase: Phase, report: &Report) -> Duration {
+    let has_queue = |state| report.queues.iter().any(|it| it.state == state);
+    let do_clients_wait = matches!(phase, Phase::Closing | Phase::Moving | Phase::Returning);
+    if report.completed.is_some() || phase == Phase::Prepared {
+        IDLE_PAUSE
+    } else if report.problem.is_some() {
+        WAITING_PAUSE
+    } else if has_queue(QueueState::Moving) || do_clients_wait && !has_queue(QueueState::Failed) {
+        BUSY_PAUSE
     } else {
-        let user = Arc::from("migration");
-        let applied = definitions::apply(read, &user, &handles.importer).await;
-        applied.map_err(|_| "the node stops".to_owned())?;
+        WAITING_PAUSE
     }
-    *undeclarable = missing().map(SourceQueue::key).collect();
-    Ok(())
 }
 
-/// Returns the queues of this broker that have consumers.
-async fn consumed_here(handles: &MigrationHandles, topology: &Topology) -> BTreeSet<QueueId> {
-    let filter = QueueFilter {
-        in_use: true,
-        ..QueueFilter::default()
-    };
-    let mut reports = handles.statistics.queues(topology, &filter).await;
-    reports.retain(|report| report.statistics.consumer_count > 0);
-    reports.iter().map(|report| report.record.id).collect()
+impl StepRequest {
+    /// Returns whether the request has no effect. A person who repeats a step asks for a new attempt.
+    fn is_repetition(&self, state: &State) -> bool {
+        if state.phase == Phase::Finished {
+            return self.step == Step::Finish
+                && self
+                    .source
+                    .as_ref()
+                    .is_none_or(|it| it.names_same_vhosts(&state.settings));
+        }
+        self.managed_by.is_some()
+            && self.step == state.phase.step()
+            && self
+                .apply_to(Some(state.clone()))
+                .is_ok_and(|it| it == *state)
+    }
+
+    /// Returns the state with the settings of this request.
+    fn apply_to(&self, stored: Option<State>) -> Result<State> {
+        let mut state = match (stored, &self.source) {
+            (Some(state), _) if state.phase != Phase::Finished => state,
+            (Some(_), None) => {
+                bail!("the migration is finished; begin another one with the step prepare")
+            }
+            // An old manifest must not close virtual hosts that are in use.
+            (Some(state), Some(source))
+                if self.managed_by.is_some() && source.names_same_vhosts(&state.settings) =>
+            {
+                bail!("the migration from this source is finished")
+            }
+            (_, Some(source)) if matches!(self.step, Step::Prepare | Step::Switch) => {
+                State::new(source.clone())
+            }
+            _ => bail!("there is no migration; begin one with the step prepare"),
+        };
+        if let (Some(manager), None, false) = (&state.managed_by, &self.managed_by, self.force) {
+            bail!("the {manager} manages this migration; change spec.migrateFrom.step instead");
+        }
+        if let Some(source) = &self.source {
+            ensure!(
+                state.phase.is_source_unchanged() || source.vhosts == state.settings.vhosts,
+                "the virtual hosts cannot change after the switch; finish or undo the migration first"
+            );
+            state.settings = source.clone();
+        }
+        state.managed_by.clone_from(&self.managed_by);
+        state.max_pause_seconds = self.max_pause_seconds.unwrap_or(state.max_pause_seconds);
+        Ok(state)
+    }
 }

@@ -1,162 +1,389 @@
-//! Selects the queues of the source that move now.
-//!
-//! Applications work on both brokers while the migration runs. Messages stay while consumers of the source need them. Consumers
-//! switch first, and publishers later.
+//! The plan of a migration: the objects that move, and the differences that applications will notice. It changes no broker.
 
-use super::source::SourceQueue;
-use crate::limits::MIGRATION_MOVES;
-use crate::shovel::{Blockage, State};
+use std::collections::BTreeSet;
 
-/// Progress of a queue.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Progress {
-    /// Applications still consume from the source.
-    Waiting,
-    Moving,
-    /// The source has no messages. New ones move at once.
-    Drained,
-    /// Contains the reason. The broker tries again.
-    Failed(String),
+use anyhow::{Result, ensure};
+use axum::http::StatusCode;
+use serde::Serialize;
+use warren_amqp::ReplyCode;
+use warren_core::queue::QueueKind;
+use warren_core::topology::{QueueRecord, Vhost};
+
+use super::difference::{Difference, is_copied, is_declared};
+use super::lockout::{Permissions, connection_limits, users_of_other_vhosts};
+use super::movers::{CONNECTION_NAME, in_time};
+use super::run::Run;
+use super::snapshot::{Parameter, Snapshot};
+use super::source::{Overview, SourceConnection, SourceQueue, has_status};
+use super::state::MOVER_PREFIX;
+use super::status::names;
+use crate::amqp_client::ClientError;
+use crate::limits::MIGRATION_NOTES;
+use crate::shovel::open_remote;
+
+/// The rate for the estimate, in messages of 1 KiB per second. A classic queue of RabbitMQ is the slowest source.
+const MESSAGES_PER_SECOND: u64 = 20_000;
+
+/// Delivery limits below this one get a warning.
+const LOW_DELIVERY_LIMIT: u32 = 5;
+
+/// The plan in the management API.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Plan {
+    /// Name and version of the source.
+    product: String,
+    vhosts: Vec<VhostPlan>,
+    /// Number of users that are copied.
+    users: usize,
+    /// Estimated time for the backlog.
+    seconds: u64,
+    /// The reasons for which `prepare` and `switch` are refused.
+    pub(super) blockers: Vec<String>,
+    pub(super) warnings: Vec<String>,
+    #[serde(skip)]
+    pub(super) queues: Vec<SourceQueue>,
+    #[serde(skip)]
+    pub(super) amqp_uri: String,
 }
 
-impl Progress {
-    /// Returns the name in the management API.
-    pub(crate) const fn name(&self) -> &'static str {
-        match self {
-            Self::Waiting => "waiting",
-            Self::Moving => "moving",
-            Self::Drained => "drained",
-            Self::Failed(_) => "failed",
+/// The numbers of objects in a virtual host of the source.
+#[derive(Debug, Serialize)]
+struct VhostPlan {
+    name: String,
+    exchanges: usize,
+    queues: usize,
+    bindings: usize,
+    policies: usize,
+    messages: u64,
+    connections: usize,
+}
+
+impl Run<'_> {
+    /// Returns the plan for the source, whose definitions are `snapshot`.
+    pub(super) async fn plan(&self, snapshot: &Snapshot, tries_amqp: bool) -> Result<Plan> {
+        let overview = self.source.overview().await?;
+        let mut queues = self.source.queues().await?;
+        queues.retain(|it| snapshot.vhosts.contains(&it.vhost));
+        let mut connections: Vec<SourceConnection> = self
+            .source
+            .list("/api/connections?columns=name,vhost,user,protocol")
+            .await?;
+        connections
+            .retain(|it| snapshot.vhosts.contains(&it.vhost) && !it.user.starts_with(MOVER_PREFIX));
+        let messages: u64 = queues.iter().filter_map(|it| it.messages).sum();
+        let mut plan = Plan {
+            product: format!("{} {}", overview.product_name, overview.product_version),
+            users: snapshot
+                .topology
+                .users()
+                .filter(|it| self.copies_user(&it.name))
+                .count(),
+            seconds: messages.div_ceil(MESSAGES_PER_SECOND),
+            amqp_uri: self.find_amqp_uri(&overview)?,
+            queues,
+            ..Plan::default()
+        };
+        if tries_amqp && let Err(error) = self.try_amqp(&plan.amqp_uri, &overview).await {
+            plan.blockers.push(format!(
+                "{error:#}; name the AMQP URI at which this broker reaches the source"
+            ));
+        }
+        self.check_lockout(snapshot, &mut plan).await?;
+        self.check_own_vhosts(snapshot, &mut plan).await;
+        self.check_own_users(snapshot, &mut plan);
+        plan.check_connections(snapshot, &connections);
+        for vhost in snapshot
+            .vhosts
+            .iter()
+            .filter_map(|name| snapshot.topology.vhost(name))
+        {
+            plan.count(vhost, &connections);
+            plan.check_vhost(vhost);
+            plan.check_queues(snapshot, vhost, &overview);
+            plan.check_federation(vhost);
+        }
+        plan.warnings
+            .extend(snapshot.parameters.iter().map(plugin_warning));
+        for skipped in &snapshot.skipped {
+            if skipped.is_error {
+                plan.blockers
+                    .push(format!("{skipped}; change or delete it at the source"));
+            } else {
+                plan.warnings.push(skipped.to_string());
+            }
+        }
+        shorten(&mut plan.blockers);
+        shorten(&mut plan.warnings);
+        Ok(plan)
+    }
+
+    pub(super) fn find_amqp_uri(&self, overview: &Overview) -> Result<String> {
+        match &self.state.settings.amqp_uri {
+            Some(uri) => Ok(uri.clone()),
+            None => self.source.amqp_uri(overview),
+        }
+    }
+
+    /// Logs in at the AMQP port. The switch checks it again with a user that only the source has.
+    async fn try_amqp(&self, uri: &str, overview: &Overview) -> Result<()> {
+        let settings = &self.state.settings;
+        let server = settings.amqp_server(uri, &settings.username, &settings.password)?;
+        let port = format!("the AMQP port {}:{}", server.host, server.port);
+        let client = match in_time(open_remote(&server, "/", CONNECTION_NAME, "")).await {
+            Ok(client) => client,
+            Err(error) => {
+                return match error.downcast_ref() {
+                    // The login has succeeded. The administrator needs no access to the virtual host.
+                    Some(ClientError::Closed {
+                        code: ReplyCode::NotAllowed,
+                        ..
+                    }) => Ok(()),
+                    _ => Err(error.context(format!("{port} is unusable"))),
+                };
+            }
+        };
+        let is_same = client.is_warren() == overview.is_warren();
+        in_time(client.close()).await?;
+        ensure!(
+            is_same,
+            "{port} belongs to another broker than the management API"
+        );
+        Ok(())
+    }
+
+    async fn check_lockout(&self, snapshot: &Snapshot, plan: &mut Plan) -> Result<()> {
+        if let Err(error) = connection_limits(&self.source).await {
+            if !has_status(&error, StatusCode::NOT_FOUND) {
+                return Err(error);
+            }
+            plan.blockers.push(
+                "the source has no connection limits for users, which the switch needs; upgrade it"
+                    .to_owned(),
+            );
+        }
+        let all: Vec<Permissions> = self.source.list("/api/permissions").await?;
+        let of_others = users_of_other_vhosts(&all, &snapshot.vhosts);
+        let mut shared = BTreeSet::new();
+        for Permissions { user, vhost, .. } in
+            all.iter().filter(|it| snapshot.vhosts.contains(&it.vhost))
+        {
+            if user.starts_with(MOVER_PREFIX) && *user != self.state.mover() {
+                plan.blockers.push(format!(
+                    "another migration moves virtual host '{vhost}'; if it has ended, delete the user '{user}' at the source"
+                ));
+            } else if of_others.contains(user.as_str()) {
+                shared.insert(user);
+            }
+        }
+        if !shared.is_empty() {
+            plan.warnings.push(format!(
+                "the users {} also have virtual hosts that stay, so the switch removes their permissions instead of limiting their \
+                 connections. Spring's listeners with these users may need a restart",
+                names(shared)
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks that the copy replaces no virtual host that is in use in this broker.
+    async fn check_own_vhosts(&self, snapshot: &Snapshot, plan: &mut Plan) {
+        let topology = self.topology();
+        let connections = self.handles.connections.all();
+        let messages = self.message_counts(&topology).await;
+        for name in snapshot.vhosts.difference(&self.state.vhosts) {
+            let Some(vhost) = topology.vhost(name) else {
+                continue;
+            };
+            let own_objects = Difference::of(&topology, &snapshot.topology, name).names();
+            let content = if connections.iter().any(|it| it.vhost() == name) {
+                "clients".to_owned()
+            } else if vhost.queues().any(|it| messages.contains_key(&it.id)) {
+                "messages".to_owned()
+            } else if !own_objects.is_empty() {
+                format!(
+                    "objects that the source lacks or declares otherwise ({})",
+                    names(own_objects)
+                )
+            } else {
+                continue;
+            };
+            plan.blockers.push(format!(
+                "virtual host '{name}' has {content} in this broker, and a migration replaces it; remove them, or select other virtual hosts"
+            ));
+        }
+    }
+
+    fn check_own_users(&self, snapshot: &Snapshot, plan: &mut Plan) {
+        let topology = self.topology();
+        let node_user = self.handles.importer.authentication.node_user(&topology);
+        for user in snapshot
+            .topology
+            .users()
+            .filter(|it| !self.copies_user(&it.name))
+        {
+            let name = &*user.name;
+            let own = topology.user(name);
+            if own.is_none() && node_user.as_deref() != Some(name) {
+                plan.warnings.push(format!("the user '{name}' is not copied; if applications use it, create it in this broker"));
+            } else if own.is_none_or(|own| own.password != user.password) {
+                plan.warnings.push(format!(
+                    "this broker has its own user '{name}', which keeps its password and tags; applications with the source's user need this password"
+                ));
+            }
         }
     }
 }
 
-/// Polls of the source for which a queue must have been without consumers, after it has had some. They are five seconds apart.
-///
-/// Consumers that restart or reconnect would otherwise lose messages to this broker, where no application consumes them yet.
-const POLLS_WITHOUT_CONSUMERS: u32 = 12;
+impl Plan {
+    fn count(&mut self, vhost: &Vhost, connections: &[SourceConnection]) {
+        let name = vhost.name().to_string();
+        self.vhosts.push(VhostPlan {
+            exchanges: vhost.exchanges().filter(|it| is_declared(it)).count(),
+            queues: vhost.queues().filter(|it| is_copied(it)).count(),
+            bindings: vhost.bindings().count(),
+            policies: vhost.policies().count(),
+            messages: self
+                .queues
+                .iter()
+                .filter(|it| it.vhost == name)
+                .filter_map(|it| it.messages)
+                .sum(),
+            connections: connections.iter().filter(|it| it.vhost == name).count(),
+            name,
+        });
+    }
 
-/// Decides whether the messages of one queue move.
-#[derive(Debug, Default)]
-pub(super) struct QueuePlan {
-    /// Polls after which the consumers of the source count as gone.
-    polls_left: u32,
-}
+    fn check_connections(&mut self, snapshot: &Snapshot, connections: &[SourceConnection]) {
+        let mut protocols = BTreeSet::new();
+        let mut external_users = BTreeSet::new();
+        for connection in connections {
+            let protocol = &connection.protocol;
+            if !protocol.is_empty() && !protocol.ends_with(" 0-9-1") {
+                protocols.insert(protocol);
+            }
+            if !connection.is_internal() && snapshot.topology.user(&connection.user).is_none() {
+                external_users.insert(&connection.user);
+            }
+        }
+        if !protocols.is_empty() {
+            self.blockers.push(format!(
+                "clients of the source use {}, and Warren has only AMQP 0-9-1; stop them, or select other virtual hosts",
+                names(protocols)
+            ));
+        }
+        if !external_users.is_empty() {
+            self.warnings.push(format!(
+                "the source does not store the users {}, so they are not copied, and the switch cannot refuse their connections. \
+                 Configure their login in this broker, and change their address before the switch",
+                names(external_users)
+            ));
+        }
+    }
 
-impl QueuePlan {
-    /// Records a poll of the source, and returns whether the messages should move. `is_consumed_here`: an application consumes the
-    /// queue with the same name in this broker.
-    pub(super) fn should_move(&mut self, source: &SourceQueue, is_consumed_here: bool) -> bool {
-        self.polls_left = match source.is_consumed {
-            true => POLLS_WITHOUT_CONSUMERS,
-            false => self.polls_left.saturating_sub(1),
-        };
-        // Consumers of a stream do not take messages away from each other.
-        source.is_stream() || self.polls_left == 0 || is_consumed_here
+    fn check_vhost(&mut self, vhost: &Vhost) {
+        let name = vhost.name();
+        if vhost.record().limits.max_connections == Some(0) {
+            self.blockers.push(format!(
+                "virtual host '{name}' has max-connections 0 at the source, as after a finished migration; select other virtual hosts, or remove the limit"
+            ));
+        }
+        if vhost.belongs_to_team() {
+            self.blockers.push(format!(
+                "virtual host '{name}' belongs to a team, whose Queues the operator would keep at the source; select other virtual hosts"
+            ));
+        }
+    }
+
+    fn check_queues(&mut self, snapshot: &Snapshot, vhost: &Vhost, overview: &Overview) {
+        let topology = &snapshot.topology;
+        if overview.rabbitmq_version.starts_with("3.") {
+            self.warn_about(vhost, |queue| {
+                    topology.settings(queue).kind == QueueKind::Quorum
+                        && queue.argument("x-delivery-limit").is_none()
+                        && topology.policy_of(queue).get("delivery-limit").is_none()
+                },
+                "will drop or dead-letter a message after 20 failed deliveries, as in RabbitMQ 4; to prevent that, give them a policy with a high delivery-limit",
+            );
+            self.warn_about(
+                vhost,
+                |queue| topology.settings(queue).kind == QueueKind::Quorum,
+                "will deliver messages by their priority, which quorum queues of RabbitMQ 3 ignore",
+            );
+        }
+        self.warn_about(vhost, |queue| topology.settings(queue).kind == QueueKind::Stream,
+            "are streams. Their offsets will count from 0 at the oldest retained message, without gaps, and their times will be those of the switch. \
+             Consumers that store an offset or a time have to adjust it; the header x-migration-offset has the old offset");
+        self.warn_about(vhost, |queue| queue.auto_delete,
+            "are auto-delete queues; if they have consumers at the switch, the source deletes them with their messages");
+        self.warn_about(
+            vhost,
+            |queue| topology.settings(queue).message_ttl.is_some(),
+            "have a message TTL, which starts again when a message moves",
+        );
+        self.warn_about(vhost, |queue| topology.settings(queue).expires.is_some(), "expire when they are unused; if the switch is interrupted for that long, the source deletes them with their messages");
+        self.warn_about(
+            vhost,
+            |queue| !queue.durable && !queue.auto_delete,
+            "are not durable; a restart of the broker that has their messages deletes them",
+        );
+        self.warn_about(vhost, |queue| topology.settings(queue).delivery_limit.is_some_and(|limit| limit < LOW_DELIVERY_LIMIT), "have a low delivery limit; the switch and each lost connection of a mover count as one failed delivery");
+    }
+
+    /// Adds a warning if the virtual host has queues of some kind.
+    fn warn_about(
+        &mut self,
+        vhost: &Vhost,
+        is_affected: impl Fn(&QueueRecord) -> bool,
+        effect: &str,
+    ) {
+        let affected: BTreeSet<_> = vhost
+            .queues()
+            .filter(|it| is_affected(it))
+            .map(|it| &it.name)
+            .collect();
+        if !affected.is_empty() {
+            self.warnings.push(format!(
+                "in virtual host '{}', the queues {} {effect}",
+                vhost.name(),
+                names(affected)
+            ));
+        }
+    }
+
+    fn check_federation(&mut self, vhost: &Vhost) {
+        for policy in vhost.policies() {
+            if policy.get("federation-upstream").is_some()
+                || policy.get("federation-upstream-set").is_some()
+            {
+                self.warnings.push(format!(
+                    "the policy '{}' in virtual host '{}' will not federate. Replace each federated queue with a shovel from the upstream's queue. \
+                     For each federated exchange, bind a durable queue at the upstream, and shovel it to the exchange",
+                    policy.name, policy.vhost
+                ));
+            }
+        }
     }
 }
 
-/// Returns whether a queue gets or keeps a move while `others` have one. Beyond half of the limit, empty queues have none.
-pub(super) fn has_slot(source: &SourceQueue, others: usize) -> bool {
-    let limit = match source.messages {
-        Some(0) => MIGRATION_MOVES / 2,
-        _ => MIGRATION_MOVES,
+fn plugin_warning(
+    Parameter {
+        vhost,
+        component,
+        name,
+    }: &Parameter,
+) -> String {
+    let remedy = match component.as_str() {
+        "shovel" => "after the switch, delete it there, and create it in this broker",
+        "federation-upstream" => "delete it there when shovels have replaced it",
+        _ => "Warren lacks its plugin",
     };
-    others < limit && !source.auto_delete
+    format!("the {component} '{name}' in virtual host '{vhost}' stays at the source; {remedy}")
 }
 
-/// Returns the progress of a queue whose messages should move. `state`: what its move is doing; `None` if it has no slot.
-pub(super) fn progress(source: &SourceQueue, state: Option<&State>) -> Progress {
-    let is_drained = match state {
-        Some(State::Terminated(reason)) => return Progress::Failed(reason.clone()),
-        Some(State::Running(running)) if running.blockage == Some(Blockage::Refused) => {
-            let reason =
-                "the queue in this broker is full; consume its messages, or raise its length limit";
-            return Progress::Failed(reason.to_owned());
-        }
-        None if source.auto_delete && source.messages > Some(0) => {
-            let reason = "the old broker would delete this auto-delete queue if a move is interrupted; consume its messages there";
-            return Progress::Failed(reason.to_owned());
-        }
-        Some(State::Starting) => false,
-        Some(State::Running(running)) if source.is_stream() => {
-            running.pending == 0 && source.messages.is_some_and(|all| running.forwarded >= all)
-        }
-        Some(State::Running(running)) => running.pending == 0 && source.messages == Some(0),
-        None => source.messages == Some(0),
-    };
-    if is_drained {
-        Progress::Drained
-    } else {
-        Progress::Moving
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn queue(kind: &str, is_consumed: bool) -> SourceQueue {
-        SourceQueue {
-            kind: kind.to_owned(),
-            is_consumed,
-            messages: Some(5),
-            ..SourceQueue::default()
-        }
-    }
-
-    #[test]
-    fn messages_stay_while_applications_consume_them_at_the_source() {
-        for (kind, is_consumed, is_consumed_here, expected) in [
-            ("classic", false, false, true),
-            ("classic", true, false, false),
-            ("quorum", true, true, true),
-            ("stream", true, false, true),
-        ] {
-            let source = queue(kind, is_consumed);
-            let moves = QueuePlan::default().should_move(&source, is_consumed_here);
-            assert_eq!(moves, expected, "{source:?}, {is_consumed_here}");
-        }
-    }
-
-    #[test]
-    fn consumers_of_the_source_have_a_minute_to_return() {
-        let mut plan = QueuePlan::default();
-        assert!(!plan.should_move(&queue("classic", true), false));
-        let first = (1..).find(|_| plan.should_move(&queue("classic", false), false));
-        assert_eq!(first, Some(12));
-        assert!(!plan.should_move(&queue("classic", true), false));
-        assert!(plan.should_move(&queue("classic", false), true));
-    }
-
-    #[test]
-    fn auto_delete_queue_gets_no_consumer() {
-        let source = SourceQueue {
-            auto_delete: true,
-            ..queue("classic", false)
-        };
-        assert!(!has_slot(&source, 0));
-        assert_eq!(progress(&source, None).name(), "failed");
-    }
-
-    #[test]
-    fn queue_without_a_count_is_not_drained() {
-        let with = |messages| SourceQueue {
-            messages,
-            ..queue("classic", false)
-        };
-        assert_eq!(progress(&with(None), None), Progress::Moving);
-        assert_eq!(progress(&with(Some(0)), None), Progress::Drained);
-    }
-
-    #[test]
-    fn empty_queues_leave_slots_for_those_with_messages() {
-        let empty = SourceQueue {
-            messages: Some(0),
-            ..queue("classic", false)
-        };
-        assert!(has_slot(&empty, 249) && !has_slot(&empty, 250));
-        let full = queue("classic", false);
-        assert!(has_slot(&full, 499) && !has_slot(&full, 500));
+fn shorten(notes: &mut Vec<String>) {
+    let more = notes.len().saturating_sub(MIGRATION_NOTES);
+    if more > 0 {
+        notes.truncate(MIGRATION_NOTES);
+        notes.push(format!("{more} more are not listed"));
     }
 }

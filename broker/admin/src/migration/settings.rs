@@ -1,39 +1,34 @@
-//! The other broker of a migration, with the login for it.
+//! The source of a migration, with the login for it.
 
+use std::collections::BTreeSet;
+
+use anyhow::{Context, Result, anyhow};
 use serde::{Deserialize, Serialize};
 use warren_platform::https_client::Authorities;
 
 use crate::shovel::{BrokerUri, Server};
 
-/// Address and login of the source, as the topology stores them.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// The source, as an administrator has named it.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(crate) struct Settings {
     /// The management API, such as `http://old-rabbitmq:15672`.
-    pub(crate) management_uri: String,
+    pub(super) management_uri: String,
     /// The AMQP port, such as `amqp://old-rabbitmq:5672`. `None`: from the management API.
-    pub(crate) amqp_uri: Option<String>,
-    pub(crate) username: String,
-    pub(crate) password: String,
+    pub(super) amqp_uri: Option<String>,
+    pub(super) username: String,
+    pub(super) password: String,
     /// The CAs that may have signed the source's certificates, in PEM. `None`: those of the operating system.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) ca_certificates: Option<String>,
-    /// The program that manages the migration. `None`: a person does.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) managed_by: Option<String>,
-    /// Identifies this migration. Each new one has another id.
+    pub(super) ca_certificates: Option<String>,
+    /// The virtual hosts that move. Empty: all.
     #[serde(default)]
-    pub(crate) id: u64,
+    pub(super) vhosts: BTreeSet<String>,
 }
 
 impl Settings {
-    /// Returns whether this is the same source with the same login. Ignores addresses that the broker has found itself.
-    pub(crate) fn is_same_source(&self, asked: &Self) -> bool {
-        let asked = Self {
-            id: self.id,
-            amqp_uri: asked.amqp_uri.clone().or_else(|| self.amqp_uri.clone()),
-            ..asked.clone()
-        };
-        *self == asked
+    /// Returns whether both name the same virtual hosts at the same address.
+    pub(super) fn names_same_vhosts(&self, other: &Self) -> bool {
+        self.management_uri == other.management_uri && self.vhosts == other.vhosts
     }
 
     pub(super) fn authorities(&self) -> Authorities {
@@ -43,27 +38,25 @@ impl Settings {
         }
     }
 
-    /// Returns the address of a virtual host of the source.
+    /// Returns the AMQP port at `uri` with a login.
     ///
     /// # Errors
-    /// The AMQP address is invalid or names no host.
-    pub(crate) fn vhost_uri(&self, vhost: &str) -> Result<BrokerUri, String> {
-        let uri = BrokerUri::parse(self.amqp_uri.as_deref().unwrap_or_default())?;
+    /// The URI is invalid or names no host.
+    pub(super) fn amqp_server(&self, uri: &str, user: &str, password: &str) -> Result<Server> {
+        let uri =
+            BrokerUri::parse(uri).map_err(|reason| anyhow!("the AMQP URI is invalid: {reason}"))?;
         let mut server = uri
             .server
-            .ok_or("it names no host; write amqp://host:5672")?;
+            .context("the AMQP URI names no host; write amqp://host:5672")?;
         if let Some(tls) = &mut server.tls {
             tls.authorities = self.authorities();
         }
-        let server = Server {
-            user: self.username.clone(),
-            password: self.password.as_bytes().into(),
+        Ok(Server {
+            user: user.to_owned(),
+            password: password.as_bytes().into(),
+            // Each request has a timeout, and the next pass closes a connection that the source still takes for open.
+            heartbeat: 0,
             ..server
-        };
-        Ok(BrokerUri {
-            server: Some(server),
-            vhost: vhost.to_owned(),
-            ..uri
         })
     }
 }

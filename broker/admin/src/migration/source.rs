@@ -1,18 +1,19 @@
 //! The management API of the source.
 
-use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::header::AUTHORIZATION;
-use axum::http::{Request, StatusCode, Uri};
+use anyhow::{Context, Result, anyhow, bail};
+use axum::http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
+use axum::http::{Method, Request, StatusCode, Uri};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use http_body_util::Full;
-use serde::de::{DeserializeOwned, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::Value as Json;
 use warren_node::alarms::memory_shares::MemoryReservation;
 use warren_node::alarms::{Alarms, MemoryLevel};
 use warren_platform::https_client::{HttpsClient, HttpsError, PlainHttp};
@@ -20,7 +21,6 @@ use warren_platform::https_client::{HttpsClient, HttpsError, PlainHttp};
 use super::settings::Settings;
 use crate::amqp_client::PRODUCT;
 use crate::limits::{DEFINITIONS_BYTES, MIGRATION_ENTRY_BYTES, MIGRATION_RESPONSE_SHARE};
-use crate::shovel::CONSUMER_TAG;
 
 /// Time for one request. RabbitMQ needs long for the list of many queues.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -28,12 +28,33 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// Memory for a response, as a multiple of its length: the received parts, their concatenation, and the copies of its names.
 const RESPONSE_COPIES: u64 = 6;
 
+/// Maximum length of the response to a change, in bytes.
+const CHANGE_RESPONSE_BYTES: u64 = 64 << 10;
+
+/// Pause after a source has refused a request for its rate limit.
+const RATE_LIMIT_PAUSE: Duration = Duration::from_secs(1);
+
+/// The start of the name of the queue in which Warren keeps the messages of a delayed exchange.
+pub(super) const DELAYED_PREFIX: &str = "amq.delayed.";
+
+/// The reason that clients receive when a migration closes their connections.
+pub(super) const CLOSE_REASON: &str = "the virtual host moves to another broker";
+
 /// The management API of the source.
-pub(crate) struct Source {
+pub(super) struct Source {
     client: HttpsClient,
     alarms: Arc<Alarms>,
     address: String,
     authorization: String,
+}
+
+/// A response with the status of an error.
+#[derive(Debug, thiserror::Error)]
+#[error("the source responds to {request} with status {status}{reason}")]
+struct Refusal {
+    request: String,
+    status: StatusCode,
+    reason: String,
 }
 
 /// A queue of the source.
@@ -44,117 +65,54 @@ pub(super) struct SourceQueue {
     pub(super) name: String,
     #[serde(rename = "type")]
     pub(super) kind: String,
-    /// Ready and unacknowledged messages. For a stream, all messages in it. `None`: the source has not counted them yet.
+    /// All messages, including unacknowledged ones. It can be five seconds old. `None`: the source has not counted them yet.
     pub(super) messages: Option<u64>,
-    /// True if a client consumes the queue. Moves do not count.
-    #[serde(skip)]
-    pub(super) is_consumed: bool,
-    pub(super) exclusive: bool,
-    /// The source deletes the queue with its messages when its last consumer ends, so that it cannot have a move.
     pub(super) auto_delete: bool,
+    pub(super) exclusive: Option<bool>,
 }
 
-#[derive(Deserialize)]
-struct Consumer {
-    consumer_tag: String,
-    queue: SourceQueue,
+/// A connection to the source.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct SourceConnection {
+    pub(super) name: String,
+    pub(super) vhost: String,
+    pub(super) user: String,
+    /// Such as `AMQP 0-9-1`. Empty if the source does not report it.
+    pub(super) protocol: String,
 }
 
-/// A port of the source.
+impl SourceConnection {
+    /// Returns whether the source has opened the connection itself, for a shovel or a federation link.
+    pub(super) fn is_internal(&self) -> bool {
+        self.name.starts_with('<') || self.name.contains("-> internal-")
+    }
+}
+
+/// The product and the ports of the source.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Overview {
+    pub(super) product_name: String,
+    pub(super) product_version: String,
+    pub(super) rabbitmq_version: String,
+    listeners: Vec<Listener>,
+}
+
+impl Overview {
+    pub(super) fn is_warren(&self) -> bool {
+        self.product_name == PRODUCT
+    }
+}
+
 #[derive(Deserialize)]
 struct Listener {
     protocol: String,
     port: u16,
 }
 
-#[derive(Deserialize)]
-struct Overview {
-    #[serde(default)]
-    listeners: Vec<Listener>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct ClientConnection {
-    client_properties: Option<ClientProperties>,
-}
-
-/// The one property of a client that a migration needs. Clients choose the others, and a tree of them could use all memory.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct ClientProperties {
-    #[serde(rename = "product", deserialize_with = "is_own_product")]
-    is_own: bool,
-}
-
-/// Returns whether a value of any type is [`PRODUCT`].
-fn is_own_product<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error> {
-    from.deserialize_any(IsOwnProduct)
-}
-
-struct IsOwnProduct;
-
-impl<'de> Visitor<'de> for IsOwnProduct {
-    type Value = bool;
-
-    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("any value")
-    }
-
-    fn visit_str<E>(self, product: &str) -> Result<bool, E> {
-        Ok(product == PRODUCT)
-    }
-
-    fn visit_unit<E>(self) -> Result<bool, E> {
-        Ok(false)
-    }
-
-    fn visit_bool<E>(self, _: bool) -> Result<bool, E> {
-        Ok(false)
-    }
-
-    fn visit_i64<E>(self, _: i64) -> Result<bool, E> {
-        Ok(false)
-    }
-
-    fn visit_u64<E>(self, _: u64) -> Result<bool, E> {
-        Ok(false)
-    }
-
-    fn visit_f64<E>(self, _: f64) -> Result<bool, E> {
-        Ok(false)
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, elements: A) -> Result<bool, A::Error> {
-        IgnoredAny.visit_seq(elements).map(|_| false)
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, entries: A) -> Result<bool, A::Error> {
-        IgnoredAny.visit_map(entries).map(|_| false)
-    }
-}
-
-impl ClientConnection {
-    /// Returns whether the connection belongs to a move.
-    fn is_own(&self) -> bool {
-        let properties = self.client_properties.as_ref();
-        properties.is_some_and(|properties| properties.is_own)
-    }
-}
-
-impl SourceQueue {
-    pub(super) fn is_stream(&self) -> bool {
-        self.kind == "stream"
-    }
-
-    /// Returns the virtual host and the name.
-    pub(super) fn key(&self) -> (String, String) {
-        (self.vhost.clone(), self.name.clone())
-    }
-}
-
 impl Source {
-    pub(crate) fn new(settings: &Settings, alarms: &Arc<Alarms>) -> Self {
+    pub(super) fn new(settings: &Settings, alarms: &Arc<Alarms>) -> Self {
         let login = format!("{}:{}", settings.username, settings.password);
         Self {
             client: HttpsClient {
@@ -170,97 +128,174 @@ impl Source {
         }
     }
 
-    /// Returns the definitions of all virtual hosts.
-    pub(crate) async fn definitions(&self) -> Result<Bytes, String> {
-        self.get("/api/definitions").await
+    /// Checks that the address does not lead to this broker, whose process has the number `instance`.
+    pub(super) async fn check_is_other_broker(&self, instance: u128) -> Result<()> {
+        let path = format!("/api/warren/migration?caller={instance:x}");
+        match self.get(&path).await {
+            Err(error) if has_status(&error, StatusCode::CONFLICT) => bail!(
+                "{} leads to this broker; name an address of the source that the switch does not change",
+                self.address
+            ),
+            // RabbitMQ does not know the path.
+            Err(error) if !error.is::<Refusal>() => Err(error),
+            _ => Ok(()),
+        }
     }
 
-    /// Returns the queues that can move. Clients declare exclusive queues and those with generated names again.
-    pub(super) async fn queues(&self) -> Result<Vec<SourceQueue>, String> {
-        let path = "/api/queues?columns=vhost,name,type,messages,exclusive,auto_delete";
+    pub(super) async fn overview(&self) -> Result<Overview> {
+        self.object("/api/overview").await
+    }
+
+    /// Returns all queues but the exclusive ones, which end with their connections.
+    pub(super) async fn queues(&self) -> Result<Vec<SourceQueue>> {
+        let path = "/api/queues?disable_stats=true&enable_queue_totals=true&columns=vhost,name,type,messages,exclusive,auto_delete";
         let mut queues: Vec<SourceQueue> = self.list(path).await?;
-        queues.retain(|queue| !queue.exclusive && !queue.name.starts_with("amq."));
-        let consumers: Vec<Consumer> = self
-            .list("/api/consumers?columns=consumer_tag,queue")
-            .await?;
-        let of_applications = consumers
-            .iter()
-            .filter(|it| it.consumer_tag != CONSUMER_TAG);
-        let consumed: BTreeSet<_> = of_applications.map(|it| it.queue.key()).collect();
-        for queue in &mut queues {
-            queue.is_consumed = consumed.contains(&queue.key());
-        }
+        queues.retain(|queue| queue.exclusive != Some(true));
         Ok(queues)
     }
 
-    /// Returns the number of clients that are connected to the source.
-    pub(super) async fn clients(&self) -> Result<usize, String> {
-        let path = "/api/connections?columns=client_properties";
-        let connections: Vec<ClientConnection> = self.list(path).await?;
-        let all = connections.iter();
-        Ok(all.filter(|connection| !connection.is_own()).count())
-    }
-
     /// Returns the address of the source's AMQP port. It has TLS exactly if the management API has.
-    pub(crate) async fn amqp_uri(&self) -> Result<String, String> {
-        let overview: Overview = parse("/api/overview", &self.get("/api/overview").await?)?;
-        let uri: Uri = self.address.parse().map_err(|_| "it is not a URL")?;
+    pub(super) fn amqp_uri(&self, overview: &Overview) -> Result<String> {
+        let uri: Uri = self.address.parse()?;
         let host = uri.host().unwrap_or_default();
         let (protocol, scheme) = match uri.scheme_str() {
             Some("https") => ("amqp/ssl", "amqps"),
             _ => ("amqp", "amqp"),
         };
-        let mut listeners = overview.listeners.iter();
-        let listener = listeners.find(|listener| listener.protocol == protocol);
-        let missing = || format!("it reports no port for {scheme}; name the address in amqp_uri");
-        let port = listener.ok_or_else(missing)?.port;
-        Ok(format!("{scheme}://{host}:{port}"))
+        let listener = overview
+            .listeners
+            .iter()
+            .find(|listener| listener.protocol == protocol)
+            .with_context(|| {
+                format!("the source reports no port for {scheme}; name its AMQP URI")
+            })?;
+        Ok(format!("{scheme}://{host}:{}", listener.port))
     }
 
     /// Reserves memory for a response.
-    pub(super) fn reserve(&self, bytes: u64) -> Result<MemoryReservation, String> {
-        self.alarms.try_reserve_response(bytes).ok_or_else(|| {
+    pub(super) fn reserve(&self, bytes: u64) -> Result<MemoryReservation> {
+        self.alarms.try_reserve_response(bytes).with_context(|| {
             format!(
-                "this broker has no {bytes} bytes of memory for its response; consume messages, or increase the memory limit"
+                "this broker has no {bytes} bytes of memory for a response of the source; consume messages, or increase the memory limit"
             )
         })
     }
 
-    async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, String> {
+    async fn object<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+        parse(path, &self.get(path).await?)
+    }
+
+    pub(super) async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>> {
         let body = self.get(path).await?;
         parse_list(path, &body, self.alarms.memory().limit)
     }
 
-    async fn get(&self, path: &str) -> Result<Bytes, String> {
+    pub(super) async fn get(&self, path: &str) -> Result<Bytes> {
         let limit = response_limit(self.alarms.memory());
         let _memory = self.reserve(limit * RESPONSE_COPIES)?;
+        self.request(Method::GET, path, Bytes::new(), limit).await
+    }
+
+    pub(super) async fn put(&self, path: &str, body: &Json) -> Result<()> {
+        let body = body.to_string().into();
+        self.request(Method::PUT, path, body, CHANGE_RESPONSE_BYTES)
+            .await
+            .map(drop)
+    }
+
+    /// Deletes an object, and returns whether it existed.
+    pub(super) async fn delete(&self, path: &str) -> Result<bool> {
+        match self
+            .request(Method::DELETE, path, Bytes::new(), CHANGE_RESPONSE_BYTES)
+            .await
+        {
+            Ok(_) => Ok(true),
+            Err(error) if has_status(&error, StatusCode::NOT_FOUND) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn request(&self, method: Method, path: &str, body: Bytes, limit: u64) -> Result<Bytes> {
+        match self.request_once(&method, path, body.clone(), limit).await {
+            Err(error) if has_status(&error, StatusCode::TOO_MANY_REQUESTS) => {
+                tokio::time::sleep(RATE_LIMIT_PAUSE).await;
+                self.request_once(&method, path, body, limit).await
+            }
+            result => result,
+        }
+    }
+
+    async fn request_once(
+        &self,
+        method: &Method,
+        path: &str,
+        body: Bytes,
+        limit: u64,
+    ) -> Result<Bytes> {
         let client = HttpsClient {
             max_response_bytes: usize::try_from(limit).unwrap_or(usize::MAX),
             ..self.client.clone()
         };
-        let request = Request::get("/")
+        let request = Request::builder()
+            .method(method)
             .header(AUTHORIZATION, &self.authorization)
-            .body(Full::default())
-            .map_err(|error| error.to_string())?;
+            // RabbitMQ refuses to change a limit for a client that accepts only JSON.
+            .header(ACCEPT, "*/*")
+            .header(CONTENT_TYPE, "application/json")
+            .header("x-reason", CLOSE_REASON)
+            .body(Full::new(body))?;
         let url = format!("{}{path}", self.address);
+        let path = path.split_once('?').map_or(path, |(path, _)| path);
         let response = match client.send(&url, request).await {
             Ok(response) => response,
-            Err(HttpsError::Body(limit)) => {
-                return Err(format!(
-                    "its response to {path} is incomplete or longer than {limit} bytes; remove unused objects or \
-                     connections there, or give this broker more memory"
-                ));
-            }
-            Err(error) => return Err(error.to_string()),
+            Err(HttpsError::Body(limit)) => bail!(
+                "the source's response to {path} is incomplete or longer than {limit} bytes; remove unused objects or \
+                 connections there, or give this broker more memory"
+            ),
+            Err(error) => bail!("the management API of the source is unusable: {error}"),
         };
-        match response.status() {
-            status if status.is_success() => Ok(response.into_body()),
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-                Err("it refuses the user; name one with the tag administrator".to_owned())
-            }
-            status => Err(format!("it responds to {path} with status {status}")),
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response.into_body());
         }
+        Err(anyhow!(Refusal {
+            request: format!("{method} {path}"),
+            status,
+            reason: refusal_reason(status, response.body()),
+        }))
     }
+}
+
+/// Returns the end of the text of a [`Refusal`].
+fn refusal_reason(status: StatusCode, body: &[u8]) -> String {
+    #[derive(Deserialize)]
+    struct Body {
+        reason: String,
+    }
+    if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+        return "; check the password, and name a user with the tag administrator".to_owned();
+    }
+    match serde_json::from_slice::<Body>(body) {
+        Ok(body) => format!(": {:.300}", body.reason.replace(char::is_control, " ")),
+        Err(_) => String::new(),
+    }
+}
+
+/// Returns whether the source has refused a request with this status.
+pub(super) fn has_status(error: &anyhow::Error, status: StatusCode) -> bool {
+    error
+        .downcast_ref::<Refusal>()
+        .is_some_and(|refusal| refusal.status == status)
+}
+
+/// Returns the path of an object, such as `/api/permissions/%2F/guest`.
+pub(super) fn path(list: &str, names: &[&str]) -> String {
+    let mut path = format!("/api/{list}");
+    for name in names {
+        path.push('/');
+        path.extend(utf8_percent_encode(name, NON_ALPHANUMERIC));
+    }
+    path
 }
 
 /// Returns the maximum length of a response in bytes. Half of the free memory stays for other work.
@@ -270,23 +305,19 @@ fn response_limit(level: MemoryLevel) -> u64 {
         .min(level.room() / 2 / RESPONSE_COPIES)
 }
 
-fn parse<T: DeserializeOwned>(path: &str, body: &[u8]) -> Result<T, String> {
+pub(super) fn parse<T: DeserializeOwned>(path: &str, body: &[u8]) -> Result<T> {
     serde_json::from_slice(body)
-        .map_err(|error| format!("the response to {path} is not RabbitMQ's: {error}"))
+        .map_err(|error| anyhow!("the response to {path} is not RabbitMQ's: {error}"))
 }
 
 /// Parses a list, if a broker with `memory_limit` bytes has memory for its entries.
-fn parse_list<T: DeserializeOwned>(
-    path: &str,
-    body: &[u8],
-    memory_limit: u64,
-) -> Result<Vec<T>, String> {
+fn parse_list<T: DeserializeOwned>(path: &str, body: &[u8], memory_limit: u64) -> Result<Vec<T>> {
     // Ignored entries need no memory.
     let count = parse::<Vec<IgnoredAny>>(path, body)?.len() as u64;
     let limit = memory_limit / MIGRATION_ENTRY_BYTES;
     if count > limit {
-        return Err(format!(
-            "its response to {path} has {count} entries, and this broker has memory for {limit}; increase the memory limit"
+        return Err(anyhow!(
+            "the source's response to {path} has {count} entries, and this broker has memory for {limit}; increase the memory limit"
         ));
     }
     parse(path, body)
@@ -295,23 +326,6 @@ fn parse_list<T: DeserializeOwned>(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_the_product_of_a_client_is_kept() {
-        let body = br#"[
-            {"client_properties": {"nested": [{"product": "x"}], "product": "Warren"}},
-            {"client_properties": {"product": {"a": ["Warren"]}}},
-            {"client_properties": {"product": 1.5}},
-            {"client_properties": []},
-            {"client_properties": null},
-            {}
-        ]"#;
-        let connections: Vec<ClientConnection> =
-            parse_list("/", body, 1 << 20).expect("it is valid");
-        let own: Vec<bool> = connections.iter().map(ClientConnection::is_own).collect();
-        assert_eq!(own, [true, false, false, false, false, false]);
-        assert_eq!(size_of::<ClientConnection>(), 1);
-    }
 
     #[test]
     fn response_is_limited_by_the_memory_of_the_broker() {
@@ -336,6 +350,9 @@ mod tests {
         let queues = |limit| parse_list::<SourceQueue>("/api/queues", b"[{},{},{}]", limit);
         assert!(queues(3 * MIGRATION_ENTRY_BYTES).is_ok());
         let error = queues(2 * MIGRATION_ENTRY_BYTES).expect_err("one too many");
-        assert!(error.contains("/api/queues has 3 entries"), "{error}");
+        assert!(
+            error.to_string().contains("/api/queues has 3 entries"),
+            "{error}"
+        );
     }
 }

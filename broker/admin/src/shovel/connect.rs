@@ -3,13 +3,14 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use anyhow::anyhow;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use warren_core::ConnectionId;
 use warren_core::topology::{Identity, Shovel, TokenIdentity};
-use warren_node::amqp_server::connect_inside;
+use warren_node::amqp_server::{AmqpServer, connect_inside};
 use warren_node::authentication::Authenticated;
 use warren_node::connections::{ConnectionCommand, Connections};
 use warren_platform::random::random;
@@ -19,7 +20,7 @@ use super::uri::{BrokerUri, Server};
 use crate::amqp_client::{AmqpClient, ClientLogin};
 
 /// The connection to a broker: TCP, TLS, or a pipe to this one.
-pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
@@ -34,11 +35,11 @@ pub(super) struct Connected<'a> {
 }
 
 /// Closes a connection of this broker when it is dropped.
-pub(super) struct CloseGuard(Arc<Connections>, ConnectionId);
+pub(crate) struct CloseGuard(pub(crate) Arc<Connections>, pub(crate) ConnectionId);
 
 impl Drop for CloseGuard {
     fn drop(&mut self) {
-        let close = ConnectionCommand::Close("the shovel has ended".to_owned());
+        let close = ConnectionCommand::Close("the shovel or the migration has ended it".to_owned());
         self.0.command(self.1, close);
     }
 }
@@ -96,39 +97,52 @@ pub(super) async fn connect<'a>(
     Err(error)
 }
 
-/// Connects to this broker.
+/// Connects a shovel to this broker.
 async fn connect_here(
     handles: &ShovelHandles,
     shovel: &Shovel,
     uri: &BrokerUri,
     channel_options: &str,
 ) -> Result<(AmqpClient<Box<dyn Stream>>, Option<ConnectionId>), String> {
+    let name = connection_name(shovel);
+    let identity = match &shovel.user {
+        Some(user) => Identity::User(Arc::clone(user)),
+        None => Identity::Token(Arc::new(full_access(&name, &uri.vhost)?)),
+    };
+    let (client, id) =
+        open_here(&handles.amqp, identity, &uri.vhost, &name, channel_options).await?;
+    Ok((client, Some(id)))
+}
+
+/// Opens a connection with this `name` to this broker.
+pub(crate) async fn open_here(
+    amqp: &Arc<AmqpServer>,
+    identity: Identity,
+    vhost: &str,
+    name: &str,
+    channel_options: &str,
+) -> Result<(AmqpClient<Box<dyn Stream>>, ConnectionId), String> {
     let user = Authenticated {
-        identity: identity(shovel, &uri.vhost)?,
+        identity,
         expires: None,
         revocable: None,
         pod: None,
     };
-    let name = connection_name(shovel);
     let login = ClientLogin {
         user: &Arc::clone(user.identity.name()),
-        vhost: &uri.vhost,
-        name: &name,
+        vhost,
+        name,
         channel_options,
         ..ClientLogin::INSIDE
     };
     let peer: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
-    let (stream, id) = connect_inside(&handles.amqp, user, peer);
+    let (stream, id) = connect_inside(amqp, user, peer);
     let client = AmqpClient::open(Box::new(stream) as Box<dyn Stream>, &login).await;
-    Ok((client.map_err(|error| error.to_string())?, Some(id)))
+    Ok((client.map_err(|error| error.to_string())?, id))
 }
 
-/// Returns the user of a shovel in this broker. An administrator's shovel may use everything in the virtual host, and publish
-/// messages of all users.
-fn identity(shovel: &Shovel, vhost: &str) -> Result<Identity, String> {
-    if let Some(user) = &shovel.user {
-        return Ok(Identity::User(Arc::clone(user)));
-    }
+/// Returns a user who may use everything in a virtual host of this broker, and publish messages of all users.
+pub(crate) fn full_access(user: &str, vhost: &str) -> Result<TokenIdentity, String> {
     let vhost = utf8_percent_encode(vhost, NON_ALPHANUMERIC);
     let scopes = [
         String::from("tag:impersonator"),
@@ -136,12 +150,10 @@ fn identity(shovel: &Shovel, vhost: &str) -> Result<Identity, String> {
         format!("write:{vhost}/*/*"),
         format!("read:{vhost}/*/*"),
     ];
-    let token = TokenIdentity::new(&connection_name(shovel), scopes.iter().map(String::as_str))
-        .map_err(|error| error.to_string())?;
-    Ok(Identity::Token(Arc::new(token)))
+    TokenIdentity::new(user, scopes.iter().map(String::as_str)).map_err(|error| error.to_string())
 }
 
-/// Connects to another broker.
+/// Connects a shovel to another broker.
 async fn connect_to(
     shovel: &Shovel,
     uri: &BrokerUri,
@@ -151,24 +163,40 @@ async fn connect_to(
     if shovel.user.is_some() {
         return Err("only shovels of administrators may connect to other hosts".to_owned());
     }
+    open_remote(
+        server,
+        &uri.vhost,
+        &connection_name(shovel),
+        channel_options,
+    )
+    .await
+    .map_err(|error| error.to_string())
+}
+
+/// Opens a connection with this `name` to another broker. If the broker refuses it, the error is a `ClientError`.
+pub(crate) async fn open_remote(
+    server: &Server,
+    vhost: &str,
+    name: &str,
+    channel_options: &str,
+) -> anyhow::Result<AmqpClient<Box<dyn Stream>>> {
     let login = ClientLogin {
         user: &server.user,
         password: server.password.expose(),
-        vhost: &uri.vhost,
-        name: &connection_name(shovel),
+        vhost,
+        name,
         heartbeat: server.heartbeat,
         mechanism: server.mechanism,
         frame_max: server.frame_max,
         channel_options,
     };
     let connecting = async {
-        let stream = open_stream(server).await?;
-        let client = AmqpClient::open(stream, &login).await;
-        client.map_err(|error| error.to_string())
+        let stream = open_stream(server).await.map_err(anyhow::Error::msg)?;
+        Ok(AmqpClient::open(stream, &login).await?)
     };
     let limit = server.connect_timeout;
     let client = timeout(limit, connecting).await;
-    client.unwrap_or_else(|_| Err(format!("no answer within {} s", limit.as_secs_f32())))
+    client.unwrap_or_else(|_| Err(anyhow!("no answer within {} s", limit.as_secs_f32())))
 }
 
 async fn open_stream(server: &Server) -> Result<Box<dyn Stream>, String> {

@@ -7,10 +7,8 @@ use bytes::Bytes;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value as Json};
-use warren_amqp::TableBuilder;
 use warren_platform::https_client::Authorities;
 
-use super::MovedQueue;
 use super::uri::BrokerUri;
 use crate::amqp_client::JsonProperties;
 use crate::json::arguments::table;
@@ -59,14 +57,8 @@ pub(super) struct Destination {
     pub(super) properties: JsonProperties,
     pub(super) adds_forward_headers: bool,
     pub(super) adds_timestamp: bool,
-    pub(super) keeps_addresses: Option<KeepAddresses>,
-}
-
-/// Consumers see the exchange and the routing key with which a message was first published.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct KeepAddresses {
-    /// Identifies the move, so that a message of a stream arrives once. `None`: it may arrive again after a lost connection.
-    pub(super) id: Option<u128>,
+    /// Consumers see the exchange and the routing key with which a message was first published.
+    pub(super) keeps_addresses: bool,
 }
 
 /// A queue or an exchange of a broker.
@@ -208,46 +200,6 @@ impl Definition {
         })
     }
 
-    /// Moves a queue of another broker to the queue with the same name in this one. See [`super::QueueMove`].
-    pub(super) fn of_move(source: BrokerUri, moved: &MovedQueue<'_>) -> Self {
-        let place = Place::Queue {
-            name: moved.name.to_owned(),
-            arguments: Bytes::new(),
-            is_predeclared: true,
-        };
-        let consumer_arguments = TableBuilder::build(|table| {
-            if moved.is_stream {
-                table.put("x-stream-offset", "first");
-            } else {
-                // Other consumers come first.
-                table.put("x-priority", -10);
-            }
-        });
-        let destination = BrokerUri::here(&source.vhost);
-        Self {
-            source: Source {
-                uris: vec![source],
-                place: place.clone(),
-                consumer_arguments: consumer_arguments.into(),
-                prefetch: PREFETCH,
-                delete_after: DeleteAfter::Never,
-            },
-            destination: Destination {
-                uris: vec![destination],
-                place,
-                properties: JsonProperties::default(),
-                adds_forward_headers: false,
-                adds_timestamp: false,
-                keeps_addresses: Some(KeepAddresses {
-                    // Only the messages of a stream have a number there.
-                    id: moved.is_stream.then_some(moved.id),
-                }),
-            },
-            ack_mode: AckMode::OnConfirm,
-            reconnect_delay: Some(Duration::from_secs_f64(RECONNECT_DELAY)),
-        }
-    }
-
     /// Returns whether the shovel connects to another broker.
     pub(crate) fn leaves_broker(&self) -> bool {
         let mut uris = self.source.uris.iter().chain(&self.destination.uris);
@@ -314,9 +266,7 @@ impl Parameter {
             properties: self.dest_publish_properties,
             adds_forward_headers: self.dest_add_forward_headers,
             adds_timestamp: self.dest_add_timestamp_header,
-            keeps_addresses: self
-                .dest_keep_addresses
-                .then_some(KeepAddresses { id: None }),
+            keeps_addresses: self.dest_keep_addresses,
         })
     }
 }

@@ -37,8 +37,7 @@ use warren_backup::parameters::Parameters;
 use warren_core::ConnectionId;
 use warren_core::session::MetadataRequest;
 use warren_core::topology::{
-    Action, Administration, Identity, PermissionsRecord, Request, SecretJson, Shovel, Topology,
-    Vhost,
+    Action, Administration, Identity, PermissionsRecord, Request, Shovel, Topology, Vhost,
 };
 use warren_node::alarms::Alarms;
 use warren_node::amqp_server::AmqpServer;
@@ -52,12 +51,13 @@ use crate::limits::SHOVEL_FAILURE_TIME;
 use memory::SharedMemory;
 use worker::Worker;
 
+pub(crate) use connect::{CloseGuard, Stream, full_access, open_here, open_remote};
 pub(crate) use definition::Definition;
-pub(crate) use status::{Blockage, State, Status};
+pub(crate) use status::{State, Status};
 pub(crate) use uri::{BrokerUri, Server};
 
-/// The tag of a shovel's consumer. A migration recognises its own consumers by it.
-pub(crate) const CONSUMER_TAG: &str = "warren-shovel";
+/// The tag of a shovel's consumer.
+const CONSUMER_TAG: &str = "warren-shovel";
 
 /// The parts of the node that shovels use.
 pub(crate) struct ShovelHandles {
@@ -185,48 +185,6 @@ fn key(shovel: &Shovel) -> Key {
 pub(crate) fn definition(shovel: &Shovel) -> Map<String, Json> {
     // Only objects are stored.
     serde_json::from_str(&shovel.definition.0).unwrap_or_default()
-}
-
-/// A queue of another broker whose messages move to the queue with the same name in this one. Dropping the value stops that.
-#[derive(Debug)]
-pub(crate) struct QueueMove {
-    pub(crate) status: Arc<Status>,
-    _task: AbortOnDropHandle<()>,
-}
-
-/// The queue of a [`QueueMove`].
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct MovedQueue<'a> {
-    pub(crate) name: &'a str,
-    pub(crate) is_stream: bool,
-    /// Identifies the move, so that messages of a stream arrive once.
-    pub(crate) id: u128,
-}
-
-impl QueueMove {
-    /// `source`: the address of the virtual host.
-    pub(crate) fn begin(shovels: &Shovels, source: BrokerUri, moved: &MovedQueue<'_>) -> Self {
-        let status = Arc::new(Status::new());
-        let worker = Worker {
-            handles: Arc::clone(&shovels.handles),
-            memory: Arc::clone(&shovels.memory),
-            shovel: Arc::new(Shovel {
-                vhost: Arc::from(source.vhost.as_str()),
-                name: Arc::from(moved.name),
-                user: None,
-                definition: SecretJson(Arc::from("{}")),
-            }),
-            definition: Definition::of_move(source, moved),
-            status: Arc::clone(&status),
-        };
-        let task = async move {
-            worker.run().await;
-        };
-        Self {
-            status,
-            _task: AbortOnDropHandle::new(tokio::spawn(task)),
-        }
-    }
 }
 
 /// Removes users and passwords from the URIs of a definition.

@@ -167,7 +167,7 @@ impl Transfer {
 
     /// Frees unused buffers, and releases their reservation. `level`: the last measurement of the node's memory.
     pub(super) fn release_memory(&mut self, level: MemoryLevel) {
-        // Most queues of a migration are idle.
+        // Most shovels are idle.
         if self.pending() == 0 && self.to_destination.is_empty() {
             self.to_destination = Vec::new();
         }

@@ -42,15 +42,6 @@ pub(crate) struct Server {
 }
 
 impl BrokerUri {
-    /// Returns the address of a virtual host of this broker.
-    pub(super) fn here(vhost: &str) -> Self {
-        Self {
-            shown: String::from("amqp://"),
-            server: None,
-            vhost: vhost.to_owned(),
-        }
-    }
-
     /// Parses `amqp[s]://[user[:password]@][host[:port]][/vhost][?parameters]`.
     ///
     /// # Errors

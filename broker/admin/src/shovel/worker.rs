@@ -10,7 +10,7 @@ use warren_core::session::KEEP_ADDRESSES;
 use warren_core::topology::Shovel;
 
 use super::connect::{Connected, connect};
-use super::definition::{AckMode, Definition, DeleteAfter, KeepAddresses, Place};
+use super::definition::{AckMode, Definition, DeleteAfter, Place};
 use super::link::{Link, LinkError};
 use super::memory::{Reservation, SharedMemory};
 use super::message::Publishing;
@@ -222,12 +222,12 @@ impl Worker {
 
     async fn open_destination(&self) -> Result<Connected<'_>, String> {
         let destination = &self.definition.destination;
-        let options = match destination.keeps_addresses {
-            Some(KeepAddresses { id: Some(id) }) => format!("{KEEP_ADDRESSES}={id:032x}"),
-            Some(KeepAddresses { id: None }) => String::from(KEEP_ADDRESSES),
-            None => String::new(),
+        let options = if destination.keeps_addresses {
+            KEEP_ADDRESSES
+        } else {
+            ""
         };
-        let mut to = self.connect(&destination.uris, &options).await?;
+        let mut to = self.connect(&destination.uris, options).await?;
         in_time(to.uri, self.prepare_destination(&mut to)).await?;
         Ok(to)
     }
@@ -305,7 +305,7 @@ impl Worker {
         let removes_user = to.uri.server.is_some() || self.shovel.user.is_some();
         Publishing {
             place: destination.place.clone(),
-            keeps_addresses: destination.keeps_addresses.is_some(),
+            keeps_addresses: destination.keeps_addresses,
             changes: MessageChanges::new(&self.definition, names, removes_user),
             ack_mode,
         }
@@ -329,14 +329,7 @@ async fn consume(
     prefetch_count: u16,
     arguments: &[u8],
 ) -> Result<(), ClientError> {
-    let qos = ToServer::BasicQos(basic::Qos {
-        prefetch_size: 0,
-        prefetch_count,
-        global: false,
-    });
-    let is_ok = |answer: &ToClient<'_>| matches!(answer, ToClient::BasicQosOk(_));
-    from.client.request(CHANNEL, qos, is_ok).await?;
-    let consume = ToServer::BasicConsume(basic::Consume {
+    let consume = basic::Consume {
         queue,
         consumer_tag: CONSUMER_TAG,
         no_local: false,
@@ -344,9 +337,8 @@ async fn consume(
         exclusive: false,
         no_wait: false,
         arguments: Table::new(arguments),
-    });
-    let is_ok = |answer: &ToClient<'_>| matches!(answer, ToClient::BasicConsumeOk(_));
-    from.client.request(CHANNEL, consume, is_ok).await.map(drop)
+    };
+    from.client.consume(prefetch_count, consume).await
 }
 
 /// Gives up if a broker does not answer.

@@ -15,7 +15,7 @@ use warren_platform::sync::Mutex;
 use crate::definitions::{Definitions, Importer};
 use crate::management::scaling_report::ScalingReport;
 use crate::management::{self, ApiHandles};
-use crate::migration::{Migration, MigrationHandles, run_migration};
+use crate::migration::{Migration, MigrationHandles};
 use crate::shovel::{ShovelHandles, Shovels};
 
 pub use definitions_file::{check_definitions, read_definitions};
@@ -45,9 +45,11 @@ impl Admin {
         }));
         let migration = Arc::new(Migration::new(MigrationHandles {
             topology: Arc::clone(&node.topology),
-            changes: node.shovel_changes.clone(),
             importer: importer.clone(),
-            shovels: Arc::clone(&shovels),
+            amqp: Arc::clone(&node.amqp),
+            connections: Arc::clone(&node.connections),
+            quotas: Arc::clone(&node.quotas),
+            problems: node.metrics.problems.clone(),
             statistics: Arc::clone(&node.statistics),
             alarms: Arc::clone(&node.alarms),
             parameters: Arc::clone(&parameters),
@@ -94,10 +96,7 @@ impl Admin {
     pub fn start_moves(&self, node: &Node) {
         let stopping = &self.api.stopping;
         node.spawn(Arc::clone(&self.api.shovels).run(stopping.clone()));
-        node.spawn(run_migration(
-            Arc::clone(&self.api.migration),
-            stopping.clone(),
-        ));
+        node.spawn(Arc::clone(&self.api.migration).run(stopping.clone()));
     }
 
     /// Returns the routes of the management API and UI.

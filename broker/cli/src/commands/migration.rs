@@ -1,71 +1,129 @@
-//! `warren-broker migration`: take over the queues of a running RabbitMQ.
+//! `warren-broker migration`: moves virtual hosts from a running RabbitMQ or Warren to this node.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
-use bytes::Bytes;
+use anyhow::Result;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
 
 use crate::error::{self, CommandError};
-use crate::management_client::{Call, MANAGEMENT, ManagementClient, json as response_json};
+use crate::management_client::{Call, ManagementClient, json as response_json};
 use crate::output::{Format, OutputFlags, table};
 use crate::stdout;
 
 /// The end of the command's help.
 pub const EXAMPLES: &str = "\
-Clients work on both brokers meanwhile. Let consumers switch first, and publishers later. The messages of a queue move as soon \
-as no client consumes them at the old broker.
+A virtual host is never in use on both brokers. For applications, the switch looks like a restart of their broker. Point their \
+address at this node when the switch begins.
 
 Example:
-  warren-broker migration begin http://old-rabbitmq:15672 --source-user admin --source-password-file admin.txt
-  warren-broker migration status
-  warren-broker migration end";
+  warren-broker migration plan http://old-rabbitmq:15672 --source-user admin --source-password-file admin.txt
+  warren-broker migration prepare http://old-rabbitmq:15672 --source-user admin --source-password-file admin.txt
+  warren-broker migration switch
+  warren-broker migration finish";
 
 const PATH: &str = "/api/warren/migration";
 
 /// The user tag that permits changes.
 const ADMINISTRATOR: &str = "administrator";
 
+/// Pause between two looks at a running step.
+const INTERVAL: Duration = Duration::from_millis(200);
+
+/// Time without a moving message after which a command stops waiting, if a broker serves the clients.
+const PATIENCE: Duration = Duration::from_secs(15);
+
+const UNDO_NOTE: &str = "An undo returns all messages. RabbitMQ then delivers them without the flag redelivered, and some with \
+another exchange. New messages of streams get its offsets.";
+
 /// The subcommands of `migration`.
 #[derive(Debug, Subcommand)]
 pub enum Migration {
-    /// Import the definitions of a running RabbitMQ, and move its messages to this node until `migration end`.
-    Begin(Begin),
-    /// Print the progress of each queue. Exits with 1 until the old broker has neither messages nor clients.
-    Status(Status),
-    /// Stop moving messages, and forget the password of the old broker.
-    End {
-        /// The node and the login.
+    /// Print the objects that would move, and the differences for applications. Changes no broker. Exits with 1 for a blocker.
+    Plan {
+        /// The other broker.
         #[command(flatten)]
-        client: ManagementClient,
+        source: Source,
+        /// This node.
+        #[command(flatten)]
+        node: Node,
+    },
+    /// Copy the definitions of the source, and follow their changes. The copy refuses clients, and the source stays unchanged.
+    Prepare {
+        /// The other broker.
+        #[command(flatten)]
+        source: Source,
+        /// This node.
+        #[command(flatten)]
+        node: Node,
+    },
+    /// Lock the clients out of the source, move the backlog, and admit the clients here.
+    Switch(Handover),
+    /// Lock the clients out of this node, move the backlog back, and admit the clients at the source.
+    Undo(Handover),
+    /// Check that the source is empty, and forget its password. After an undo, delete the copy instead.
+    Finish {
+        /// Admit the clients here and forget the source in any phase, for example because it is lost. Its messages stay there.
+        #[arg(long)]
+        force: bool,
+        /// This node.
+        #[command(flatten)]
+        node: Node,
+    },
+    /// Print the phase and the queues that have not moved. Exits with 1 until the last step is complete.
+    Status(Node),
+    /// Replace the address or the login of the source, in any phase.
+    SetSource {
+        /// The other broker.
+        #[command(flatten)]
+        source: Source,
+        /// This node.
+        #[command(flatten)]
+        node: Node,
     },
 }
 
-/// The arguments that begin a migration.
+/// The arguments that name the source.
 #[derive(Debug, Args)]
-pub struct Begin {
-    /// URL of the old broker's management API.
+pub struct Source {
+    /// URL of the source's management API. The switch must not change where it leads.
     source: String,
-    /// An administrator of the old broker.
+    /// A virtual host to move; repeat the flag for several. Default: all.
+    #[arg(long = "vhost", value_name = "NAME")]
+    vhosts: Vec<String>,
+    /// An administrator of the source.
     #[arg(long, value_name = "NAME", default_value = "guest")]
     source_user: String,
     /// File with the administrator's password; - is standard input. Default: the password `guest`.
     #[arg(long, value_name = "FILE")]
     source_password_file: Option<PathBuf>,
-    /// PEM file with the CAs for the old broker. Default: those of the operating system.
+    /// PEM file with the CAs for the source. Default: those of the operating system.
     #[arg(long, value_name = "FILE")]
     source_ca: Option<PathBuf>,
-    /// AMQP port of the old broker, such as amqps://old-rabbitmq:5671. Default: from the management API.
+    /// AMQP port of the source, such as amqps://old-rabbitmq:5671. Default: from the management API.
     #[arg(long, value_name = "URI")]
     amqp_uri: Option<String>,
-    #[command(flatten)]
-    client: ManagementClient,
 }
 
-/// The flags of `migration status`.
+/// The flags of `switch` and `undo`.
 #[derive(Debug, Args)]
-pub struct Status {
+pub struct Handover {
+    /// Seconds for which clients wait for the backlog. After that, new messages can overtake old ones. Default: the last value, or 60.
+    #[arg(long, value_name = "SECONDS")]
+    max_pause: Option<u32>,
+    /// Return as soon as the step has begun.
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    node: Node,
+}
+
+/// The flags of all subcommands.
+#[derive(Debug, Args)]
+pub struct Node {
     #[command(flatten)]
     output: OutputFlags,
     #[command(flatten)]
@@ -74,86 +132,258 @@ pub struct Status {
 
 impl Migration {
     /// Runs the command and prints its result.
-    pub fn run(&self) -> anyhow::Result<()> {
+    pub fn run(&self) -> Result<()> {
         match self {
-            Self::Begin(begin) => begin.run(),
-            Self::Status(status) => status.run(),
-            Self::End { client } => {
-                let call = Call {
-                    method: Method::DELETE,
-                    ..Call::get("the migration cannot be ended", PATH, ADMINISTRATOR)
-                };
-                client.call(&call)?;
-                Ok(())
+            Self::Plan { source, node } => node.plan(&source.to_json()?),
+            Self::Prepare { source, node } => {
+                node.print(&node.request(&json!({"step": "prepare", "source": source.to_json()?}))?)
+            }
+            Self::Switch(handover) => handover.run("switch"),
+            Self::Undo(handover) => handover.run("undo"),
+            Self::Finish { force, node } => {
+                node.print(&node.request(&json!({"step": "finish", "force": force}))?)
+            }
+            Self::Status(node) => node.print_and_check(&node.status()?),
+            Self::SetSource { source, node } => {
+                let body = json!({"step": node.status()?["step"], "source": source.to_json()?});
+                node.print(&node.request(&body)?)
             }
         }
     }
 }
 
-impl Begin {
-    fn run(&self) -> anyhow::Result<()> {
-        let purpose = "the migration cannot begin";
-        let read = |file: &PathBuf, content| -> Result<String, CommandError> {
-            let bytes = error::read(purpose, file, content)?;
-            let text = String::from_utf8_lossy(&bytes);
-            Ok(text.trim_end_matches(['\n', '\r']).to_owned())
+impl Source {
+    fn to_json(&self) -> Result<Value> {
+        let password = match &self.source_password_file {
+            Some(file) => read_text(file, "only the password")?,
+            None => "guest".to_owned(),
         };
-        let password = self
-            .source_password_file
-            .as_ref()
-            .map(|file| read(file, "only the password"));
         let ca = self
             .source_ca
             .as_ref()
-            .map(|file| read(file, "certificates in PEM"));
-        let body = json!({
+            .map(|file| read_text(file, "certificates in PEM"));
+        Ok(json!({
             "management_uri": self.source,
             "amqp_uri": self.amqp_uri,
             "username": self.source_user,
-            "password": password.transpose()?.unwrap_or_else(|| "guest".to_owned()),
+            "password": password,
             "ca_certificates": ca.transpose()?,
-        });
-        let call = Call {
-            method: Method::PUT,
-            body: Bytes::from(body.to_string()),
-            ..Call::get(purpose, PATH, ADMINISTRATOR)
-        };
-        let answer = response_json(&self.client.call(&call)?);
-        let mut text = String::from("the definitions are imported, and messages move\n");
-        for skipped in answer["skipped"].as_array().into_iter().flatten() {
-            text += &format!("{}\n", skipped.as_str().unwrap_or_default());
-        }
-        Ok(stdout::print(text.as_bytes())?)
+            "vhosts": self.vhosts,
+        }))
     }
 }
 
-impl Status {
-    fn run(&self) -> anyhow::Result<()> {
-        let purpose = "the migration cannot be read";
-        let migration = response_json(&self.client.call(&Call::get(purpose, PATH, MANAGEMENT))?);
-        if migration.is_null() {
-            let hint = "start one with the subcommand `begin`";
-            return Err(CommandError::new(purpose, 1, "the node has none", hint).into());
+fn read_text(file: &Path, content: &str) -> Result<String> {
+    let bytes = error::read("the source cannot be used", file, content)?;
+    Ok(String::from_utf8_lossy(&bytes)
+        .trim_end_matches(['\n', '\r'])
+        .to_owned())
+}
+
+impl Handover {
+    fn run(&self, step: &str) -> Result<()> {
+        let mut status = self
+            .node
+            .request(&json!({"step": step, "max_pause_seconds": self.max_pause}))?;
+        if self.no_wait {
+            return self.node.print(&status);
         }
-        let text = match (self.output.format(), migration["queues"].as_array()) {
-            (Format::Text, Some(queues)) => {
-                let columns = ["vhost", "name", "state", "messages", "reason"];
-                let queues = table(&columns, queues);
-                let clients = &migration["clients"];
-                let source = migration["source"].as_str().unwrap_or_default();
-                format!("{queues}\nclients at {source}: {clients}\n")
+        let mut shown = String::new();
+        let mut active_at = Instant::now();
+        while status["complete"] != true && active_at.elapsed() < PATIENCE {
+            let line = failure(&status).unwrap_or_else(|| phase_text(&status).to_owned());
+            if line != shown {
+                eprintln!("{line}");
+                shown = line;
             }
-            _ => format!("{migration:#}\n"),
-        };
-        stdout::print(text.as_bytes())?;
-        if migration["complete"] == true {
+            let is_moving = status["problem"].is_null()
+                && list(&status["queues"])
+                    .iter()
+                    .any(|it| it["state"] == "moving");
+            if is_moving || status["serving"] == "neither" {
+                active_at = Instant::now();
+            }
+            sleep(INTERVAL);
+            status = self.node.status().map_err(|error| {
+                error.with_hint("the node continues the step; see `warren-broker migration status`")
+            })?;
+            if status["step"] != step && status["step"] != "finish" {
+                let hint = "see `warren-broker migration status`";
+                return Err(CommandError::new(
+                    "the step is not complete",
+                    1,
+                    "another step was requested",
+                    hint,
+                )
+                .into());
+            }
+        }
+        self.node.print_and_check(&status)
+    }
+}
+
+impl Node {
+    fn plan(&self, source: &Value) -> Result<()> {
+        let plan = self.send(Method::POST, &format!("{PATH}/plan"), source)?;
+        let mut lines = format!("{plan:#}\n");
+        if self.output.format() == Format::Text {
+            let columns = [
+                "name",
+                "exchanges",
+                "queues",
+                "bindings",
+                "policies",
+                "messages",
+                "connections",
+            ];
+            lines = format!(
+                "Virtual hosts of {}:\n{}\nUsers to copy: {}\nTime for the backlog: about {} s, with messages of 1 KiB\n{}{}\n{UNDO_NOTE}\n",
+                text(&plan["product"]),
+                table(&columns, list(&plan["vhosts"])),
+                plan["users"],
+                plan["seconds"],
+                section("Warnings", &plan["warnings"]),
+                section("Blockers", &plan["blockers"]),
+            );
+        }
+        stdout::print(lines.as_bytes())?;
+        if list(&plan["blockers"]).is_empty() {
             return Ok(());
         }
-        let reason = match &migration["problem"] {
-            Value::String(problem) => problem.as_str(),
-            _ => "the old broker still has messages or clients",
-        };
-        let hint = "let the other clients connect to this node, and ask again";
-        Err(CommandError::new("the migration is not complete", 1, reason, hint).into())
+        Err(CommandError::new(
+            "the migration cannot begin",
+            1,
+            "the plan has blockers",
+            "remove them, and plan again",
+        )
+        .into())
     }
+
+    /// Requests a step, and returns the status.
+    fn request(&self, body: &Value) -> Result<Value, CommandError> {
+        self.send(Method::PUT, PATH, body)
+    }
+
+    fn send(&self, method: Method, path: &str, body: &Value) -> Result<Value, CommandError> {
+        let call = Call {
+            method,
+            body: body.to_string().into(),
+            ..Call::get("the step has failed", path, ADMINISTRATOR)
+        };
+        Ok(response_json(&self.client.call(&call)?))
+    }
+
+    fn status(&self) -> Result<Value, CommandError> {
+        let call = Call::get("the migration cannot be read", PATH, "monitoring");
+        let status = response_json(&self.client.call(&call)?);
+        if status.is_null() {
+            return Err(call.error(
+                1,
+                "the node has none",
+                "begin one with the subcommand `prepare`",
+            ));
+        }
+        Ok(status)
+    }
+
+    fn print(&self, status: &Value) -> Result<()> {
+        let lines = match self.output.format() {
+            Format::Json => format!("{status:#}\n"),
+            Format::Text if status.is_null() => {
+                "The copy is deleted, and the migration has ended.\n".to_owned()
+            }
+            Format::Text => status_text(status),
+        };
+        Ok(stdout::print(lines.as_bytes())?)
+    }
+
+    fn print_and_check(&self, status: &Value) -> Result<()> {
+        self.print(status)?;
+        if status["complete"] == true {
+            return Ok(());
+        }
+        let purpose = format!("the step {} is not complete", text(&status["step"]));
+        let reason = failure(status).unwrap_or_else(|| "messages or checks remain".to_owned());
+        Err(CommandError::new(
+            &purpose,
+            1,
+            reason,
+            "the node continues it; ask again with `warren-broker migration status`",
+        )
+        .into())
+    }
+}
+
+fn status_text(status: &Value) -> String {
+    let vhosts: Vec<_> = list(&status["vhosts"]).iter().map(text).collect();
+    let mut lines = format!(
+        "Source: {}\nVirtual hosts: {}\nPhase: {}. {}\n",
+        text(&status["source"]),
+        vhosts.join(", "),
+        text(&status["phase"]),
+        phase_text(status),
+    );
+    let mut queues = list(&status["queues"]).to_vec();
+    queues.retain(|queue| queue["messages"] != 0 || queue["reason"].is_string());
+    if !queues.is_empty() {
+        lines += "\n";
+        lines += &table(&["vhost", "name", "state", "messages", "reason"], &queues);
+    }
+    lines + &section("Warnings", &status["warnings"])
+}
+
+fn phase_text(status: &Value) -> &'static str {
+    match text(&status["phase"]) {
+        "prepared" => "The source serves, and this broker follows its definitions.",
+        "closing" => "The source loses its clients. Point their address at this broker.",
+        "moving" => "Clients wait while the backlog moves.",
+        "draining" => "This broker serves, and the rest of the backlog moves.",
+        "switched" if status["complete"] == true => "This broker serves, and the source is empty.",
+        "switched" => "This broker serves, and checks the source for remaining messages.",
+        "returning" => {
+            "Clients wait while the backlog moves back. Point their address at the source."
+        }
+        "reopening" if status["serving"] == "source" => {
+            "The source serves, and remaining messages move back."
+        }
+        "reopening" => "The source is about to admit its clients again.",
+        "undone" => "The source serves, and has all messages.",
+        "finished" => "This broker serves, and has forgotten the login for the source.",
+        _ => "",
+    }
+}
+
+/// Returns the problem of a migration, or the reason of the first queue that does not move.
+fn failure(status: &Value) -> Option<String> {
+    if let Some(problem) = status["problem"].as_str() {
+        return Some(problem.to_owned());
+    }
+    let queue = list(&status["queues"])
+        .iter()
+        .find(|it| it["reason"].is_string())?;
+    Some(format!(
+        "{} in {}: {}",
+        text(&queue["name"]),
+        text(&queue["vhost"]),
+        text(&queue["reason"])
+    ))
+}
+
+fn section(title: &str, items: &Value) -> String {
+    if list(items).is_empty() {
+        return String::new();
+    }
+    let lines: String = list(items)
+        .iter()
+        .map(|item| format!("- {}\n", text(item)))
+        .collect();
+    format!("\n{title}:\n{lines}")
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
 }

@@ -5,7 +5,6 @@
 
 mod recover;
 mod scale;
-mod take_service;
 mod team;
 
 use std::ffi::{OsStr, OsString};
@@ -20,7 +19,6 @@ use serde_json::Value;
 
 use crate::{manual, stdout};
 use recover::Recover;
-use take_service::TakeService;
 use team::SharedBroker;
 
 /// File name of this program as a plugin of kubectl.
@@ -76,8 +74,6 @@ enum Command {
     Migration(InPod),
     /// Print the state of spec.backup, or restore a queue from it: `kubectl warren backup NAME status`.
     Backup(InPod),
-    /// Let the Service of the old broker lead to this one, as the last step of a migration.
-    TakeService(TakeService),
     /// Stop deliveries to the consumers of a pod, and wait until they hold no messages.
     Drain(Drain),
     /// Print the number of pods of each consumer, and the statistics behind it.
@@ -191,7 +187,6 @@ impl Plugin {
             Command::Migration(in_pod) => (&["migration"], in_pod),
             Command::Backup(in_pod) => (&["backup"], in_pod),
             Command::Recover(recover) => return recover.run(&self.kubectl),
-            Command::TakeService(take) => return take.run(&self.kubectl),
             Command::Drain(drain) => return self.kubectl.drain(drain),
             Command::ExplainScale { name } => return self.kubectl.explain_scale(name),
             Command::Ui(ui) => return self.kubectl.open_page(ui),

@@ -34,6 +34,8 @@ pub(super) struct KeptAddresses {
     /// The publisher of numbered messages.
     publisher: Option<u128>,
     are_all_redelivered: bool,
+    /// The channel belongs to the migration of this node.
+    pub(super) is_migration: bool,
 }
 
 impl KeptAddresses {
@@ -71,6 +73,7 @@ impl KeptAddresses {
         Ok(Some(Self {
             publisher,
             are_all_redelivered,
+            is_migration: identity.is_migration(),
         }))
     }
 

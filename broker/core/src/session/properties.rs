@@ -30,6 +30,8 @@ pub(super) struct CheckedProperties<'a> {
     pub(super) wants_direct_reply: bool,
     /// The message comes from a queue or a backup, and not from its publisher.
     is_moved: bool,
+    /// The counts in the header `x-death` continue.
+    is_dead_letter: bool,
 }
 
 /// Further routing keys of a message, in the headers `CC` and `BCC`.
@@ -77,12 +79,26 @@ impl<'a> CheckedProperties<'a> {
                 .reply_to
                 .is_some_and(|name| name == DIRECT_REPLY_TO.as_bytes()),
             is_moved: false,
+            is_dead_letter: false,
         })
     }
 
     /// Sets whether the message comes from a queue or a backup.
     pub(super) fn moved(self, is_moved: bool) -> Self {
         Self { is_moved, ..self }
+    }
+
+    /// Marks a message from the source of a migration.
+    pub(super) fn migrated(self) -> Self {
+        Self {
+            is_moved: true,
+            // The source forgets the message after the confirm, so even a transient one has to survive a restart.
+            persistent: true,
+            // Retry loops count their attempts in `x-death`. A header without a rejection may be an application's copy, and
+            // could let the broker drop the message as a cycle.
+            is_dead_letter: self.routing_properties.headers.is_some_and(was_rejected),
+            ..self
+        }
     }
 }
 
@@ -99,6 +115,7 @@ impl<'a> CheckedProperties<'a> {
         let attributes = Attributes {
             expiration: self.expiration,
             priority: self.priority,
+            dead_letter: self.is_dead_letter,
             ..Attributes::default()
         };
         if routes.need_no_attributes() {
@@ -131,6 +148,17 @@ impl<'a> CheckedProperties<'a> {
     fn has_bcc(&self) -> bool {
         self.copies == Copies::Bcc
     }
+}
+
+/// Returns whether the header `x-death` records that a consumer has rejected the message.
+fn was_rejected(headers: Table<'_>) -> bool {
+    let Ok(Some(Value::Array(deaths))) = headers.get("x-death") else {
+        return false;
+    };
+    deaths.iter().any(|death| match death {
+        Ok(Value::Table(death)) => death.get("reason") == Ok(Some(Value::LongString(b"rejected"))),
+        _ => false,
+    })
 }
 
 /// Adds the attributes that the queues in `routes` need from the headers.

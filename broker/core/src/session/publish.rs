@@ -482,7 +482,10 @@ impl Session {
             Some(channel) if kept.is_some() => Some(channel.last_queue.clone()),
             _ => None,
         };
-        let content = &content.moved(kept.is_some());
+        let content = &match kept {
+            Some(kept) if kept.is_migration => content.migrated(),
+            _ => content.moved(kept.is_some()),
+        };
         let headers = content.routing_properties.headers;
         let options = PublishOptions {
             number: channel

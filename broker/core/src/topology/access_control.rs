@@ -179,7 +179,7 @@ impl Topology {
     ///
     /// # Errors
     /// 530 if the virtual host does not exist, if the user has no permission in it, or if a
-    /// connection limit is reached.
+    /// connection limit is reached. 320 if a migration has closed the virtual host.
     pub fn may_open(
         &self,
         identity: &Identity,
@@ -193,6 +193,10 @@ impl Topology {
             Err(missing) if self.has_predeclared_vhost() => return permitted.and(Err(missing)),
             Err(missing) => return Err(missing),
         };
+        if identity.is_migration() {
+            return Ok(found);
+        }
+        self.check_not_closed(vhost)?;
         let user = identity.name();
         let vhost_limits = found.record().limits;
         let max_connections = vhost_limits

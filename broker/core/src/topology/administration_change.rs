@@ -20,12 +20,14 @@
 //! | 20 | delete global parameter | name |
 //! | 22 | put shovel | vhost name · name · user name, empty for an administrator · definition text |
 //! | 23 | delete shovel | vhost name · name |
-//! | 24 | set migration | settings text, empty to end the migration |
+//! | 24 | delete migration | text, which is ignored: earlier releases stored a gradual migration in it |
+//! | 26 | put migration | state text · stage u8 · u32 count of vhost names · the names |
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::change::{ChangeError, Reader, kind, put_arguments, put_name};
+use super::migration::{MigrationRecord, MigrationStage};
 use super::pattern::{Pattern, PatternError};
 use super::permission_records::{PermissionsRecord, TopicPermissionsRecord};
 use super::policy::{ApplyTo, Policy};
@@ -91,11 +93,8 @@ pub enum AdministrationChange {
         /// Name of the shovel.
         name: Arc<str>,
     },
-    /// Begins or ends the migration from another broker.
-    SetMigration {
-        /// See [`super::Administration::SetMigration`].
-        settings: Option<SecretJson>,
-    },
+    /// Stores the migration from another broker, or removes it.
+    SetMigration(Option<Arc<MigrationRecord>>),
     /// Creates or changes a global parameter.
     PutGlobalParameter {
         /// Name of the parameter.
@@ -158,9 +157,10 @@ impl AdministrationChange {
             Self::DeleteShovel { vhost, name } => {
                 put_names(kind::DELETE_SHOVEL, [vhost, name], out)
             }
-            Self::SetMigration { settings } => {
-                out.push(kind::SET_MIGRATION);
-                put_text(settings.as_ref().map_or("", |settings| &settings.0), out);
+            Self::SetMigration(Some(record)) => encode_migration(record, out),
+            Self::SetMigration(None) => {
+                out.push(kind::DELETE_MIGRATION);
+                put_text("", out);
             }
             Self::PutGlobalParameter { name, value } => {
                 put_names(kind::PUT_GLOBAL_PARAMETER, [name], out);
@@ -225,11 +225,10 @@ impl AdministrationChange {
                 vhost: reader.name()?,
                 name: reader.name()?,
             },
-            kind::SET_MIGRATION => {
-                let settings = Some(reader.text()?).filter(|text| !text.is_empty());
-                Self::SetMigration {
-                    settings: settings.map(|text| SecretJson(Arc::from(text))),
-                }
+            kind::PUT_MIGRATION => Self::SetMigration(Some(Arc::new(decode_migration(reader)?))),
+            kind::DELETE_MIGRATION => {
+                reader.text()?;
+                Self::SetMigration(None)
             }
             unknown => return Err(ChangeError::UnknownKind(unknown)),
         })
@@ -407,6 +406,30 @@ fn decode_policy(reader: &mut Reader<'_>) -> Result<Policy, ChangeError> {
         },
         priority: i64::from_le_bytes(reader.array()?),
         definition: reader.arguments()?,
+    })
+}
+
+fn encode_migration(record: &MigrationRecord, out: &mut Vec<u8>) {
+    out.push(kind::PUT_MIGRATION);
+    put_text(&record.state.0, out);
+    out.push(record.stage as u8);
+    out.extend_from_slice(&(record.vhosts.len() as u32).to_le_bytes());
+    record.vhosts.iter().for_each(|name| put_name(out, name));
+}
+
+fn decode_migration(reader: &mut Reader<'_>) -> Result<MigrationRecord, ChangeError> {
+    let state = SecretJson(Arc::from(reader.text()?));
+    let code = reader.u8()?;
+    let stage = *MigrationStage::ALL
+        .get(usize::from(code))
+        .ok_or(ChangeError::UnknownCode(code))?;
+    let count = reader.u32()?;
+    Ok(MigrationRecord {
+        state,
+        stage,
+        vhosts: (0..count)
+            .map(|_| reader.name())
+            .collect::<Result<_, _>>()?,
     })
 }
 

@@ -125,8 +125,9 @@ pub(super) mod kind {
     pub(in crate::topology) const CREATE_AUTO_DELETE_QUEUE: u8 = 21;
     pub(in crate::topology) const PUT_SHOVEL: u8 = 22;
     pub(in crate::topology) const DELETE_SHOVEL: u8 = 23;
-    pub(in crate::topology) const SET_MIGRATION: u8 = 24;
+    pub(in crate::topology) const DELETE_MIGRATION: u8 = 24;
     pub(in crate::topology) const RENAME_QUEUE: u8 = 25;
+    pub(in crate::topology) const PUT_MIGRATION: u8 = 26;
 }
 
 // The destinations of a binding.

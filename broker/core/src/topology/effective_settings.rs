@@ -51,6 +51,9 @@ impl Topology {
             settings.overflow = Overflow::RejectPublish;
         }
         resolve_dependencies(&mut settings);
+        if let Some(stage) = self.migration_stage(&queue.vhost) {
+            stage.suspend(&mut settings);
+        }
         settings
     }
 

@@ -36,6 +36,7 @@ mod request;
 // Stored objects, and their changes in the log.
 mod administration_change;
 mod change;
+mod migration;
 mod records;
 mod shovel;
 mod snapshot;
@@ -80,6 +81,7 @@ pub use administration::{Administration, PolicyDeclaration};
 pub use administration_change::AdministrationChange;
 pub use arguments::exchange::EXCHANGE_ARGUMENTS;
 pub use change::{Change, ChangeError};
+pub use migration::{MigrationRecord, MigrationStage};
 pub use pattern::{Pattern, PatternError};
 pub use permission_records::{Permission, PermissionsRecord, TopicPermissionsRecord};
 pub use policy::{ApplyTo, EffectivePolicy, Policy};
@@ -129,8 +131,7 @@ pub struct Topology {
     paused: Arc<RedBlackTreeSetSync<QueueId>>,
     /// JSON values by name.
     global_parameters: RedBlackTreeMapSync<Arc<str>, Arc<str>>,
-    /// Settings of the migration from another broker.
-    migration: Option<SecretJson>,
+    migration: Option<Arc<MigrationRecord>>,
     /// Number of queues in each shard, from shard 1 on.
     loads: VectorSync<u32>,
     next_logged_id: u32,
@@ -291,11 +292,6 @@ impl Topology {
         self.global_parameters.iter()
     }
 
-    /// Returns the settings of the migration from another broker. `None`: there is none.
-    pub fn migration(&self) -> Option<&SecretJson> {
-        self.migration.as_ref()
-    }
-
     /// Applies a change. Has no effect if a required object is missing, or if the object to create
     /// exists.
     pub fn apply(&mut self, change: &Change) {
@@ -398,9 +394,7 @@ impl Topology {
             AdministrationChange::DeleteShovel { vhost, name } => {
                 self.change_vhost(vhost, |vhost| vhost.delete_shovel(name));
             }
-            AdministrationChange::SetMigration { settings } => {
-                self.migration.clone_from(settings);
-            }
+            AdministrationChange::SetMigration(record) => self.migration.clone_from(record),
             AdministrationChange::PutGlobalParameter { name, value } => {
                 self.global_parameters
                     .insert_mut(Arc::clone(name), Arc::clone(value));

@@ -314,7 +314,7 @@ impl Topology {
             .collect()
     }
 
-    /// Returns the queues of all virtual hosts whose policies have changed since `before`. Each of them
+    /// Returns the queues of all virtual hosts whose policies or migration stage have changed since `before`. Each of them
     /// may have new settings, see [`Self::reconfigured_queue`].
     pub fn queues_with_changed_policies(&self, before: &Self) -> Vec<QueueId> {
         self.vhosts()
@@ -322,6 +322,7 @@ impl Topology {
                 before
                     .vhost(vhost.name())
                     .is_some_and(|earlier| !earlier.policies.is_same(&vhost.policies))
+                    || before.migration_stage(vhost.name()) != self.migration_stage(vhost.name())
             })
             .flat_map(Vhost::queues)
             .map(|queue| queue.id)

@@ -1,4 +1,4 @@
-//! Dynamic shovels, which move messages between brokers, and the migration from another broker, which moves all queues.
+//! Dynamic shovels, which move messages between brokers.
 //!
 //! The topology only stores their settings, which the broker has checked before. The definition of a shovel is the JSON value of
 //! RabbitMQ's runtime parameter.

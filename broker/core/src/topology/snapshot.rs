@@ -80,10 +80,10 @@ impl Topology {
             let value = Arc::clone(value);
             AdministrationChange::PutGlobalParameter { name, value }
         });
-        let migration = self.migration.clone().map(|settings| {
-            let settings = Some(settings);
-            AdministrationChange::SetMigration { settings }
-        });
+        let migration = self
+            .migration
+            .clone()
+            .map(|record| AdministrationChange::SetMigration(Some(record)));
         gone.into_iter()
             .chain(vhosts)
             .chain(policies)

@@ -18,6 +18,8 @@ use crate::limits::TOKEN_SCOPES;
 /// A token user with the permissions from the token. The topology does not store them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenIdentity {
+    /// The node has made the identity for its migration. No issuer can set this.
+    pub(super) is_migration: bool,
     name: Arc<str>,
     tags: Vec<Arc<str>>,
     permissions: Vec<ScopePermission>,
@@ -72,10 +74,20 @@ impl TokenIdentity {
             }
         }
         Ok(Self {
+            is_migration: false,
             name: Arc::from(name),
             tags,
             permissions,
         })
+    }
+
+    /// Returns an identity that may open the closed virtual hosts of a migration, whatever their connection limits.
+    #[must_use]
+    pub fn for_migration(self) -> Self {
+        Self {
+            is_migration: true,
+            ..self
+        }
     }
 
     /// Returns the user name from the token.

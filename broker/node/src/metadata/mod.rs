@@ -19,7 +19,8 @@ use warren_core::limits::QUEUES_DELETED_AT_ONCE;
 use warren_core::queue::{DeleteConditions, DeleteError, Deleted, ShardInput, ShardSummary};
 use warren_core::session::{MetadataAnswer, MetadataRequest};
 use warren_core::topology::{
-    AdministrationChange, Change, Identity, Outcome, Prepared, QueueRecord, Request, Topology,
+    Action, Administration, AdministrationChange, Change, Identity, Outcome, Prepared, QueueRecord,
+    Request, Topology,
 };
 use warren_core::{Exception, QueueId, ShardId};
 
@@ -237,7 +238,7 @@ impl MetadataTask {
                 pending.flush_rounds = 0;
                 self.pending_deletions.repeat(pending);
             }
-            Progress::Answered(answer) if changes_policies(&pending.request) => {
+            Progress::Answered(answer) if changes_queue_settings(&pending.request) => {
                 batch.after_policies.push((pending.reply, answer));
             }
             Progress::Answered(answer) => batch.answers.push_back((pending.reply, answer)),
@@ -489,7 +490,7 @@ impl MetadataTask {
                     | AdministrationChange::DeletePermissions { .. }
                     | AdministrationChange::PutGlobalParameter { .. }
                     | AdministrationChange::DeleteGlobalParameter { .. }
-                    | AdministrationChange::SetMigration { .. },
+                    | AdministrationChange::SetMigration(_),
                 ) => batch.changes_shovels = true,
                 Change::CreateQueue(queue) => {
                     self.metrics.add(&Traffic {
@@ -679,9 +680,13 @@ fn is_partial(answer: &MetadataResult) -> bool {
     )
 }
 
-/// Returns whether a request may change policies.
-fn changes_policies(request: &MetadataRequest) -> bool {
-    matches!(request, MetadataRequest::Topology(request) if request.action.changes_policies())
+/// Returns whether a request may change the settings of all queues in a virtual host.
+fn changes_queue_settings(request: &MetadataRequest) -> bool {
+    let MetadataRequest::Topology(Request { action, .. }) = request else {
+        return false;
+    };
+    action.changes_policies()
+        || matches!(action, Action::Administer(Administration::SetMigration(_)))
 }
 
 /// Returns RabbitMQ's error for a `queue.delete` whose condition is not met.

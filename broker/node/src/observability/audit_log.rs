@@ -274,14 +274,8 @@ fn describe_administration(change: &AdministrationChange) -> Option<ChangeDescri
         AdministrationChange::DeleteShovel { vhost, name } => {
             ("shovel.delete", &**vhost, name.to_string())
         }
-        AdministrationChange::SetMigration { settings } => {
-            let action = if settings.is_some() {
-                "migration.begin"
-            } else {
-                "migration.end"
-            };
-            (action, "", String::new())
-        }
+        AdministrationChange::SetMigration(Some(_)) => ("migration.put", "", String::new()),
+        AdministrationChange::SetMigration(None) => ("migration.delete", "", String::new()),
         AdministrationChange::PutGlobalParameter { name, .. } => {
             ("global_parameter.put", "", name.to_string())
         }

@@ -62,6 +62,8 @@ pub enum ProblemKind {
     RestoreFailed,
     /// A shovel has been unable to move messages for some time.
     ShovelFailed,
+    /// A migration has been unable to complete its step for some time.
+    MigrationFailed,
     /// The definitions file is not loaded, or only in part.
     DefinitionsIncomplete,
     /// The server certificate, a revocation list or the last CA for clients has expired.
@@ -73,7 +75,7 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    const ALL: [Self; 26] = [
+    const ALL: [Self; 27] = [
         Self::RepairFailed,
         Self::FilesMissing,
         Self::SecondCluster,
@@ -96,6 +98,7 @@ impl ProblemKind {
         Self::BackupDiffers,
         Self::RestoreFailed,
         Self::ShovelFailed,
+        Self::MigrationFailed,
         Self::DefinitionsIncomplete,
         Self::TlsExpired,
         Self::TlsReloadFailed,
@@ -142,6 +145,7 @@ impl ProblemKind {
             Self::BackupDiffers => "backup_differs",
             Self::RestoreFailed => "restore_failed",
             Self::ShovelFailed => "shovel_failed",
+            Self::MigrationFailed => "migration_failed",
             Self::DefinitionsIncomplete => "definitions_incomplete",
             Self::TlsExpired => "tls_expired",
             Self::TlsReloadFailed => "tls_reload_failed",

@@ -18,6 +18,7 @@ use tracing::{debug, info, warn};
 use crate::api::names::QueueRef;
 use crate::api::{MessageQueue, MessageQueueStatus};
 use crate::broker_api::BrokerApi;
+use crate::message_queue::aliases;
 use crate::message_queue::apply::{ApplyError, Changes, Writer, write_error, write_status};
 use crate::message_queue::auth::issuer_ca;
 use crate::message_queue::context::{Context, consumer_statuses};
@@ -143,9 +144,14 @@ async fn apply_valid(
     } else {
         Box::pin(apply(context, &plan, observed)).await
     };
+    let report = context.declarations.migration(&observed.queue);
+    let phase = status::migration_status(&observed.queue, report.as_ref()).and_then(|it| it.phase);
+    let aliases = Box::pin(aliases::apply(&context.client, &plan, phase)).await;
+    result.aliases_due_in = aliases.due_in;
     result.omission = result
         .omission
         .or(kept_replicas)
+        .or(aliases.problem)
         .or_else(|| pending_load_balancer(observed.objects.client_service.as_ref()?));
     result
 }
@@ -360,9 +366,10 @@ async fn apply_objects(
         desired.service_account = Some(account.clone());
     }
     // Pods of the previous template could not start without these objects, so they stay until now.
-    let leftovers = context
+    let mut leftovers = context
         .watches
         .leftovers(&plan.owner.uid, &plan.queue.namespace, &desired);
+    leftovers.retain(|it| it.kind() != "Service" || !plan.spec.service.aliases.contains(&it.name));
     writer
         .prune(&leftovers)
         .await
@@ -564,6 +571,7 @@ async fn conclude(
             .chain(shrinking)
             .chain(election)
             .chain(password)
+            .chain(result.aliases_due_in)
             .min(),
     })
 }
@@ -718,6 +726,8 @@ struct ApplyResult {
     /// Reason why an optional object is not applied.
     omission: Option<Problem>,
     failure: Option<ReconcileError>,
+    /// Time until the next check of the aliases.
+    aliases_due_in: Option<Duration>,
 }
 
 impl ApplyResult {
@@ -751,6 +761,7 @@ impl ApplyResult {
             problem: None,
             omission: None,
             failure: None,
+            aliases_due_in: None,
         }
     }
 

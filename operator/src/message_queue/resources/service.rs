@@ -100,7 +100,7 @@ impl OwnedResource for NodesService {
 }
 
 /// The ports for clients: AMQP, and AMQP without TLS if an application needs it.
-pub(super) fn client_ports(plan: &Plan) -> Vec<ServicePort> {
+pub(crate) fn client_ports(plan: &Plan) -> Vec<ServicePort> {
     let plain = plan.has_plain_port().then(|| port("amqp", AMQP_PORT));
     std::iter::once(amqp_port(plan)).chain(plain).collect()
 }

@@ -3,15 +3,23 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use super::{CUT_OVER, Problem, Reason, StatusInput};
-use crate::api::{MigrationState, MigrationStatus};
+use crate::api::{MessageQueue, MigrationPhase, MigrationState, MigrationStatus};
+use crate::declarations::migration::MigrationReport;
 
 /// Progress of the migration. The last one stays while the broker does not respond.
-pub(super) fn status(input: &StatusInput<'_>) -> Option<MigrationStatus> {
-    input.queue.spec.migrate_from.as_ref()?;
-    match &input.migration {
-        Some(report) => Some(report.status.clone()),
-        None => input.queue.status.as_ref()?.migration.clone(),
+pub(crate) fn migration_status(
+    queue: &MessageQueue,
+    report: Option<&MigrationReport>,
+) -> Option<MigrationStatus> {
+    if let Some(report) = report {
+        return Some(report.status.clone());
     }
+    queue.spec.migrate_from.as_ref()?;
+    queue.status.as_ref()?.migration.clone()
+}
+
+pub(super) fn status(input: &StatusInput<'_>) -> Option<MigrationStatus> {
+    migration_status(input.queue, input.migration.as_ref())
 }
 
 /// The reason why the migration does not move some or all messages.
@@ -23,7 +31,7 @@ fn failed_move(input: &StatusInput<'_>) -> Option<Problem> {
     let queues = status(input)?.queues;
     let failed = queues
         .into_iter()
-        .find(|it| it.state == MigrationState::Failed)?;
+        .find(|it| matches!(it.state, MigrationState::Failed | MigrationState::SetAside))?;
     Some(Problem {
         reason: Reason::MoveFailed,
         message: format!(
@@ -39,24 +47,34 @@ fn unusable_source(input: &StatusInput<'_>) -> Option<Problem> {
     let condition = condition(input).filter(|it| Reason::SourceUnusable.is_in(it))?;
     Some(Problem {
         reason: Reason::SourceUnusable,
-        message: format!("the migration moves no messages: {}", condition.message),
+        message: format!("the migration does not advance: {}", condition.message),
     })
 }
 
 /// The condition, or `None` without a migration.
 pub(super) fn condition(input: &StatusInput<'_>) -> Option<Condition> {
-    input.queue.spec.migrate_from.as_ref()?;
     let Some(report) = &input.migration else {
+        input.queue.spec.migrate_from.as_ref()?;
         return input.previous_condition(CUT_OVER).cloned();
     };
     if let Some(problem) = &report.problem {
         return Some(input.condition(CUT_OVER, false, Reason::SourceUnusable, problem));
     }
-    if report.is_complete {
-        let message = "the source has neither messages nor clients. Remove spec.migrateFrom, and delete the source";
-        return Some(input.condition(CUT_OVER, true, Reason::Complete, message));
-    }
-    let message = "the source still has messages or clients: see status.migration";
+    let message = match report.status.phase {
+        Some(MigrationPhase::Switched) if report.is_complete => {
+            let message =
+                "this broker serves, and the source is empty. Set spec.migrateFrom.step to Finish";
+            return Some(input.condition(CUT_OVER, true, Reason::Complete, message));
+        }
+        Some(MigrationPhase::Finished) => {
+            let message = "the migration is finished. Remove spec.migrateFrom";
+            return Some(input.condition(CUT_OVER, true, Reason::Complete, message));
+        }
+        Some(MigrationPhase::Planned | MigrationPhase::Prepared | MigrationPhase::Undone) => {
+            "the source serves; see status.migration"
+        }
+        _ => "messages or clients have not moved yet; see status.migration",
+    };
     Some(input.condition(CUT_OVER, false, Reason::Migrating, message))
 }
 
@@ -66,8 +84,7 @@ mod tests {
 
     use super::super::{DEGRADED, compute, find};
     use super::*;
-    use crate::api::{MessageQueue, MessageQueueSpec};
-    use crate::declarations::migration::MigrationReport;
+    use crate::api::MessageQueueSpec;
 
     #[test]
     fn queue_that_cannot_move_degrades_the_message_queue() {
@@ -90,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn condition_is_true_after_the_last_application_has_left_the_source() {
+    fn condition_is_true_only_after_a_complete_switch() {
         let spec = json!({"migrateFrom": {"managementSecretRef": {"name": "old"}}});
         let mut queue = MessageQueue::new("hello", serde_json::from_value(spec).unwrap());
         let reason = |queue: &MessageQueue, report: Option<MigrationReport>| {
@@ -103,9 +120,13 @@ mod tests {
         };
         let expected = |status: &str, reason: &str| Some((status.to_owned(), reason.to_owned()));
         let running = MigrationReport::default();
-        let complete = MigrationReport {
+        let complete = |phase| MigrationReport {
+            status: MigrationStatus {
+                phase: Some(phase),
+                ..MigrationStatus::default()
+            },
             is_complete: true,
-            ..running.clone()
+            problem: None,
         };
         let failed = MigrationReport {
             problem: Some("it does not respond".into()),
@@ -125,8 +146,19 @@ mod tests {
             ..StatusInput::of(&queue)
         };
         assert!(problem(&input).is_some_and(|it| it.message.ends_with("it does not respond")));
-        assert_eq!(reason(&queue, Some(complete)), expected("True", "Complete"));
+        assert_eq!(
+            reason(&queue, Some(complete(MigrationPhase::Switched))),
+            expected("True", "Complete")
+        );
+        assert_eq!(
+            reason(&queue, Some(complete(MigrationPhase::Undone))),
+            expected("False", "Migrating")
+        );
         queue.spec = MessageQueueSpec::default();
-        assert_eq!(reason(&queue, Some(running)), None);
+        assert_eq!(
+            reason(&queue, Some(running)),
+            expected("False", "Migrating")
+        );
+        assert_eq!(reason(&queue, None), None);
     }
 }

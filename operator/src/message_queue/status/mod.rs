@@ -41,6 +41,7 @@ use crate::message_queue::tls::cert_manager::Issuance;
 use crate::message_queue::upgrade::RESTART_ANNOTATION;
 use crate::message_queue::validate::PlannedTls;
 use crate::message_queue::volumes::expansion::{VolumeExpansion, is_bound, requested_size};
+pub(crate) use migration::migration_status;
 use progress::Progress;
 pub(crate) use reason::Reason;
 

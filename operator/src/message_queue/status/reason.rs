@@ -158,14 +158,16 @@ pub(crate) enum Reason {
     PromotedWithLoss,
     /// The broker refuses clients, so that a standby can take over.
     Demoted,
-    /// The source of a migration has messages or clients.
+    /// The switch of a migration is not complete.
     Migrating,
     /// The source of a migration has neither messages nor clients.
     Complete,
-    /// The source of a migration cannot be read.
+    /// A step of a migration is refused, or cannot use the source.
     SourceUnusable,
     /// A migration cannot move the messages of a queue.
     MoveFailed,
+    /// A Service in `spec.service.aliases` does not lead to the brokers, or will not after a switch.
+    AliasUnusable,
 
     // Users, topology and consumers.
     /// The broker matches the declarations.

@@ -18,7 +18,7 @@ use warren_testkit::third_party::suite::put;
 use warren_testkit::third_party::{go, nodejs};
 use warren_testkit::{HANG, wait_until};
 
-use super::check_numbers;
+use super::steps::check_numbers;
 
 /// The languages, which are also the names of their queues, with the types of these.
 pub(super) const LANGUAGES: [(&str, &str); 3] =
@@ -34,13 +34,10 @@ pub(super) struct Programs {
 
 impl Programs {
     /// Starts both programs of a language, and waits for the first message.
-    pub(super) fn start(
-        language: &'static str,
-        [publish_at, consume_at]: [SocketAddr; 2],
-    ) -> Result<Self> {
+    pub(super) fn start(language: &'static str, address: SocketAddr) -> Result<Self> {
         let directory = TempDir::new()?;
         let program = install(language, directory.path())?;
-        let start = |role: &str, address: SocketAddr| {
+        let start = |role: &str| {
             let mut command = Command::new(&program[0]);
             let uri = format!("amqp://guest:guest@{address}/%2f");
             command.args(&program[1..]).args([role, &uri, language]);
@@ -52,8 +49,8 @@ impl Programs {
         };
         let programs = Self {
             queue: language,
-            publisher: start("publish", publish_at)?,
-            consumer: start("consume", consume_at)?,
+            publisher: start("publish")?,
+            consumer: start("consume")?,
             directory,
         };
         programs.wait_for_progress()?;

@@ -1,4 +1,4 @@
-//! Messages per second through one shovel.
+//! Messages per second through one shovel and in a migration, and the pause of a switch.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -8,7 +8,8 @@ use serde_json::json;
 use warren_testkit::services::rabbitmq::{Chroot, Server};
 use warren_testkit::{Broker, Connection, DataDirectory, HANG, wait_until};
 
-use super::fill_queue;
+use super::steps::{Addresses, MIGRATION, fill_queue, step};
+use super::with_each_source;
 
 const MESSAGES: u64 = 500_000;
 
@@ -20,6 +21,51 @@ fn measure_one_shovel() -> Result<()> {
     let rabbitmq = Server::start(&Chroot::of_rabbitmq()?, "")?;
     measure("RabbitMQ", rabbitmq.address, "classic")?;
     measure("RabbitMQ", rabbitmq.address, "quorum")
+}
+
+#[test]
+#[ignore = "a measurement; set WARREN_BROKER to an optimised binary"]
+fn measure_switch() -> Result<()> {
+    for (kind, messages) in [
+        ("quorum", 1_000),
+        ("classic", 1_000_000),
+        ("quorum", 1_000_000),
+    ] {
+        eprintln!("{messages} messages in a {kind} queue, from Warren and from each RabbitMQ:");
+        let directory = DataDirectory::new()?;
+        measure_pause(Addresses::of(&Broker::start(&directory)?), kind, messages)?;
+        with_each_source(|old| measure_pause(old, kind, messages))?;
+    }
+    Ok(())
+}
+
+/// Prints the time from the start of a switch until the new broker admits clients.
+fn measure_pause(old: Addresses, kind: &str, messages: u64) -> Result<()> {
+    fill_queue(
+        old.amqp,
+        kind,
+        (kind, "x-max-length", 1 << 30),
+        (messages, 1024),
+    )?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
+    old.prepare(&broker)?;
+    broker.put(
+        MIGRATION,
+        &json!({"step": "switch", "max_pause_seconds": 3_600}),
+    )?;
+    let begin = Instant::now();
+    let mut memory = 0;
+    wait_until(10 * HANG, || {
+        memory = memory.max(broker.resident_bytes()? >> 20);
+        Ok(broker.has_logged("Switched"))
+    })?;
+    let pause = begin.elapsed();
+    eprintln!(
+        "  {pause:.1?}, {:.0} messages/s, at most {memory} MiB",
+        messages as f64 / pause.as_secs_f64()
+    );
+    step(&broker, "finish")
 }
 
 /// Compares a shovel with a consumer that only acknowledges. Both take persistent messages of 1 KiB from a queue.

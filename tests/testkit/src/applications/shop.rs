@@ -1,14 +1,15 @@
 //! Builds the example shop of `deploy/shop`, for this machine or as an image.
 
+use std::io::BufRead;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use warren_images::{Configuration, Image};
 
 use crate::applications::debian::unpack_packages;
 use crate::cache::{Lock, cache_directory};
-use crate::command::output_of;
+use crate::command::{output_of, tail};
 use crate::machine::packages::install_missing;
 use crate::release::workspace;
 
@@ -89,4 +90,31 @@ fn install_requirements(python: &Path, shop: &Path) -> Command {
     pip.args(["-m", "pip", "install", "--quiet", "--requirement"])
         .arg(shop.join("requirements.txt"));
     pip
+}
+
+/// Reads the progress of `run.py` until all parts work. `run.py` exits if they hang.
+///
+/// # Errors
+/// The shop has ended.
+pub fn wait_until_open(progress: &mut impl BufRead) -> Result<()> {
+    let mut text = String::new();
+    while !text.contains("The shop is open") {
+        if progress.read_line(&mut text)? == 0 {
+            bail!("the shop did not open:\n{text}");
+        }
+    }
+    Ok(())
+}
+
+/// Returns the end of each log in `directory`.
+pub fn last_lines(directory: &Path) -> String {
+    let mut text = String::new();
+    let Ok(logs) = std::fs::read_dir(directory) else {
+        return text;
+    };
+    for log in logs.flatten() {
+        let path = log.path();
+        text += &format!("{}:{}\n", path.display(), tail(&path));
+    }
+    text
 }

@@ -1,11 +1,13 @@
-//! Other software beside a broker: RabbitMQ, an S3 server, an OAuth identity provider and a browser.
+//! Other software beside a broker: RabbitMQ, an S3 server, an OAuth identity provider, a browser and a TCP proxy.
 
 mod browser;
 mod identity_provider;
 pub mod rabbitmq;
 mod s3;
 pub mod seaweedfs;
+mod switch;
 
 pub use browser::{Browser, Screen};
 pub use identity_provider::{AUDIENCE, IdentityProvider, Key};
 pub use s3::{S3Fault, S3Proxy};
+pub use switch::Switch;

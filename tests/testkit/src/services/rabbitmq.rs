@@ -303,16 +303,16 @@ impl Server {
         Ok(server)
     }
 
-    /// Stops the server with SIGTERM, and starts it again with its data and addresses.
+    /// Kills the server, and starts it again with its data and addresses.
     ///
     /// # Errors
     /// RabbitMQ does not stop, or as for [`Self::start`].
-    pub fn restart(&mut self) -> Result<()> {
+    pub fn kill_and_restart(&mut self) -> Result<()> {
         let id = self.process.id();
         // `unshare` does not pass signals on.
         let child = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children"))?;
         let child = Pid::from_raw(child.trim().parse()?).context("RabbitMQ has a process")?;
-        kill_process(child, Signal::TERM).context("stop RabbitMQ")?;
+        kill_process(child, Signal::KILL).context("stop RabbitMQ")?;
         wait_until(HANG, || Ok(self.process.try_wait()?.is_some()))
             .context("RabbitMQ does not stop")?;
         self.process = self.command.spawn().context("start RabbitMQ")?;

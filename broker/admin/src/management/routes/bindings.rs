@@ -18,8 +18,8 @@ use warren_core::topology::{
 };
 
 use super::{exchanges, queues};
+use crate::json::tables::of_table;
 use crate::json::{arguments, fields};
-use crate::management::json::of_table;
 use crate::management::request::ApiRequest;
 use crate::management::response::{ApiError, ApiResponse, ApiResult};
 use crate::management::route_types::Handler::{Async, Sync};

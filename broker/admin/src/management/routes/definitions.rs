@@ -15,9 +15,9 @@ use super::{
 };
 use crate::cluster_name::cluster_name;
 use crate::definitions::{self, Definition, Skipped};
+use crate::json::tables::of_table;
 use crate::limits::{DEFINITIONS_BYTES, IMPORT_TIMEOUT};
 use crate::management::form::uploaded_file;
-use crate::management::json::of_table;
 use crate::management::request::ApiRequest;
 use crate::management::response::{ApiError, ApiResponse, ApiResult};
 use crate::management::route_types::Handler::{Async, Sync};
@@ -202,15 +202,14 @@ async fn import(mut request: ApiRequest) -> ApiResult {
     let body = request.body.clone();
     let content_type = request.content_type.clone();
     let read = move || uploaded_file(&content_type, &body);
-    let skipped = apply(&mut request, read, |_| true).await?;
+    let skipped = apply(&mut request, read).await?;
     report(&skipped)
 }
 
-/// Applies the definitions that `is_wanted` selects from a document, and returns the entries that are skipped.
-pub(super) async fn apply(
+/// Applies the definitions of a document, and returns the entries that are skipped.
+async fn apply(
     request: &mut ApiRequest,
     document: impl FnOnce() -> Result<Bytes, ApiError> + Send + 'static,
-    is_wanted: fn(&Definition) -> bool,
 ) -> Result<Vec<Skipped>, ApiError> {
     let vhost = match request.path.is_empty() {
         true => None,
@@ -227,8 +226,7 @@ pub(super) async fn apply(
             Err(unusable) => Err(ApiError::bad_request(unusable.to_string())),
         }
     });
-    let mut definitions = definitions.await.map_err(|_| ApiError::stopping())??;
-    definitions.list.retain(is_wanted);
+    let definitions = definitions.await.map_err(|_| ApiError::stopping())??;
     if definitions.list.iter().any(Definition::concerns_user) {
         request.store_built_in_user().await?;
     }

@@ -7,8 +7,8 @@ use serde_json::{Value as Json, json};
 use warren_core::topology::{Administration, Policy, PolicyDeclaration, Vhost, policy_key_applies};
 
 use crate::definitions;
+use crate::json::tables::of_table;
 use crate::json::{arguments, fields};
-use crate::management::json::of_table;
 use crate::management::request::ApiRequest;
 use crate::management::response::{ApiError, ApiResponse, ApiResult};
 use crate::management::route_types::Handler::{Async, Sync};

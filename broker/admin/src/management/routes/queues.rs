@@ -19,9 +19,9 @@ use warren_node::statistics::ConsumerReport;
 use warren_platform::blocking;
 
 use super::warren::{dead_letters, diagnosed_queues};
+use crate::json::tables::{of_table, of_value};
 use crate::json::{arguments, fields};
 use crate::limits::LIST_PART;
-use crate::management::json::{of_table, of_value};
 use crate::management::listing::{Columns, Listing};
 use crate::management::request::ApiRequest;
 use crate::management::response::{ApiError, ApiResponse, ApiResult};

@@ -14,8 +14,8 @@ use warren_platform::wall_clock::wall_clock_ms;
 
 use crate::definitions::{self, count_limit};
 use crate::json::fields;
+use crate::json::tables::texts;
 use crate::limits::PREVIOUS_PASSWORD_SECONDS;
-use crate::management::json::texts;
 use crate::management::request::ApiRequest;
 use crate::management::response::{ApiError, ApiResponse, ApiResult};
 use crate::management::route_types::Handler::{Async, Sync};

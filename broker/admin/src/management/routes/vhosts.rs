@@ -13,7 +13,7 @@ use warren_node::statistics::QueueNames;
 
 use super::overview;
 use crate::json::fields;
-use crate::management::json::texts;
+use crate::json::tables::texts;
 use crate::management::request::ApiRequest;
 use crate::management::response::{ApiError, ApiResponse, ApiResult};
 use crate::management::route_types::Handler::{Async, Sync};

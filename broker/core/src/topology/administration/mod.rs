@@ -18,6 +18,7 @@ use super::access_control::{Resource, Verb};
 use super::administration_change::AdministrationChange;
 use super::arguments::{self, precondition};
 use super::change::Change;
+use super::migration::MigrationRecord;
 use super::pattern::{Pattern, PatternError};
 use super::policy::{ApplyTo, Policy};
 use super::policy_keys;
@@ -161,11 +162,8 @@ pub enum Administration {
         /// Delete the shovel only if it has these settings. `None`: with any settings.
         definition: Option<SecretJson>,
     },
-    /// Begins to move the queues of another broker to this one, or ends that. Independent of the virtual host.
-    SetMigration {
-        /// Address and login of the other broker. `None` ends the migration.
-        settings: Option<SecretJson>,
-    },
+    /// Stores the migration from another broker, or removes it. Independent of the virtual host.
+    SetMigration(Option<Arc<MigrationRecord>>),
     /// Pauses or resumes deliveries from a queue. A paused queue still accepts messages.
     PauseQueue {
         /// Name of the queue.
@@ -232,7 +230,7 @@ impl Administration {
             | Self::PauseQueue { .. } => Resource::Policy,
             Self::PutGlobalParameter { .. }
             | Self::DeleteGlobalParameter { .. }
-            | Self::SetMigration { .. } => Resource::OperatorPolicy,
+            | Self::SetMigration(_) => Resource::OperatorPolicy,
         }
     }
 }
@@ -350,9 +348,12 @@ impl Topology {
                 }
                 AdministrationChange::DeleteShovel { vhost, name }
             }
-            Administration::SetMigration { settings } => AdministrationChange::SetMigration {
-                settings: settings.clone(),
-            },
+            Administration::SetMigration(record) => {
+                for vhost in record.iter().flat_map(|record| &record.vhosts) {
+                    check_name("vhost", vhost)?;
+                }
+                AdministrationChange::SetMigration(record.clone())
+            }
             Administration::PauseQueue { name, paused } => {
                 return self.pause_queue(self.vhost_of(request)?, name, *paused);
             }
@@ -429,7 +430,7 @@ impl Topology {
             AdministrationChange::DeleteShovel { vhost, name } => self
                 .vhost(vhost)
                 .is_none_or(|vhost| vhost.shovel(name).is_none()),
-            AdministrationChange::SetMigration { settings } => self.migration == *settings,
+            AdministrationChange::SetMigration(record) => self.migration == *record,
             AdministrationChange::PutGlobalParameter { name, value } => {
                 self.global_parameters.get(name) == Some(value)
             }

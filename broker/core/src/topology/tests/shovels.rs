@@ -48,16 +48,19 @@ fn shovels_survive_a_restart_and_end_with_their_virtual_host() {
 fn migration_survives_a_restart_until_it_ends() {
     let mut fixture = Fixture::new();
     let empty = fixture.topology.snapshot();
-    let settings = Some(SecretJson(Arc::from("{}")));
-    let set = |settings: &Option<SecretJson>| Administration::SetMigration {
-        settings: settings.clone(),
-    };
-    fixture.administer("/", set(&settings));
-    let mut restarted = Fixture::new();
-    let snapshot = fixture.topology.snapshot();
-    restarted.topology.replay(&snapshot).expect("it is valid");
-    assert_eq!(restarted.topology.migration(), settings.as_ref());
-    fixture.administer("/", set(&None));
+    for stage in MigrationStage::ALL {
+        let record = Arc::new(MigrationRecord {
+            state: SecretJson(Arc::from("{}")),
+            vhosts: ["/", "shop"].map(Arc::from).into(),
+            stage,
+        });
+        fixture.administer("/", Administration::SetMigration(Some(Arc::clone(&record))));
+        let mut restarted = Fixture::new();
+        let snapshot = fixture.topology.snapshot();
+        restarted.topology.replay(&snapshot).expect("it is valid");
+        assert_eq!(restarted.topology.migration(), Some(&*record));
+    }
+    fixture.administer("/", Administration::SetMigration(None));
     assert_eq!(fixture.topology.snapshot(), empty);
 }
 

@@ -3,7 +3,7 @@
 import { get, path, send } from './api.js';
 import { ask, field, notify } from './dialog.js';
 import { element } from './elements.js';
-import { count, counted } from './format.js';
+import { count } from './format.js';
 import { section, table } from './layout.js';
 
 const NONE = 'No shovel moves messages. A shovel takes them from a queue or exchange to another one, also of another broker.';
@@ -89,14 +89,18 @@ function add(refresh) {
   });
 }
 
-function migrationSection({ source, clients, problem, complete, queues }) {
-  const open = queues.filter(({ state }) => state !== 'drained');
-  const summary = complete
-    ? `All queues have moved from ${source}, and no client uses it any more. End the migration, and delete the old broker.`
-    : `${counted(clients, 'client')} still ${clients === 1 ? 'uses' : 'use'} ${source}. `
-      + `${counted(open.length, 'queue')} of ${count(queues.length)} ${open.length === 1 ? 'has' : 'have'} messages there.`;
+const SERVING = {
+  source: 'The source serves the clients.',
+  neither: 'Clients wait while the backlog moves.',
+  destination: 'This broker serves the clients.',
+};
+
+function migrationSection({ source, step, serving, problem, complete, warnings, queues }) {
+  const open = queues.filter(({ messages, reason }) => messages > 0 || reason);
   return section('Migration',
-    element('p', {}, problem ?? summary),
+    element('p', {}, `The step ${step} for ${source} is ${complete ? 'complete' : 'not complete'}. ${SERVING[serving]}`),
+    problem && element('p', {}, problem),
+    warnings.length > 0 && element('ul', {}, ...warnings.map((warning) => element('li', {}, warning))),
     open.length > 0 && table(['Queue', 'State', '#Messages'], open.map((queue) => [
       element('bdi', {}, queue.name), queue.reason ?? queue.state, count(queue.messages),
     ])));

@@ -1,15 +1,17 @@
 //! An address that leads to one broker or another, like the name of a Service.
 
-use std::io;
+use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 
 use anyhow::Result;
 
 /// A TCP proxy whose targets a test changes, and whose connections it cuts.
-pub(super) struct Switch {
-    pub(super) address: SocketAddr,
+pub struct Switch {
+    /// The address for clients.
+    pub address: SocketAddr,
     state: Arc<Mutex<State>>,
 }
 
@@ -18,10 +20,15 @@ struct State {
     /// New connections go to the first one that listens.
     targets: Vec<SocketAddr>,
     open: Vec<Weak<TcpStream>>,
+    forwarded_bytes: Arc<AtomicU64>,
 }
 
 impl Switch {
-    pub(super) fn new(target: SocketAddr) -> Result<Self> {
+    /// Opens a port that leads to `target`.
+    ///
+    /// # Errors
+    /// No port is free.
+    pub fn new(target: SocketAddr) -> Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let switch = Self {
             address: listener.local_addr()?,
@@ -41,13 +48,18 @@ impl Switch {
     }
 
     /// Ends all connections, and leads new ones to these addresses.
-    pub(super) fn lead_to(&self, targets: &[SocketAddr]) {
+    pub fn lead_to(&self, targets: &[SocketAddr]) {
         lock(&self.state).targets = targets.to_vec();
         self.cut();
     }
 
+    /// Returns the bytes that have passed in both directions.
+    pub fn forwarded_bytes(&self) -> u64 {
+        lock(&self.state).forwarded_bytes.load(Ordering::Relaxed)
+    }
+
     /// Ends all connections, with the data that is on its way.
-    pub(super) fn cut(&self) {
+    pub fn cut(&self) {
         for stream in lock(&self.state)
             .open
             .drain(..)
@@ -67,8 +79,14 @@ impl State {
         for (from, to) in [(Arc::clone(&client), Arc::clone(&server)), (server, client)] {
             to.set_nodelay(true).ok();
             self.open.push(Arc::downgrade(&from));
+            let forwarded = Arc::clone(&self.forwarded_bytes);
             thread::spawn(move || {
-                io::copy(&mut &*from, &mut &*to).ok();
+                let mut buffer = [0; 8 << 10];
+                while let Ok(length @ 1..) = (&*from).read(&mut buffer)
+                    && (&*to).write_all(&buffer[..length]).is_ok()
+                {
+                    forwarded.fetch_add(length as u64, Ordering::Relaxed);
+                }
                 to.shutdown(Shutdown::Both).ok();
             });
         }

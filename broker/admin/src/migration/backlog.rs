@@ -1,0 +1,399 @@
+//! The messages that are in the wrong broker. One pass counts them, and moves them for a few seconds.
+//!
+//! The lists of RabbitMQ's management API can be five seconds old, so a pass counts over AMQP.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::Result;
+use futures::future::join_all;
+use futures::{StreamExt, TryStreamExt, stream};
+use tokio::time::Instant;
+use warren_platform::sync::Mutex;
+
+use super::movers::{Brokers, Job, Link, Mover, Outcome, Side, StreamCopy, count, last_message};
+use super::run::Run;
+use super::snapshot::Snapshot;
+use super::source::SourceQueue;
+use super::state::{Phase, State};
+use super::status::{QueueState, QueueStatus};
+use crate::limits::{MIGRATION_MOVERS, MIGRATION_TIMEOUT};
+
+/// The start of the name of a queue with messages that the other broker refuses. See `State::set_aside_prefix`.
+pub(super) const SET_ASIDE_PREFIX: &str = "warren-set-aside.";
+
+/// Time after which the movers of a pass begin no further round.
+const MOVE_TIME: Duration = Duration::from_secs(4);
+
+/// Queues that one connection counts, at least.
+const COUNTED_TOGETHER: usize = 10;
+
+/// Messages from which a queue moves after the streams, which clients always wait for.
+const LONG_QUEUE: u64 = 10_000;
+
+/// Pause before the second attempt at a queue. Each further one waits twice as long.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Longest pause between attempts.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// The queues with messages for the other broker.
+#[derive(Default)]
+pub(super) struct Backlog {
+    pub(super) entries: Vec<Entry>,
+}
+
+/// A queue of a [`Backlog`].
+pub(super) struct Entry {
+    pub(super) job: Job,
+    /// The type of the queue.
+    kind: String,
+    /// The source drops a message that returns more often.
+    delivery_limit: Option<u32>,
+    /// The source deletes the queue when it is unused.
+    expires: bool,
+    /// The broker's own number of all messages, including those that it does not deliver now.
+    listed: u64,
+    consumers: u32,
+    /// The queue had ready messages when it was counted.
+    pub(super) had_messages: bool,
+    /// The reason why the messages do not move.
+    pub(super) failure: Option<String>,
+}
+
+/// The queues whose last attempt has failed, by broker, virtual host and name.
+pub(super) type Retries = BTreeMap<(Side, String, String), Retry>;
+
+/// The next attempt at a queue.
+pub(super) struct Retry {
+    /// `None`: after the next request of an administrator.
+    at: Option<Instant>,
+    /// Attempts in a row that have taken messages, and moved none.
+    attempts: u32,
+    reason: String,
+}
+
+impl Entry {
+    pub(super) fn new(queue: SourceQueue, from: Side, to: Side, state: &State) -> Self {
+        let is_stream = queue.kind == "stream";
+        let prefix = state.set_aside_prefix();
+        let destination = queue
+            .name
+            .strip_prefix(&prefix)
+            .unwrap_or(&queue.name)
+            .to_owned();
+        let next = state.switch.stream(&queue.vhost, &queue.name).at_source;
+        Self {
+            kind: queue.kind,
+            delivery_limit: None,
+            expires: false,
+            listed: if is_stream {
+                0
+            } else {
+                queue.messages.unwrap_or_default()
+            },
+            job: Job {
+                vhost: queue.vhost,
+                from,
+                queue: queue.name,
+                to,
+                set_aside: prefix + &destination,
+                destination,
+                messages: 0,
+                is_auto_delete: queue.auto_delete,
+                stream: is_stream.then_some(StreamCopy {
+                    id: 0,
+                    next,
+                    last: -1,
+                    own_from: i64::MAX,
+                }),
+            },
+            consumers: 0,
+            had_messages: false,
+            failure: None,
+        }
+    }
+
+    /// Returns whether the queue has messages that a mover can take now.
+    pub(super) fn is_due(&self) -> bool {
+        self.failure.is_none() && !self.job.is_done()
+    }
+
+    /// Returns whether the queue may have messages that clients wait for.
+    pub(super) fn is_incomplete(&self) -> bool {
+        !self.job.is_set_aside() && (self.failure.is_some() || !self.job.is_done())
+    }
+
+    fn key(&self) -> (Side, String, String) {
+        (
+            self.job.from,
+            self.job.vhost.clone(),
+            self.job.queue.clone(),
+        )
+    }
+
+    async fn count(&mut self, link: &mut Link<'_>) -> Result<()> {
+        let client = link.client().await?;
+        let job = &mut self.job;
+        let count = count(client, &job.queue).await?;
+        job.messages = count.ready;
+        if let Some(copy) = &mut job.stream {
+            if let Some(last) = last_message(client, &job.queue).await? {
+                copy.last = last.offset()?;
+            }
+            let offsets = u64::try_from(copy.last.saturating_add(1).saturating_sub(copy.next))
+                .unwrap_or_default();
+            job.messages = offsets.min(count.ready.max(1));
+        } else {
+            self.consumers = count.consumers;
+        }
+        self.had_messages = !job.is_done();
+        Ok(())
+    }
+
+    /// Records the result of a job, and the time of the next attempt.
+    fn record(&mut self, outcome: Outcome, retries: &mut Retries) {
+        let earlier = retries.remove(&self.key());
+        self.failure = match outcome.error {
+            Some(error) => Some(format!("{error:#}")),
+            None if self.job.is_set_aside() => outcome.refusal,
+            None => None,
+        };
+        let Some(reason) = &mut self.failure else {
+            return;
+        };
+        let mut attempts = earlier.map_or(0, |it| it.attempts);
+        if outcome.has_progressed && !self.job.is_set_aside() {
+            attempts = 0;
+        } else if outcome.has_consumed {
+            attempts += 1;
+        }
+        let pause = RETRY_PAUSE
+            .saturating_mul(2_u32.saturating_pow(attempts))
+            .min(RETRY_PAUSE_MAX);
+        let mut at = Some(Instant::now() + pause);
+        // Consumers may have used a part of the limit.
+        if self
+            .delivery_limit
+            .is_some_and(|limit| attempts >= (limit / 2).max(1))
+        {
+            *reason += ". Further attempts could reach the delivery limit of the queue; remove the cause, and repeat the step";
+            at = None;
+        }
+        let reason = reason.clone();
+        retries.insert(
+            self.key(),
+            Retry {
+                at,
+                attempts,
+                reason,
+            },
+        );
+    }
+
+    /// Returns the place of the queue in a pass. Queues that can expire come first, and long ones last.
+    fn rank(&self) -> (bool, bool, u64) {
+        let job = &self.job;
+        (
+            !self.expires,
+            job.messages >= LONG_QUEUE && job.stream.is_none(),
+            job.messages / LONG_QUEUE,
+        )
+    }
+
+    fn status(&self) -> QueueStatus {
+        let job = &self.job;
+        let (state, messages) = match &self.failure {
+            Some(_) if self.job.is_set_aside() => {
+                (QueueState::SetAside, job.messages.max(self.listed))
+            }
+            Some(_) if self.had_messages => (QueueState::Failed, job.messages),
+            Some(_) => (QueueState::Failed, self.listed),
+            None if self.had_messages => (QueueState::Moving, job.messages),
+            None if self.listed > 0 => (QueueState::Waiting, self.listed),
+            None => (QueueState::Moved, 0),
+        };
+        QueueStatus {
+            vhost: job.vhost.clone(),
+            name: job.queue.clone(),
+            state,
+            messages,
+            reason: self.failure.clone(),
+        }
+    }
+}
+
+impl Backlog {
+    /// Returns whether the pass has found no message that clients wait for. `has_own_consumers`: the source's shovels stay connected.
+    pub(super) fn was_quiet(&self, has_own_consumers: bool) -> bool {
+        self.entries.iter().all(|entry| {
+            // A consumer whose connection is closing still returns its messages.
+            let is_in_use = entry.consumers > 0 && !has_own_consumers;
+            entry.job.is_set_aside() || !entry.had_messages && entry.failure.is_none() && !is_in_use
+        })
+    }
+
+    pub(super) fn are_streams_copied(&self) -> bool {
+        !self
+            .entries
+            .iter()
+            .any(|it| it.job.stream.is_some() && it.is_incomplete())
+    }
+
+    pub(super) fn statuses(&self) -> Vec<QueueStatus> {
+        self.entries.iter().map(Entry::status).collect()
+    }
+}
+
+impl Run<'_> {
+    /// Counts the messages of all queues.
+    ///
+    /// # Errors
+    /// A virtual host cannot be opened.
+    pub(super) async fn count_backlog(&mut self, mut entries: Vec<Entry>) -> Result<Backlog> {
+        let brokers = self.brokers()?;
+        entries.sort_by_cached_key(Entry::key);
+        let mut parts = Vec::new();
+        for of_vhost in entries.chunk_by_mut(|one, other| {
+            one.job.from == other.job.from && one.job.vhost == other.job.vhost
+        }) {
+            let size = of_vhost
+                .len()
+                .div_ceil(MIGRATION_MOVERS)
+                .max(COUNTED_TOGETHER);
+            for part in of_vhost.chunks_mut(size) {
+                parts.push(count_part(&brokers, part));
+            }
+        }
+        stream::iter(parts)
+            .buffer_unordered(MIGRATION_MOVERS)
+            .try_collect::<()>()
+            .await?;
+        for entry in entries.iter_mut().filter(|it| it.is_due()) {
+            if let Some(retry) = self.memory.retries.get(&entry.key())
+                && retry.at.is_none_or(|at| Instant::now() < at)
+            {
+                entry.failure = Some(retry.reason.clone());
+            }
+        }
+        Ok(Backlog { entries })
+    }
+
+    /// Moves messages for [`MOVE_TIME`]. Short queues come first, so that a long one delays no other.
+    pub(super) async fn move_backlog(
+        &mut self,
+        backlog: &mut Backlog,
+        source: &Snapshot,
+    ) -> Result<()> {
+        let brokers = self.brokers()?;
+        let topology = self.topology();
+        let mut due: Vec<&mut Entry> = backlog
+            .entries
+            .iter_mut()
+            .filter(|it| it.is_due())
+            .collect();
+        for entry in &mut due {
+            let job = &mut entry.job;
+            if job.from == Side::Source
+                && let Some(queue) = source.topology.queue(&job.vhost, &job.queue)
+            {
+                let settings = source.topology.settings(queue);
+                entry.delivery_limit = settings.delivery_limit;
+                entry.expires = settings.expires.is_some();
+            }
+            if let (Some(copy), Some(here)) =
+                (&mut job.stream, topology.queue(&job.vhost, &job.queue))
+            {
+                copy.id = u128::from(self.state.id) << 32 | u128::from(here.id.0);
+            }
+        }
+        // The sort is stable, so movers seldom change their virtual host.
+        due.sort_by_key(|entry| entry.rank());
+        let due = Mutex::new(due.into_iter());
+        let until = Instant::now() + MOVE_TIME;
+        let has_clients = self.state.phase == Phase::Reopening;
+        let movers = (0..MIGRATION_MOVERS)
+            .map(|_| run_jobs(Mover::new(&brokers, source, has_clients), &due, until));
+        for (entry, outcome) in join_all(movers).await.into_iter().flatten() {
+            if outcome.refusal.is_some() {
+                let Job {
+                    vhost, destination, ..
+                } = &entry.job;
+                self.state.warn(format!("messages of '{destination} in {vhost}' were set aside, and have lost their place in the queue"));
+            }
+            entry.record(outcome, &mut self.memory.retries);
+        }
+        Ok(())
+    }
+
+    /// Adds a warning for the queues whose backlog is no longer ahead of new messages.
+    pub(super) fn give_up_order(&mut self) {
+        let is_late = |queue: &&QueueStatus| {
+            queue.state == QueueState::Failed
+                || queue.state == QueueState::Moving && queue.messages > 0
+        };
+        let late: Vec<_> = self
+            .report
+            .queues
+            .iter()
+            .filter(is_late)
+            .map(QueueStatus::label)
+            .collect();
+        let queues = if late.is_empty() {
+            "queues that were not yet verified".to_owned()
+        } else {
+            super::status::names(late)
+        };
+        self.state.warn(format!(
+            "the backlog needed more than {} s, so new messages can overtake old ones in {queues}",
+            self.state.max_pause_seconds
+        ));
+    }
+}
+
+/// Counts queues of the same virtual host.
+async fn count_part(brokers: &Brokers<'_>, entries: &mut [Entry]) -> Result<()> {
+    let Some(Entry { job, .. }) = entries.first() else {
+        return Ok(());
+    };
+    let mut link = brokers.link(job.from, &job.vhost);
+    // Without a majority of nodes, each quorum queue would take the whole timeout.
+    let mut silent_kinds: BTreeMap<String, String> = BTreeMap::new();
+    for entry in entries {
+        if let Some(silent) = silent_kinds.get(&entry.kind) {
+            entry.failure = Some(format!(
+                "the queue was not counted, because the queue '{silent}' does not answer"
+            ));
+            continue;
+        }
+        link.client().await?;
+        let begin = Instant::now();
+        // A listed queue that is not found is not empty: RabbitMQ answers so while its node is down.
+        if let Err(error) = entry.count(&mut link).await {
+            entry.failure = Some(format!("{error:#}"));
+            link.abandon();
+            if begin.elapsed() >= MIGRATION_TIMEOUT {
+                silent_kinds.insert(entry.kind.clone(), entry.job.queue.clone());
+            }
+        }
+    }
+    link.close().await;
+    Ok(())
+}
+
+async fn run_jobs<'e>(
+    mut mover: Mover<'_>,
+    due: &Mutex<std::vec::IntoIter<&'e mut Entry>>,
+    until: Instant,
+) -> Vec<(&'e mut Entry, Outcome)> {
+    let mut outcomes = Vec::new();
+    while Instant::now() < until {
+        let Some(entry) = due.lock().next() else {
+            break;
+        };
+        let outcome = mover.run(&mut entry.job, until).await;
+        outcomes.push((entry, outcome));
+    }
+    mover.close().await;
+    outcomes
+}

@@ -1,0 +1,173 @@
+//! The step `finish`: this broker forgets the login for the source.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use tokio::time::{Instant, sleep};
+use warren_core::topology::Administration;
+
+use super::run::{CHECKS, Run};
+use super::settings::Settings;
+use super::snapshot::Snapshot;
+use super::state::{Phase, State};
+use super::status::{QueueState, Report, names};
+
+/// Time for the counts of RabbitMQ to reach 0 after the last message has moved.
+const COUNT_TIME: Duration = Duration::from_secs(12);
+
+/// Pause between two checks in this time.
+const CHECK_PAUSE: Duration = Duration::from_millis(250);
+
+impl Run<'_> {
+    pub(super) async fn finish(&mut self) -> Result<()> {
+        match self.state.phase {
+            Phase::Prepared => {
+                bail!("the source still serves; switch first, or undo to abandon the migration")
+            }
+            Phase::Closing | Phase::Moving | Phase::Draining => {
+                bail!("the switch is not complete: {}", self.remainder())
+            }
+            Phase::Returning | Phase::Reopening => {
+                bail!("the undo is not complete: {}", self.remainder())
+            }
+            Phase::Undone => self.remove_copy().await,
+            Phase::Finished => Ok(()),
+            Phase::Switched => {
+                self.check_source_is_empty().await?;
+                self.remove_movers().await?;
+                self.forget_source().await?;
+                // Before the last change, this limit would keep the movers out of a migration that continues.
+                if let Err(error) = self.close_source_for_good().await {
+                    self.state.warn(format!(
+                        "the source may admit new users to the virtual hosts: {error:#}"
+                    ));
+                }
+                self.store().await
+            }
+        }
+    }
+
+    /// Opens the virtual hosts of this broker as they are, whatever the source has.
+    pub(super) async fn finish_by_force(&mut self) -> Result<()> {
+        let mut warning = format!(
+            "the migration was finished by force; at the last check, {}",
+            self.remainder()
+        );
+        let is_reachable = self
+            .source
+            .check_is_other_broker(self.instance)
+            .await
+            .is_ok();
+        let admits_clients = matches!(
+            self.state.phase,
+            Phase::Prepared | Phase::Closing | Phase::Reopening | Phase::Undone
+        );
+        ensure!(
+            !(is_reachable && admits_clients),
+            "the source runs and admits clients, so both brokers would serve them; stop the source first, or complete a switch or an undo"
+        );
+        if !is_reachable || self.remove_movers().await.is_err() {
+            warning += &format!(
+                ". If the source runs again, keep its clients out, and delete its user '{}'",
+                self.state.mover()
+            );
+        }
+        self.state.warnings.insert(0, warning);
+        self.forget_source().await
+    }
+
+    async fn check_source_is_empty(&mut self) -> Result<()> {
+        let until = Instant::now() + COUNT_TIME;
+        for pass in 1.. {
+            self.pass().await;
+            if self.report.completed.is_some() {
+                break;
+            }
+            ensure!(
+                self.report.failure().is_none() && (pass < CHECKS || Instant::now() < until),
+                self.remainder()
+            );
+            sleep(CHECK_PAUSE).await;
+        }
+        // These could bring further messages, which nothing would move any more.
+        let snapshot = self.read_snapshot().await?;
+        let links: Vec<_> = snapshot
+            .parameters
+            .iter()
+            .filter(|it| matches!(it.component.as_str(), "shovel" | "federation-upstream"))
+            .map(|it| format!("{} {} in {}", it.component, it.name, it.vhost))
+            .collect();
+        ensure!(
+            links.is_empty(),
+            "the source still has {}; replace them in this broker, and delete them there",
+            names(links)
+        );
+        let clients = self.close_clients(&BTreeSet::new()).await?;
+        ensure!(clients.closed.is_empty(), clients.complaint());
+        ensure!(
+            clients.internal.is_empty(),
+            "shovels or federation links of the source are connected to the virtual hosts {}; delete them, and repeat this step after five seconds",
+            names(&clients.internal)
+        );
+        Ok(())
+    }
+
+    /// Describes the messages that have not moved.
+    fn remainder(&self) -> String {
+        let queues: Vec<_> = self
+            .report
+            .queues
+            .iter()
+            .filter(|it| it.state != QueueState::Moved)
+            .map(|it| format!("{}: {}", it.label(), it.messages))
+            .collect();
+        let mut parts = Vec::new();
+        if !queues.is_empty() {
+            parts.push(format!(
+                "these queues have messages that have not moved: {}",
+                names(queues)
+            ));
+        }
+        parts.extend(self.report.failure());
+        if parts.is_empty() {
+            return "no remaining message is known".to_owned();
+        }
+        parts.join("; ")
+    }
+
+    async fn forget_source(&mut self) -> Result<()> {
+        let State {
+            settings,
+            managed_by,
+            vhosts,
+            warnings,
+            ..
+        } = std::mem::take(&mut self.state);
+        self.state = State {
+            settings: Settings {
+                management_uri: settings.management_uri,
+                vhosts: settings.vhosts,
+                ..Settings::default()
+            },
+            managed_by,
+            vhosts,
+            warnings,
+            phase: Phase::Finished,
+            ..State::default()
+        };
+        self.report = Report::default();
+        self.memory.snapshot = None;
+        self.store().await
+    }
+
+    /// Deletes the copied objects and users, and the migration itself.
+    async fn remove_copy(&mut self) -> Result<()> {
+        self.delete_returned_streams().await?;
+        let empty = Snapshot::empty()?;
+        self.copy_objects(&empty).await?;
+        self.copy_users(&empty).await?;
+        self.administer("/", Administration::SetMigration(None))
+            .await
+    }
+}

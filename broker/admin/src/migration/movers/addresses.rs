@@ -1,0 +1,117 @@
+//! The exchange and the routing key with which a message reaches exactly one queue of RabbitMQ.
+//!
+//! Consumers dispatch on both, so they stay as far as possible. Warren needs none of this, see [`warren_core::session::KEEP_ADDRESSES`].
+
+use warren_amqp::Properties;
+use warren_core::topology::{Envelope, ExchangeKind, Routes};
+
+use crate::migration::snapshot::Snapshot;
+
+/// The way of a message into its queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Address {
+    /// The original exchange and routing key.
+    Original,
+    /// The default exchange and the original routing key, with the queue in the header `BCC`.
+    BlindCopy,
+    /// The default exchange and the name of the queue.
+    QueueName,
+}
+
+/// The routes of the source.
+#[derive(Clone, Copy)]
+pub(super) struct Addresses<'a> {
+    pub(super) source: &'a Snapshot,
+    /// Clients can change the bindings at any time.
+    pub(super) has_clients: bool,
+}
+
+impl Addresses<'_> {
+    pub(super) fn find(
+        &self,
+        vhost: &str,
+        queue: &str,
+        exchange: &str,
+        routing_key: &[u8],
+        properties: Properties<'_>,
+    ) -> Address {
+        let routing_key = &*String::from_utf8_lossy(routing_key);
+        let envelope = Envelope {
+            exchange,
+            routing_key,
+            further_keys: &[],
+            headers: None,
+            properties,
+        };
+        if !self.has_clients && self.only_queue_of(vhost, &envelope) == Some(queue) {
+            Address::Original
+        } else if routing_key == queue || self.source.topology.queue(vhost, routing_key).is_some() {
+            Address::QueueName
+        } else {
+            Address::BlindCopy
+        }
+    }
+
+    /// Returns the queue for a message, if the source is certain to choose it and no other.
+    fn only_queue_of(&self, vhost: &str, envelope: &Envelope<'_>) -> Option<&str> {
+        let topology = &self.source.topology;
+        let exchange = topology.vhost(vhost)?.exchange(envelope.exchange)?;
+        let routes_by_key = matches!(
+            exchange.kind,
+            ExchangeKind::Direct | ExchangeKind::Fanout | ExchangeKind::Topic
+        );
+        let is_forwarding = self
+            .source
+            .forwarding_exchanges
+            .contains(&(vhost.to_owned(), envelope.exchange.to_owned()));
+        if !routes_by_key || exchange.delayed || is_forwarding {
+            return None;
+        }
+        let mut routes = Routes::default();
+        topology
+            .vhost(vhost)?
+            .route(envelope, &mut || 0, &mut routes)
+            .ok()?;
+        match routes.as_slice() {
+            // An alternate exchange may choose by other means than the key.
+            [route] if routes.is_cacheable() => Some(&topology.queue_by_id(route.queue)?.name),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use warren_amqp::{BasicProperties, Header, content};
+
+    use super::*;
+
+    #[test]
+    fn message_keeps_as_much_of_its_address_as_reaches_no_other_queue() {
+        let binding = |queue, key| json!({"vhost": "/", "source": "amq.topic", "destination": queue, "destination_type": "queue", "routing_key": key});
+        let export = json!({
+            "vhosts": [{"name": "/"}],
+            "queues": [{"vhost": "/", "name": "billing"}, {"vhost": "/", "name": "audit"}],
+            "bindings": [binding("billing", "#"), binding("audit", "refund"), binding("audit", "audit")],
+        });
+        let source = &Snapshot::of_export(export, &[].into()).unwrap();
+        let mut header = Vec::new();
+        content::encode_header_payload(0, &BasicProperties::default(), &mut header);
+        let properties = Header::decode(&header).unwrap().properties;
+        for (exchange, key, has_clients, expected) in [
+            ("amq.topic", "paid", false, Address::Original),
+            ("amq.topic", "paid", true, Address::BlindCopy),
+            ("amq.topic", "refund", false, Address::BlindCopy),
+            ("deleted", "paid", false, Address::BlindCopy),
+            ("amq.topic", "audit", false, Address::QueueName),
+        ] {
+            let addresses = Addresses {
+                source,
+                has_clients,
+            };
+            let found = addresses.find("/", "billing", exchange, key.as_bytes(), properties);
+            assert_eq!(found, expected, "{exchange} {key} {has_clients}");
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! The connections that move the messages of a migration, in either direction.
+//!
+//! Unlike a shovel, a [`Mover`] empties one queue after the other over the same connections, and knows when a queue is at its end.
+//! [`reader`] takes the messages, [`writer`] publishes them, and [`addresses`] gets them into one queue of RabbitMQ.
+
+mod addresses;
+mod mover;
+mod reader;
+mod writer;
+
+use std::sync::Arc;
+
+use anyhow::{Context, Error, Result, anyhow};
+use tokio::time::timeout;
+use warren_core::topology::Identity;
+
+use super::{MIGRATION_USER, MigrationHandles};
+use crate::amqp_client::AmqpClient;
+use crate::limits::{MIGRATION_TIMEOUT, SHOVEL_READ_BYTES};
+use crate::shovel::{CloseGuard, Server, Stream, full_access, open_here, open_remote};
+
+pub(super) use mover::{Job, Mover, Outcome, StreamCopy};
+pub(super) use reader::{count, last_message};
+
+/// The name of the movers' connections in the lists of both brokers.
+pub(super) const CONNECTION_NAME: &str = "Warren migration";
+
+type Client = AmqpClient<Box<dyn Stream>>;
+
+/// One of the two brokers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Side {
+    Source,
+    Here,
+}
+
+/// The access to both brokers.
+pub(crate) struct Brokers<'a> {
+    pub(super) here: &'a MigrationHandles,
+    /// The source, with the login of the movers.
+    pub(super) source: Server,
+}
+
+impl Brokers<'_> {
+    pub(super) fn link(&self, side: Side, vhost: &str) -> Link<'_> {
+        Link {
+            brokers: self,
+            side,
+            vhost: vhost.to_owned(),
+            channel_options: String::new(),
+            client: None,
+            guard: None,
+        }
+    }
+}
+
+/// A connection to a virtual host, which opens when it is needed.
+pub(super) struct Link<'a> {
+    brokers: &'a Brokers<'a>,
+    side: Side,
+    vhost: String,
+    channel_options: String,
+    client: Option<Client>,
+    /// Lets this broker drop unread publishes. A blocked connection would publish them much later.
+    guard: Option<CloseGuard>,
+}
+
+impl Link<'_> {
+    pub(super) async fn client(&mut self) -> Result<&mut Client> {
+        let client = match self.client.take() {
+            Some(client) => client,
+            None => self.connect().await?,
+        };
+        Ok(self.client.insert(client))
+    }
+
+    async fn connect(&mut self) -> Result<Client> {
+        let Brokers { here, source } = self.brokers;
+        let mut client = match self.side {
+            Side::Source => in_time(open_remote(
+                source,
+                &self.vhost,
+                CONNECTION_NAME,
+                &self.channel_options,
+            ))
+            .await
+            .with_context(|| {
+                format!(
+                    "cannot open virtual host '{}' at {}:{}",
+                    self.vhost, source.host, source.port
+                )
+            })?,
+            Side::Here => {
+                let token = full_access(MIGRATION_USER, &self.vhost).map_err(Error::msg)?;
+                let identity = Identity::Token(Arc::new(token.for_migration()));
+                let (client, id) = open_here(
+                    &here.amqp,
+                    identity,
+                    &self.vhost,
+                    CONNECTION_NAME,
+                    &self.channel_options,
+                )
+                .await
+                .map_err(Error::msg)?;
+                self.guard = Some(CloseGuard(Arc::clone(&here.connections), id));
+                client
+            }
+        };
+        client.set_read_bytes(SHOVEL_READ_BYTES);
+        Ok(client)
+    }
+
+    /// Lets the link lead to this virtual host. It keeps a connection that does so already.
+    async fn lead_to(&mut self, side: Side, vhost: &str, channel_options: &str) {
+        if self.side != side || self.vhost != vhost || self.channel_options != channel_options {
+            self.close().await;
+            self.side = side;
+            vhost.clone_into(&mut self.vhost);
+            channel_options.clone_into(&mut self.channel_options);
+        }
+    }
+
+    /// Closes the connection after the broker has handled all acknowledgements.
+    pub(super) async fn close(&mut self) {
+        if let Some(client) = self.client.take() {
+            // The next pass moves the messages whose acknowledgements are lost.
+            let _ = in_time(client.close()).await;
+        }
+        self.guard = None;
+    }
+
+    /// Drops the connection after an error.
+    pub(super) fn abandon(&mut self) {
+        self.client = None;
+        self.guard = None;
+    }
+}
+
+/// Fails if a broker does not answer within [`MIGRATION_TIMEOUT`].
+pub(super) async fn in_time<T, E: Into<Error>>(
+    request: impl Future<Output = Result<T, E>>,
+) -> Result<T> {
+    match timeout(MIGRATION_TIMEOUT, request).await {
+        Ok(result) => result.map_err(Into::into),
+        Err(_) => Err(no_answer()),
+    }
+}
+
+fn no_answer() -> Error {
+    anyhow!(
+        "no answer within {} s; check the network and the alarms of both brokers",
+        MIGRATION_TIMEOUT.as_secs()
+    )
+}

@@ -1,0 +1,316 @@
+//! Publishes messages to one queue, and finds those that the broker refuses.
+
+use anyhow::{Result, bail};
+use tokio::time::timeout;
+use warren_amqp::{
+    BasicProperties, Header, Table, TableBuilder, ToClient, ToServer, Value, basic, content, queue,
+};
+use warren_core::limits::NAME_BYTES;
+use warren_core::session::{KEEP_ADDRESSES, REDELIVERED_HEADER};
+
+use super::addresses::{Address, Addresses};
+use super::reader::{Message, Round, STREAM_OFFSET};
+use super::{Link, Side, in_time, no_answer};
+use crate::amqp_client::{CHANNEL, ClientError, ReceivedFrame, durable_queue};
+use crate::limits::{MIGRATION_TIMEOUT, SHOVEL_WRITE_BYTES};
+use crate::migration::backlog::SET_ASIDE_PREFIX;
+
+/// The header of a message from a stream, with the id of the copy and the offset in the other broker. Consumers find their
+/// stored offset by it. Movers recognise the messages that must not go back, and the place of an interrupted undo.
+const ORIGIN_HEADER: &str = "x-migration-offset";
+
+/// The headers with the address of a message while it is set aside.
+const EXCHANGE_HEADER: &str = "x-migration-exchange";
+const ROUTING_KEY_HEADER: &str = "x-migration-routing-key";
+
+/// Gives a message that was set aside its original exchange and routing key.
+pub(super) fn restore_address(message: &mut Message) {
+    message.was_set_aside = true;
+    if let Some(exchange) = message
+        .header_value(EXCHANGE_HEADER)
+        .and_then(|it| it.as_str())
+        && exchange.len() <= NAME_BYTES
+    {
+        message.exchange = exchange.to_owned();
+    }
+    if let Some(Value::LongString(key)) = message.header_value(ROUTING_KEY_HEADER)
+        && key.len() <= NAME_BYTES
+    {
+        message.routing_key = key.to_vec();
+    }
+}
+
+/// Returns the offset in the other broker, if the copy with this id has brought the message from there.
+pub(super) fn origin_offset(message: &Message, copy: u128) -> Option<i64> {
+    let text = message.header_value(ORIGIN_HEADER)?.as_str()?;
+    text.strip_prefix(&format!("{copy:x}:"))?.parse().ok()
+}
+
+/// The answer to a publish.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Answer {
+    Missing,
+    Confirmed,
+    /// Contains the reason.
+    Refused(String),
+}
+
+/// A connection that publishes to one queue at a time.
+pub(super) struct Writer<'a> {
+    pub(super) link: Link<'a>,
+    addresses: Addresses<'a>,
+    queue: String,
+    /// The id of the copy, if the messages come from a stream.
+    stream_copy: Option<u128>,
+    /// The channel has declared `queue`.
+    is_declared: bool,
+    /// Number of publishes on the channel that have an answer.
+    answered: u64,
+    output: Vec<u8>,
+}
+
+impl<'a> Writer<'a> {
+    pub(super) fn new(link: Link<'a>, addresses: Addresses<'a>) -> Self {
+        Self {
+            link,
+            addresses,
+            queue: String::new(),
+            stream_copy: None,
+            is_declared: false,
+            answered: 0,
+            output: Vec::new(),
+        }
+    }
+
+    /// Selects the queue for the next messages.
+    pub(super) async fn select(
+        &mut self,
+        side: Side,
+        vhost: &str,
+        queue: &str,
+        stream_copy: Option<u128>,
+    ) {
+        // RabbitMQ ignores these options.
+        let options = match (side, stream_copy) {
+            (Side::Here, Some(id)) => format!("{KEEP_ADDRESSES}={id:032x}"),
+            _ => KEEP_ADDRESSES.to_owned(),
+        };
+        self.link.lead_to(side, vhost, &options).await;
+        queue.clone_into(&mut self.queue);
+        self.stream_copy = stream_copy;
+        self.is_declared = false;
+    }
+
+    /// Connects, and checks that the queue exists. Declares a queue for messages that are set aside.
+    pub(super) async fn open(&mut self) -> Result<()> {
+        if self.link.client.is_none() {
+            self.answered = 0;
+            self.is_declared = false;
+            self.output.clear();
+            in_time(self.link.client().await?.confirm_publishes()).await?;
+        }
+        if !self.is_declared {
+            // A classic queue has no delivery limit.
+            let arguments = TableBuilder::build(|table| {
+                table.put("x-queue-type", "classic");
+            });
+            let declare = queue::Declare {
+                passive: !self.queue.starts_with(SET_ASIDE_PREFIX),
+                ..durable_queue(&self.queue, Table::new(&arguments))
+            };
+            in_time(self.link.client().await?.declare_queue(declare)).await?;
+            self.is_declared = true;
+        }
+        Ok(())
+    }
+
+    /// Publishes messages, and returns an answer for each of them.
+    pub(super) async fn write(&mut self, messages: &mut [Message]) -> Result<Vec<Answer>> {
+        let mut answers = vec![Answer::Missing; messages.len()];
+        self.publish(messages, &mut answers).await?;
+        // The broker has closed the channel for one of the messages without an answer.
+        for index in 0..messages.len() {
+            if answers[index] == Answer::Missing {
+                messages[index].is_redelivered = true;
+                self.publish(&messages[index..=index], &mut answers[index..=index])
+                    .await?;
+            }
+        }
+        Ok(answers)
+    }
+
+    /// Publishes a message while its body arrives, which needs no memory for it.
+    pub(super) async fn relay(
+        &mut self,
+        message: &Message,
+        round: &mut Round<'_>,
+    ) -> Result<Answer> {
+        self.open().await?;
+        self.send_head(message).await?;
+        while let Some(part) = round.body_part().await? {
+            self.send_body(&part).await?;
+        }
+        let mut answers = [Answer::Missing];
+        self.receive_answers(&mut answers).await?;
+        let [answer] = answers;
+        Ok(answer)
+    }
+
+    async fn publish(&mut self, messages: &[Message], answers: &mut [Answer]) -> Result<()> {
+        self.open().await?;
+        for message in messages {
+            self.send_head(message).await?;
+            for part in &message.body {
+                self.send_body(part).await?;
+            }
+        }
+        match self.receive_answers(answers).await {
+            Err(error)
+                if error
+                    .downcast_ref()
+                    .is_some_and(ClientError::is_about_content) =>
+            {
+                self.link.abandon();
+                if let [only] = answers {
+                    *only = Answer::Refused(error.to_string());
+                }
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    async fn send_head(&mut self, message: &Message) -> Result<()> {
+        let header = Header::decode(&message.header)?;
+        let is_warren = self.link.client().await?.is_warren();
+        let address = if is_warren {
+            Address::Original
+        } else {
+            self.addresses.find(
+                &self.link.vhost,
+                &self.queue,
+                &message.exchange,
+                &message.routing_key,
+                header.properties,
+            )
+        };
+        let (exchange, routing_key) = match address {
+            Address::Original => (message.exchange.as_str(), message.routing_key.as_slice()),
+            Address::BlindCopy => ("", message.routing_key.as_slice()),
+            Address::QueueName => ("", self.queue.as_bytes()),
+        };
+        let publish = basic::Publish {
+            exchange,
+            routing_key,
+            mandatory: true,
+            immediate: false,
+        };
+        ToServer::BasicPublish(publish).encode(CHANNEL, &mut self.output);
+        let changes_headers =
+            message.is_redelivered || message.was_set_aside || self.stream_copy.is_some();
+        if is_warren && !changes_headers {
+            content::encode_header_raw(CHANNEL, &message.header, &mut self.output);
+            return Ok(());
+        }
+        let original = header.properties.headers()?;
+        let headers = self.headers(message, original.unwrap_or_default(), address, is_warren)?;
+        let changed = BasicProperties {
+            headers: (original.is_some() || !headers.is_empty()).then(|| Table::new(&headers)),
+            ..BasicProperties::default()
+        };
+        Ok(content::encode_changed_header(
+            CHANNEL,
+            &header,
+            &changed,
+            false,
+            &mut self.output,
+        )?)
+    }
+
+    fn headers(
+        &self,
+        message: &Message,
+        original: Table<'_>,
+        address: Address,
+        is_warren: bool,
+    ) -> Result<Vec<u8>> {
+        let origin = match self.stream_copy {
+            Some(id) => Some(format!("{id:x}:{}", message.offset()?)),
+            None => None,
+        };
+        Ok(TableBuilder::build(|table| {
+            table.copy(original, |name| match name {
+                REDELIVERED_HEADER => !message.is_redelivered,
+                ORIGIN_HEADER => origin.is_none(),
+                // This broker ignores a repeated message by that header.
+                STREAM_OFFSET => origin.is_none() || self.link.side == Side::Here,
+                EXCHANGE_HEADER | ROUTING_KEY_HEADER => false,
+                // RabbitMQ would copy the message to further queues again.
+                "CC" | "BCC" => is_warren,
+                _ => true,
+            });
+            if message.is_redelivered {
+                table.put(REDELIVERED_HEADER, true);
+            }
+            if let Some(origin) = &origin {
+                table.put(ORIGIN_HEADER, origin.as_str());
+            }
+            if self.queue.starts_with(SET_ASIDE_PREFIX) {
+                table.put(EXCHANGE_HEADER, message.exchange.as_str());
+                table.put(ROUTING_KEY_HEADER, Value::LongString(&message.routing_key));
+            }
+            if address == Address::BlindCopy {
+                table.array("BCC", |keys| {
+                    keys.push(Value::LongString(self.queue.as_bytes()));
+                });
+            }
+        }))
+    }
+
+    async fn send_body(&mut self, part: &[u8]) -> Result<()> {
+        let frame_max = self.link.client().await?.frame_max();
+        content::encode_body_frames(CHANNEL, part, frame_max, &mut self.output);
+        if self.output.len() >= SHOVEL_WRITE_BYTES {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<()> {
+        let client = self.link.client().await?;
+        timeout(MIGRATION_TIMEOUT, client.send(&self.output))
+            .await
+            .map_err(|_| no_answer())?;
+        self.output.clear();
+        Ok(())
+    }
+
+    /// Waits for the answers to the last publishes.
+    async fn receive_answers(&mut self, answers: &mut [Answer]) -> Result<()> {
+        self.flush().await?;
+        let client = self.link.client().await?;
+        while answers.contains(&Answer::Missing) {
+            let ReceivedFrame::Method(payload) = in_time(client.receive()).await? else {
+                continue;
+            };
+            let (number, multiple, answer) = match ToClient::decode(&payload)? {
+                ToClient::BasicAck(ack) => (ack.delivery_tag, ack.multiple, Answer::Confirmed),
+                ToClient::BasicNack(nack) => {
+                    let reason = "the queue is full or unavailable".to_owned();
+                    (nack.delivery_tag, nack.multiple, Answer::Refused(reason))
+                }
+                ToClient::BasicReturn(_) => bail!("the queue '{}' was deleted", self.queue),
+                _ => continue,
+            };
+            let end = usize::try_from(number.saturating_sub(self.answered))?;
+            let start = if multiple { 0 } else { end.saturating_sub(1) };
+            for known in answers.get_mut(start..end).ok_or(ClientError::Malformed)? {
+                if *known == Answer::Missing {
+                    known.clone_from(&answer);
+                }
+            }
+        }
+        self.answered += answers.len() as u64;
+        Ok(())
+    }
+}

@@ -1,0 +1,187 @@
+//! The context of a pass or a request, and its access to this broker.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail};
+use tokio::time::Instant;
+use tracing::info;
+use warren_core::queue::{DeleteConditions, QueueFilter};
+use warren_core::session::MetadataRequest;
+use warren_core::topology::{Action, Administration, Identity, QueueRecord, Request, Topology};
+use warren_core::{ConnectionId, Exception, QueueId};
+
+use super::backlog::Retries;
+use super::movers::Brokers;
+use super::snapshot::Snapshot;
+use super::source::Source;
+use super::state::{Phase, State};
+use super::status::Report;
+use super::{MIGRATION_USER, MigrationHandles};
+
+/// Passes in a row that must find no message. A dead letter can move to a queue that a pass has counted already.
+pub(super) const CHECKS: u32 = 2;
+
+/// The knowledge of earlier passes. A restart forgets it.
+#[derive(Default)]
+pub(super) struct Memory {
+    /// The last definitions of the source.
+    pub(super) snapshot: Option<Arc<Snapshot>>,
+    /// The names of closed connections that the source may still list, with the time of their closing.
+    pub(super) closing: BTreeMap<String, Instant>,
+    pub(super) retries: Retries,
+    /// Passes without a message that clients wait for.
+    pub(super) quiet: Streak,
+    /// Passes without any message in the wrong broker.
+    pub(super) empty: Streak,
+}
+
+impl Memory {
+    /// Lets the next passes try each queue at once, and check everything again.
+    pub(super) fn forget_passes(&mut self) {
+        *self = Self {
+            closing: std::mem::take(&mut self.closing),
+            ..Self::default()
+        };
+    }
+}
+
+/// The number of passes in a row for which a condition has held.
+#[derive(Default)]
+pub(super) struct Streak(u32);
+
+impl Streak {
+    /// Records a pass, and returns whether the condition is certain.
+    pub(super) fn record(&mut self, holds: bool) -> bool {
+        self.0 = if holds { self.0.saturating_add(1) } else { 0 };
+        self.0 >= CHECKS
+    }
+}
+
+/// The work on a migration. Only one exists at a time.
+pub(super) struct Run<'a> {
+    pub(super) handles: &'a MigrationHandles,
+    /// Identifies this process, see [`Source::check_is_other_broker`].
+    pub(super) instance: u128,
+    pub(super) source: Source,
+    /// Changes take effect with [`Self::store`].
+    pub(super) state: State,
+    pub(super) memory: &'a mut Memory,
+    pub(super) report: Report,
+}
+
+impl<'a> Run<'a> {
+    /// Advances the migration as far as a few seconds allow, and updates the report.
+    pub(super) async fn pass(&mut self) {
+        self.report.completed = None;
+        self.report.problem = None;
+        let result = match self.state.phase {
+            Phase::Prepared => self.follow_definitions(false).await,
+            Phase::Closing => self.close_source().await,
+            Phase::Moving | Phase::Draining | Phase::Switched => self.switch_pass().await,
+            Phase::Returning | Phase::Reopening => self.undo_pass().await,
+            Phase::Undone | Phase::Finished => Ok(()),
+        };
+        if let Err(error) = result {
+            self.report.problem = Some(format!("{error:#}"));
+            self.memory.quiet = Streak::default();
+            self.memory.empty = Streak::default();
+        }
+    }
+
+    pub(super) fn topology(&self) -> Arc<Topology> {
+        self.handles.topology.load_full()
+    }
+
+    pub(super) fn brokers(&self) -> Result<Brokers<'a>> {
+        let state = &self.state;
+        Ok(Brokers {
+            here: self.handles,
+            source: state.settings.amqp_server(
+                &state.amqp_uri,
+                &state.mover(),
+                &state.mover_password,
+            )?,
+        })
+    }
+
+    /// Reads the definitions of the migration's virtual hosts at the source.
+    pub(super) async fn read_snapshot(&mut self) -> Result<Arc<Snapshot>> {
+        self.memory.snapshot = None;
+        let snapshot = Arc::new(Snapshot::read(&self.source, &self.state.vhosts).await?);
+        Ok(Arc::clone(self.memory.snapshot.insert(snapshot)))
+    }
+
+    /// Returns the last definitions of the source.
+    pub(super) async fn snapshot(&mut self) -> Result<Arc<Snapshot>> {
+        match &self.memory.snapshot {
+            Some(snapshot) => Ok(Arc::clone(snapshot)),
+            None => self.read_snapshot().await,
+        }
+    }
+
+    /// Makes the state durable, and applies its phase to the virtual hosts of this broker.
+    pub(super) async fn store(&self) -> Result<()> {
+        let before = State::load(&self.topology()).map(|it| it.phase);
+        let record = Arc::new(self.state.to_record()?);
+        self.administer("/", Administration::SetMigration(Some(record)))
+            .await?;
+        if before != Some(self.state.phase) {
+            info!(source = self.state.settings.management_uri, phase = ?self.state.phase, "the migration has a new phase");
+        }
+        Ok(())
+    }
+
+    /// Returns the numbers of messages in those queues of this broker that have some.
+    pub(super) async fn message_counts(&self, topology: &Topology) -> BTreeMap<QueueId, u64> {
+        let filter = QueueFilter {
+            in_use: true,
+            ..QueueFilter::default()
+        };
+        let reports = self.handles.statistics.queues(topology, &filter).await;
+        reports
+            .iter()
+            .map(|it| (it.record.id, it.statistics.messages.total()))
+            .filter(|(_, messages)| *messages > 0)
+            .collect()
+    }
+
+    pub(super) async fn administer(&self, vhost: &str, asked: Administration) -> Result<()> {
+        self.change(vhost, Action::Administer(asked)).await
+    }
+
+    pub(super) async fn change(&self, vhost: &str, action: Action) -> Result<()> {
+        self.request(MetadataRequest::Topology(Request {
+            connection: ConnectionId::NODE,
+            identity: Identity::Node(Arc::from(MIGRATION_USER)),
+            vhost: Arc::from(vhost),
+            action,
+        }))
+        .await
+    }
+
+    pub(super) async fn delete_queue(
+        &self,
+        queue: &QueueRecord,
+        conditions: DeleteConditions,
+    ) -> Result<()> {
+        self.request(MetadataRequest::DeleteQueue {
+            connection: ConnectionId::NODE,
+            identity: Identity::Node(Arc::from(MIGRATION_USER)),
+            vhost: Arc::clone(&queue.vhost),
+            name: queue.name.to_string(),
+            conditions,
+        })
+        .await
+    }
+
+    async fn request(&self, request: MetadataRequest) -> Result<()> {
+        let answer = self.handles.importer.metadata.request(request).await;
+        match answer.context("the node stops")? {
+            Ok(_) => Ok(()),
+            Err(Exception::Channel { text, .. } | Exception::Connection { text, .. }) => {
+                bail!("this broker refuses a change: {text}")
+            }
+        }
+    }
+}

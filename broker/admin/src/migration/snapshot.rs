@@ -1,0 +1,215 @@
+//! The definitions of the source's virtual hosts at one time.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, ensure};
+use serde_json::{Value as Json, json};
+use warren_core::topology::Topology;
+use warren_platform::blocking;
+
+use super::backlog::SET_ASIDE_PREFIX;
+use super::source::{DELAYED_PREFIX, Source, parse};
+use super::state::MOVER_PREFIX;
+use crate::definitions::check::trial_topology;
+use crate::definitions::{self, Definitions, GENERATED_PREFIX, Skipped};
+use crate::json::size::parsed_bytes;
+
+const EXPORT: &str = "/api/definitions";
+const EXCHANGES: &str = "/api/exchanges?disable_stats=true&columns=vhost,name,type,durable,auto_delete,internal,arguments";
+const QUEUES: &str = "/api/queues?disable_stats=true&columns=vhost,name,type,durable,auto_delete,exclusive,arguments";
+
+/// The lists of an export whose entries belong to a virtual host.
+const IN_VHOST: [&str; 7] = [
+    "permissions",
+    "topic_permissions",
+    "parameters",
+    "policies",
+    "exchanges",
+    "queues",
+    "bindings",
+];
+
+/// The components of parameters that this broker copies.
+const COPIED_COMPONENTS: [&str; 3] = ["vhost-limits", "policy", "operator_policy"];
+
+/// The definitions of the source.
+pub(crate) struct Snapshot {
+    pub(super) vhosts: BTreeSet<String>,
+    /// The entries that this broker copies, in RabbitMQ's export format.
+    document: Vec<u8>,
+    /// The topology of an empty broker after their import.
+    pub(super) topology: Topology,
+    /// The entries that `topology` lacks.
+    pub(super) skipped: Vec<Skipped>,
+    /// The parameters of plugins, such as shovels. They stay at the source.
+    pub(super) parameters: Vec<Parameter>,
+    /// The virtual hosts and names of exchanges that are bound to other exchanges.
+    pub(super) forwarding_exchanges: BTreeSet<(String, String)>,
+}
+
+/// A runtime parameter without its value.
+pub(super) struct Parameter {
+    pub(super) vhost: String,
+    pub(super) component: String,
+    pub(super) name: String,
+}
+
+impl Snapshot {
+    /// Reads the definitions of the `selected` virtual hosts, or of all if there is none.
+    pub(super) async fn read(source: &Source, selected: &BTreeSet<String>) -> Result<Self> {
+        let export = source.get(EXPORT).await?;
+        let exchanges = source.get(EXCHANGES).await?;
+        let queues = source.get(QUEUES).await?;
+        let memory = source
+            .reserve(parsed_bytes(&export) + parsed_bytes(&exchanges) + parsed_bytes(&queues))?;
+        let selected = selected.clone();
+        blocking::run_with_permit(memory, move || {
+            let mut export = Json::Object(parse(EXPORT, &export)?);
+            // RabbitMQ 4 exports no internal exchanges.
+            add_missing(&mut export, "exchanges", parse(EXCHANGES, &exchanges)?);
+            add_missing(&mut export, "queues", parse(QUEUES, &queues)?);
+            Self::of_export(export, &selected)
+        })
+        .await?
+    }
+
+    /// Returns the definitions of a source without objects.
+    pub(super) fn empty() -> Result<Self> {
+        Self::of_export(json!({}), &BTreeSet::new())
+    }
+
+    /// `export` must be an object.
+    pub(super) fn of_export(mut export: Json, selected: &BTreeSet<String>) -> Result<Self> {
+        if !selected.is_empty() {
+            retain(&mut export, "vhosts", |it| {
+                selected.contains(text(it, "name"))
+            });
+        }
+        let vhosts: BTreeSet<String> = entries(&export, "vhosts")
+            .map(|it| text(it, "name").to_owned())
+            .collect();
+        for name in selected {
+            ensure!(
+                vhosts.contains(name),
+                "the source has no virtual host '{name}'"
+            );
+        }
+        for list in IN_VHOST {
+            retain(&mut export, list, |it| vhosts.contains(text(it, "vhost")));
+        }
+        export["global_parameters"] = Json::Null;
+        select_users(&mut export, selected.is_empty());
+        select_queues(&mut export);
+        let parameters = take_plugin_parameters(&mut export);
+        let forwarding_exchanges = entries(&export, "bindings")
+            .filter(|it| it["destination_type"] == "exchange")
+            .map(|it| key(it, "source"))
+            .collect();
+        let document = serde_json::to_vec(&export)?;
+        drop(export);
+        let (topology, skipped) =
+            trial_topology(definitions::read_with_generated_names(&document)?);
+        Ok(Self {
+            vhosts,
+            document,
+            topology,
+            skipped,
+            parameters,
+            forwarding_exchanges,
+        })
+    }
+
+    /// Returns the requests that create all objects.
+    pub(super) async fn definitions(&self, source: &Source) -> Result<Definitions> {
+        let memory = source.reserve(parsed_bytes(&self.document))?;
+        let document = self.document.clone();
+        let read = move || definitions::read_with_generated_names(&document);
+        Ok(blocking::run_with_permit(memory, read).await??)
+    }
+}
+
+/// Keeps the users of the selected virtual hosts, or all users. Movers are no users of the installation.
+fn select_users(export: &mut Json, selects_all: bool) {
+    retain(export, "permissions", |it| {
+        !text(it, "user").starts_with(MOVER_PREFIX)
+    });
+    let permissions = entries(export, "permissions").chain(entries(export, "topic_permissions"));
+    let permitted: BTreeSet<String> = permissions.map(|it| text(it, "user").to_owned()).collect();
+    retain(export, "users", |user| {
+        let name = text(user, "name");
+        permitted.contains(name) || selects_all && !name.starts_with(MOVER_PREFIX)
+    });
+}
+
+/// Removes the queues and bindings that end with their connections, or belong to an exchange or the migration.
+fn select_queues(export: &mut Json) {
+    retain(export, "queues", |it| {
+        let name = text(it, "name");
+        it["exclusive"] != true
+            && !name.starts_with(SET_ASIDE_PREFIX)
+            && !name.starts_with(DELAYED_PREFIX)
+    });
+    // The owner of a transient queue with a generated name declares another one. Bindings would fill the old one for ever.
+    let bound: BTreeSet<_> = entries(export, "queues")
+        .filter(|it| it["durable"] != false || !text(it, "name").starts_with(GENERATED_PREFIX))
+        .map(|it| key(it, "name"))
+        .collect();
+    retain(export, "bindings", |it| {
+        it["destination_type"] != "queue" || bound.contains(&key(it, "destination"))
+    });
+    let queues = export["queues"].as_array_mut().into_iter().flatten();
+    for queue in queues.filter_map(Json::as_object_mut) {
+        // The argument `x-queue-type` precedes this field. Without both, the queue would get this broker's default type.
+        queue.entry("type").or_insert_with(|| "classic".into());
+    }
+}
+
+fn take_plugin_parameters(export: &mut Json) -> Vec<Parameter> {
+    let mut taken = Vec::new();
+    retain(export, "parameters", |parameter| {
+        let component = text(parameter, "component");
+        if COPIED_COMPONENTS.contains(&component) {
+            return true;
+        }
+        let (vhost, name) = key(parameter, "name");
+        taken.push(Parameter {
+            vhost,
+            name,
+            component: component.to_owned(),
+        });
+        false
+    });
+    taken
+}
+
+/// Adds the objects of `listed` that a list of the export lacks.
+fn add_missing(export: &mut Json, list: &str, mut listed: Vec<Json>) {
+    let known: BTreeSet<_> = entries(export, list).map(|it| key(it, "name")).collect();
+    listed.retain(|it| !known.contains(&key(it, "name")));
+    match export[list].as_array_mut() {
+        Some(entries) => entries.append(&mut listed),
+        None => export[list] = listed.into(),
+    }
+}
+
+fn entries<'a>(export: &'a Json, list: &str) -> impl Iterator<Item = &'a Json> {
+    export[list].as_array().into_iter().flatten()
+}
+
+fn retain(export: &mut Json, list: &str, keeps: impl FnMut(&Json) -> bool) {
+    if let Some(entries) = export[list].as_array_mut() {
+        entries.retain(keeps);
+    }
+}
+
+fn text<'a>(entry: &'a Json, field: &str) -> &'a str {
+    entry[field].as_str().unwrap_or_default()
+}
+
+/// Returns the virtual host of an entry, and the name in one of its fields.
+fn key(entry: &Json, field: &str) -> (String, String) {
+    (
+        text(entry, "vhost").to_owned(),
+        text(entry, field).to_owned(),
+    )
+}

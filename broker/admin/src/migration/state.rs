@@ -1,0 +1,233 @@
+//! The state of a migration that survives a restart.
+//!
+//! ```text
+//!             switch                                                       finish
+//! Prepared ───────────▶ Closing ─▶ Moving ─▶ (Draining) ─▶ Switched ───────────────▶ Finished
+//!  ▲    │ undo             │ undo     └───────────┴───────────┘
+//!  │    ▼                  ▼                      │ undo
+//!  └─ Undone ◀──────── Reopening ◀── Returning ◀──┘
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use anyhow::Result;
+use serde::{Deserialize, Serialize};
+use warren_core::QueueId;
+use warren_core::topology::{MigrationRecord, MigrationStage, SecretJson, Topology};
+use warren_platform::random::random;
+use warren_platform::wall_clock::wall_clock_ms;
+
+use super::backlog::SET_ASIDE_PREFIX;
+use super::lockout::Lockout;
+use super::settings::Settings;
+use crate::limits::MIGRATION_NOTES;
+
+/// The start of the name of the movers' user at the source.
+pub(super) const MOVER_PREFIX: &str = "warren-migration-";
+
+/// Default for [`State::max_pause_seconds`].
+const MAX_PAUSE_SECONDS: u32 = 60;
+
+/// A step that an administrator requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Step {
+    Prepare,
+    Switch,
+    Undo,
+    Finish,
+}
+
+/// The progress of a step.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Phase {
+    /// The source serves. This broker follows its definitions.
+    #[default]
+    Prepared,
+    /// The source loses its clients. No message has moved.
+    Closing,
+    /// The backlog moves, and no broker serves.
+    Moving,
+    /// This broker serves, and the rest of the backlog moves.
+    Draining,
+    /// This broker serves. Messages that appear at the source still move.
+    Switched,
+    /// The backlog moves back, and no broker serves.
+    Returning,
+    /// The source admits its clients again, and the rest of the backlog moves back.
+    Reopening,
+    /// The source serves, and has all messages.
+    Undone,
+    /// This broker serves, and has forgotten the login for the source.
+    Finished,
+}
+
+impl Phase {
+    /// Returns the step that leads to this phase.
+    pub(super) fn step(self) -> Step {
+        match self {
+            Self::Prepared => Step::Prepare,
+            Self::Closing | Self::Moving | Self::Draining | Self::Switched => Step::Switch,
+            Self::Returning | Self::Reopening | Self::Undone => Step::Undo,
+            Self::Finished => Step::Finish,
+        }
+    }
+
+    pub(super) fn stage(self) -> MigrationStage {
+        match self {
+            Self::Draining => MigrationStage::Filling,
+            Self::Switched | Self::Finished => MigrationStage::Open,
+            _ => MigrationStage::Closed,
+        }
+    }
+
+    /// Returns whether the source has all clients and messages, and no changes by the migration.
+    pub(super) fn is_source_unchanged(self) -> bool {
+        matches!(self, Self::Prepared | Self::Undone)
+    }
+}
+
+/// A migration, as the topology stores it.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct State {
+    /// A random number for the names that belong to this migration.
+    pub(super) id: u32,
+    pub(super) settings: Settings,
+    /// The application that requests the steps. `None`: a person does.
+    pub(super) managed_by: Option<String>,
+    /// The AMQP port of the source, from `settings` or from its management API.
+    pub(super) amqp_uri: String,
+    pub(super) mover_password: String,
+    pub(super) vhosts: BTreeSet<String>,
+    pub(super) phase: Phase,
+    /// Time for which clients wait for the backlog. After it, new messages may overtake old ones.
+    pub(super) max_pause_seconds: u32,
+    /// Start of this wait, in milliseconds since the Unix epoch.
+    pub(super) paused_at_ms: u64,
+    /// The users that the migration has created in this broker. It changes no others.
+    pub(super) copied_users: BTreeSet<String>,
+    pub(super) warnings: Vec<String>,
+    pub(super) switch: SwitchState,
+}
+
+/// The state of one switch and its undo.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct SwitchState {
+    pub(super) lockout: Lockout,
+    /// The streams by virtual host and name.
+    streams: BTreeMap<String, BTreeMap<String, StreamOffsets>>,
+    pub(super) are_streams_copied: bool,
+    /// The virtual hosts and names of the queues that had messages at the source in the last pass.
+    pub(super) unmoved: BTreeSet<(String, String)>,
+    /// Clients could connect to this broker.
+    pub(super) has_served: bool,
+}
+
+/// The progress of a stream.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct StreamOffsets {
+    /// The offset at the source at which the switch continues.
+    pub(super) at_source: i64,
+    /// The offset in this broker at which an undo continues.
+    pub(super) here: i64,
+    /// The offset in this broker behind the last message from the source.
+    pub(super) copied_until: i64,
+    /// The stream of this broker that the offsets refer to.
+    pub(super) queue_id: u32,
+}
+
+impl StreamOffsets {
+    /// Returns the progress for the stream with this id. If a client has declared it again, it has only new messages.
+    pub(super) fn of_queue(self, id: QueueId) -> Self {
+        if self.queue_id == id.0 {
+            return self;
+        }
+        Self {
+            at_source: self.at_source,
+            queue_id: id.0,
+            ..Self::default()
+        }
+    }
+}
+
+impl SwitchState {
+    pub(super) fn stream(&self, vhost: &str, name: &str) -> StreamOffsets {
+        self.streams
+            .get(vhost)
+            .and_then(|it| it.get(name))
+            .copied()
+            .unwrap_or_default()
+    }
+
+    pub(super) fn stream_mut(&mut self, vhost: &str, name: &str) -> &mut StreamOffsets {
+        self.streams
+            .entry(vhost.to_owned())
+            .or_default()
+            .entry(name.to_owned())
+            .or_default()
+    }
+}
+
+impl State {
+    pub(super) fn new(settings: Settings) -> Self {
+        Self {
+            id: random() as u32,
+            settings,
+            // RabbitMQ can require several classes of characters.
+            mover_password: format!("Aa0-{:032x}", random()),
+            max_pause_seconds: MAX_PAUSE_SECONDS,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the migration of a topology. `None`: it has none.
+    pub(super) fn load(topology: &Topology) -> Option<Self> {
+        serde_json::from_str(&topology.migration()?.state.0).ok()
+    }
+
+    pub(super) fn to_record(&self) -> Result<MigrationRecord> {
+        let mut vhosts = BTreeSet::new();
+        if self.phase != Phase::Finished {
+            vhosts.extend(self.vhosts.iter().map(|name| Arc::from(name.as_str())));
+        }
+        Ok(MigrationRecord {
+            state: SecretJson(serde_json::to_string(self)?.into()),
+            vhosts,
+            stage: self.phase.stage(),
+        })
+    }
+
+    /// Returns the name of the movers' user at the source.
+    pub(super) fn mover(&self) -> String {
+        format!("{MOVER_PREFIX}{:08x}", self.id)
+    }
+
+    /// Returns the start of the names of queues with messages that are set aside. An application cannot guess it, and so cannot
+    /// have the movers publish for it.
+    pub(super) fn set_aside_prefix(&self) -> String {
+        format!("{SET_ASIDE_PREFIX}{:08x}.", self.id)
+    }
+
+    /// Enters a phase in which no broker serves.
+    pub(super) fn begin_pause(&mut self, phase: Phase) {
+        self.phase = phase;
+        self.paused_at_ms = wall_clock_ms();
+    }
+
+    /// Returns whether clients have waited for [`Self::max_pause_seconds`].
+    pub(super) fn is_pause_over(&self) -> bool {
+        wall_clock_ms().saturating_sub(self.paused_at_ms)
+            >= u64::from(self.max_pause_seconds) * 1_000
+    }
+
+    /// Adds a warning to those of the plan.
+    pub(super) fn warn(&mut self, warning: String) {
+        if !self.warnings.contains(&warning) && self.warnings.len() < 2 * MIGRATION_NOTES {
+            self.warnings.push(warning);
+        }
+    }
+}

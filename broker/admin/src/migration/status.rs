@@ -1,0 +1,154 @@
+//! The status of a migration in the management API.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+
+use serde::Serialize;
+
+use super::state::{Phase, State, Step};
+
+/// Names in one warning.
+const LISTED_NAMES: usize = 10;
+
+/// The results of the last pass. A restart forgets them.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Report {
+    /// The step that the pass has found complete.
+    pub(super) completed: Option<Step>,
+    /// The reason why the step does not advance.
+    pub(super) problem: Option<String>,
+    pub(super) queues: Vec<QueueStatus>,
+}
+
+/// The progress of one queue.
+#[derive(Debug, Clone, Serialize)]
+pub(super) struct QueueStatus {
+    pub(super) vhost: String,
+    pub(super) name: String,
+    pub(super) state: QueueState,
+    /// Messages that have not moved.
+    pub(super) messages: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) reason: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum QueueState {
+    /// The switch has not begun, or the messages are unacknowledged or delayed.
+    Waiting,
+    Moving,
+    Moved,
+    /// The migration tries again.
+    Failed,
+    /// The queue has messages that the other broker refuses. The migration tries again.
+    SetAside,
+}
+
+impl QueueStatus {
+    /// Returns the status of a delayed exchange. Its messages move when they are due.
+    pub(super) fn of_delayed_exchange(vhost: &str, name: &str, messages: u64) -> Self {
+        Self {
+            vhost: vhost.to_owned(),
+            name: name.to_owned(),
+            state: QueueState::Waiting,
+            messages,
+            reason: Some(
+                "this exchange delays the messages; they move when they are due".to_owned(),
+            ),
+        }
+    }
+
+    pub(super) fn label(&self) -> String {
+        format!("{} in {}", self.name, self.vhost)
+    }
+}
+
+impl Report {
+    pub(super) fn is_empty(&self) -> bool {
+        self.queues.iter().all(|it| it.state == QueueState::Moved)
+    }
+
+    /// Returns the problem, or the reason of the first queue that does not move.
+    pub(super) fn failure(&self) -> Option<String> {
+        if self.problem.is_some() {
+            return self.problem.clone();
+        }
+        let queue = self
+            .queues
+            .iter()
+            .find(|it| matches!(it.state, QueueState::Failed | QueueState::SetAside))?;
+        Some(format!(
+            "the messages of queue {} do not move: {}",
+            queue.label(),
+            queue.reason.as_ref()?
+        ))
+    }
+}
+
+/// The broker that admits the clients of the virtual hosts.
+#[derive(Debug, Clone, Copy, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Serving {
+    Source,
+    Neither,
+    Destination,
+}
+
+/// A migration in the management API.
+#[derive(Debug, Serialize)]
+pub(crate) struct Status {
+    source: String,
+    vhosts: BTreeSet<String>,
+    managed_by: Option<String>,
+    step: Step,
+    phase: Phase,
+    serving: Serving,
+    /// The step has reached its goal.
+    complete: bool,
+    problem: Option<String>,
+    warnings: Vec<String>,
+    queues: Vec<QueueStatus>,
+}
+
+impl Status {
+    pub(super) fn new(state: State, report: Report) -> Self {
+        let step = state.phase.step();
+        Self {
+            serving: match state.phase {
+                Phase::Prepared | Phase::Undone => Serving::Source,
+                Phase::Closing | Phase::Reopening if state.switch.lockout.is_empty() => {
+                    Serving::Source
+                }
+                Phase::Closing | Phase::Moving | Phase::Returning | Phase::Reopening => {
+                    Serving::Neither
+                }
+                Phase::Draining | Phase::Switched | Phase::Finished => Serving::Destination,
+            },
+            source: state.settings.management_uri,
+            vhosts: state.vhosts,
+            managed_by: state.managed_by,
+            step,
+            phase: state.phase,
+            complete: report.completed == Some(step)
+                || matches!(state.phase, Phase::Undone | Phase::Finished),
+            problem: report.problem,
+            warnings: state.warnings,
+            queues: report.queues,
+        }
+    }
+}
+
+/// Lists the first names in quotes, and counts the others.
+pub(super) fn names(all: impl IntoIterator<Item = impl Display>) -> String {
+    let mut all = all.into_iter();
+    let first: Vec<_> = all
+        .by_ref()
+        .take(LISTED_NAMES)
+        .map(|name| format!("'{name}'"))
+        .collect();
+    match all.count() {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    }
+}

@@ -1,0 +1,272 @@
+//! The step `switch`: the source loses its clients, the backlog moves, and this broker admits the clients.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, Result, bail};
+use serde::Deserialize;
+use warren_core::queue::DeleteConditions;
+use warren_core::topology::Vhost;
+
+use super::backlog::{Backlog, Entry};
+use super::movers::{Side, last_message};
+use super::run::Run;
+use super::snapshot::Snapshot;
+use super::source::{DELAYED_PREFIX, SourceQueue};
+use super::state::{Phase, Step};
+use super::status::{QueueStatus, names};
+
+impl Run<'_> {
+    pub(super) async fn switch(&mut self) -> Result<()> {
+        match self.state.phase {
+            Phase::Prepared | Phase::Undone => {
+                self.prepare().await?;
+                if let Err(error) = self.try_movers().await {
+                    // The first error is the cause.
+                    let _ = self.remove_movers().await;
+                    return Err(error);
+                }
+                let with_messages = self.report.queues.iter().filter(|it| it.messages > 0);
+                self.state.switch.unmoved = with_messages
+                    .map(|it| (it.vhost.clone(), it.name.clone()))
+                    .collect();
+                self.state.begin_pause(Phase::Closing);
+            }
+            // The source still refuses its clients.
+            Phase::Returning => self.state.begin_pause(Phase::Moving),
+            Phase::Reopening => {
+                bail!("messages still return to the source; wait until the undo is complete")
+            }
+            Phase::Closing
+            | Phase::Moving
+            | Phase::Draining
+            | Phase::Switched
+            | Phase::Finished => {}
+        }
+        self.store().await
+    }
+
+    /// Checks that the movers can connect, before any client loses its broker.
+    pub(super) async fn try_movers(&self) -> Result<()> {
+        self.source.check_is_other_broker(self.instance).await?;
+        self.admit_movers().await?;
+        let brokers = self.brokers()?;
+        for vhost in &self.state.vhosts {
+            let mut link = brokers.link(Side::Source, vhost);
+            link.client().await.context("the movers cannot connect to the source; check its AMQP URI and its connection limits")?;
+            link.close().await;
+        }
+        Ok(())
+    }
+
+    /// Locks the clients out of the source, and copies its final definitions.
+    pub(super) async fn close_source(&mut self) -> Result<()> {
+        self.source.check_is_other_broker(self.instance).await?;
+        self.lock_out().await?;
+        self.close_all_clients().await?;
+        // The users were copied before the lockout changed them.
+        let snapshot = self.read_snapshot().await?;
+        self.copy_objects(&snapshot).await?;
+        self.state.switch.are_streams_copied = snapshot
+            .topology
+            .queues()
+            .all(|it| it.queue_type() != "stream");
+        self.state.phase = Phase::Moving;
+        self.store().await
+    }
+
+    pub(super) async fn switch_pass(&mut self) -> Result<()> {
+        let result = self.move_to_this_broker().await;
+        let is_quiet = self.memory.quiet.record(matches!(result, Ok(true)));
+        // Clients get their broker in time even if the source has failed.
+        let is_late = self.state.is_pause_over()
+            && self.state.switch.are_streams_copied
+            && !matches!(result, Ok(true));
+        if self.state.phase == Phase::Moving && (is_quiet || is_late) {
+            if !is_quiet {
+                self.give_up_order();
+            }
+            self.state.phase = Phase::Draining;
+            self.state.switch.has_served = true;
+        }
+        if is_quiet {
+            self.state.phase = Phase::Switched;
+        }
+        self.store().await?;
+        let is_empty = result? && self.report.is_empty() && self.report.problem.is_none();
+        if self.memory.empty.record(is_empty) && is_quiet {
+            self.report.completed = Some(Step::Switch);
+        }
+        Ok(())
+    }
+
+    /// Moves messages for a few seconds. Returns true if there were none that clients wait for.
+    async fn move_to_this_broker(&mut self) -> Result<bool> {
+        self.source.check_is_other_broker(self.instance).await?;
+        self.admit_movers().await?;
+        self.lock_out().await?;
+        let clients = self.close_clients(&BTreeSet::new()).await?;
+        if !clients.closed.is_empty() {
+            self.report.problem = Some(clients.complaint());
+        }
+        let snapshot = self.snapshot().await?;
+        // A message that becomes due between the two counts is then part of both.
+        let mut delayed = self.delayed_at_source(&snapshot).await?;
+        let mut queues = self.source.queues().await?;
+        queues.retain(|it| self.state.vhosts.contains(&it.vhost));
+        self.report_vanished_queues(&queues);
+        if !self.state.switch.has_served {
+            self.delete_ended_queues(&queues).await?;
+        }
+        let mut entries = Vec::new();
+        for queue in queues {
+            match (queue.name.strip_prefix(DELAYED_PREFIX), queue.messages) {
+                (None, _) => entries.push(Entry::new(queue, Side::Source, Side::Here, &self.state)),
+                (Some(exchange), Some(messages @ 1..)) => delayed.push(
+                    QueueStatus::of_delayed_exchange(&queue.vhost, exchange, messages),
+                ),
+                (Some(_), _) => {}
+            }
+        }
+        let mut backlog = self.count_backlog(entries).await?;
+        self.declare_missing(&mut backlog).await;
+        self.move_backlog(&mut backlog, &snapshot).await?;
+        self.record_streams(&backlog).await?;
+        let unmoved = backlog.entries.iter().filter(|it| it.is_incomplete());
+        self.state.switch.unmoved = unmoved
+            .map(|it| (it.job.vhost.clone(), it.job.queue.clone()))
+            .collect();
+        self.state.switch.are_streams_copied |= backlog.are_streams_copied();
+        self.report.queues = backlog.statuses();
+        self.report.queues.extend(delayed);
+        Ok(backlog.was_quiet(!clients.internal.is_empty()))
+    }
+
+    /// Adds a warning for queues that the source has deleted before their messages could move.
+    fn report_vanished_queues(&mut self, at_source: &[SourceQueue]) {
+        let mut vanished = self.state.switch.unmoved.clone();
+        for queue in at_source {
+            vanished.remove(&(queue.vhost.clone(), queue.name.clone()));
+        }
+        if !vanished.is_empty() {
+            self.state.warn(format!("the source has deleted the queues {} before they had moved, so their remaining messages are lost", names(vanished.iter().map(|(vhost, name)| format!("{name} in {vhost}")))));
+        }
+    }
+
+    /// Deletes the copies of auto-delete queues that have ended with their consumers. They would never get another one, and fill.
+    async fn delete_ended_queues(&self, at_source: &[SourceQueue]) -> Result<()> {
+        let existing: BTreeSet<(&str, &str)> =
+            at_source.iter().map(|it| (&*it.vhost, &*it.name)).collect();
+        let topology = self.topology();
+        let messages = self.message_counts(&topology).await;
+        for queue in self.own_queues(&topology) {
+            if queue.auto_delete
+                && !existing.contains(&(&queue.vhost, &queue.name))
+                && !messages.contains_key(&queue.id)
+            {
+                let conditions = DeleteConditions {
+                    no_messages: true,
+                    ..DeleteConditions::default()
+                };
+                self.delete_queue(queue, conditions).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Declares the queues that have messages at the source, and that this broker lacks.
+    async fn declare_missing(&mut self, backlog: &mut Backlog) {
+        let topology = self.topology();
+        let missing: Vec<&mut Entry> = backlog
+            .entries
+            .iter_mut()
+            .filter(|it| {
+                it.is_due() && topology.queue(&it.job.vhost, &it.job.destination).is_none()
+            })
+            .collect();
+        if missing.is_empty() {
+            return;
+        }
+        let names = missing
+            .iter()
+            .map(|it| (it.job.vhost.clone(), it.job.destination.clone()))
+            .collect();
+        let result = match self.read_snapshot().await {
+            Ok(snapshot) => self.copy_queues(&snapshot, &names).await,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = result {
+            for entry in missing {
+                entry.failure = Some(format!("{error:#}"));
+            }
+        }
+    }
+
+    /// Returns the delayed exchanges of RabbitMQ's plugin that have messages.
+    async fn delayed_at_source(&self, snapshot: &Snapshot) -> Result<Vec<QueueStatus>> {
+        #[derive(Deserialize)]
+        struct Exchange {
+            vhost: String,
+            name: String,
+            messages_delayed: Option<u64>,
+        }
+        let mut statuses = Vec::new();
+        if !snapshot
+            .topology
+            .vhosts()
+            .flat_map(Vhost::exchanges)
+            .any(|it| it.delayed)
+        {
+            return Ok(statuses);
+        }
+        let listed: Vec<Exchange> = self
+            .source
+            .list("/api/exchanges?columns=vhost,name,messages_delayed")
+            .await?;
+        for exchange in listed {
+            if let Some(messages @ 1..) = exchange.messages_delayed
+                && self.state.vhosts.contains(&exchange.vhost)
+            {
+                statuses.push(QueueStatus::of_delayed_exchange(
+                    &exchange.vhost,
+                    &exchange.name,
+                    messages,
+                ));
+            }
+        }
+        Ok(statuses)
+    }
+
+    /// Records how far the streams are copied, and reports those whose offsets differ.
+    async fn record_streams(&mut self, backlog: &Backlog) -> Result<()> {
+        let brokers = self.brokers()?;
+        let topology = self.topology();
+        for Entry { job, .. } in backlog.entries.iter().filter(|it| it.had_messages) {
+            let (Some(copy), Some(stream)) = (job.stream, topology.queue(&job.vhost, &job.queue))
+            else {
+                continue;
+            };
+            let mut offsets = self
+                .state
+                .switch
+                .stream(&job.vhost, &job.queue)
+                .of_queue(stream.id);
+            if offsets.at_source == copy.next {
+                continue;
+            }
+            offsets.at_source = copy.next;
+            let mut link = brokers.link(Side::Here, &job.vhost);
+            if let Some(last) = last_message(link.client().await?, &job.queue).await? {
+                offsets.copied_until = last.offset()? + 1;
+            }
+            link.close().await;
+            *self.state.switch.stream_mut(&job.vhost, &job.queue) = offsets;
+            if job.is_done()
+                && !self.state.switch.has_served
+                && offsets.at_source != offsets.copied_until
+            {
+                self.state.warn(format!("the stream '{}' in virtual host '{}' has other offsets: its end at offset {} of the source is offset {} in this broker", job.queue, job.vhost, offsets.at_source, offsets.copied_until));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,226 @@
+//! The step `undo`: this broker loses its clients, the backlog moves back, and the source admits the clients again.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use warren_amqp::{ToServer, queue};
+use warren_core::topology::{QueueRecord, Topology, Vhost};
+use warren_node::connections::ConnectionCommand;
+
+use super::backlog::{Backlog, Entry};
+use super::difference::is_same_queue;
+use super::movers::Side;
+use super::run::Run;
+use super::snapshot::Snapshot;
+use super::source::{CLOSE_REASON, SourceQueue};
+use super::state::Phase;
+use super::status::{QueueStatus, Report, names};
+
+impl Run<'_> {
+    pub(super) async fn undo(&mut self) -> Result<()> {
+        match self.state.phase {
+            Phase::Prepared => self.state.phase = Phase::Undone,
+            Phase::Closing => self.state.phase = Phase::Reopening,
+            Phase::Moving | Phase::Draining | Phase::Switched => {
+                self.try_movers()
+                    .await
+                    .context("the source cannot take the virtual hosts back")?;
+                self.state.begin_pause(Phase::Returning);
+            }
+            Phase::Returning | Phase::Reopening | Phase::Undone | Phase::Finished => {
+                return self.store().await;
+            }
+        }
+        self.state.warnings.clear();
+        let unmoved = &self.state.switch.unmoved;
+        if self.state.phase == Phase::Returning && !unmoved.is_empty() {
+            let queues = names(
+                unmoved
+                    .iter()
+                    .map(|(vhost, name)| format!("{name} in {vhost}")),
+            );
+            self.state.warn(format!("the queues {queues} had not moved completely; messages that return go behind those that stayed at the source"));
+        }
+        self.report = Report::default();
+        self.store().await
+    }
+
+    pub(super) async fn undo_pass(&mut self) -> Result<()> {
+        self.close_own_clients();
+        self.source.check_is_other_broker(self.instance).await?;
+        if self.state.phase == Phase::Reopening {
+            self.end_lockout().await?;
+        }
+        self.admit_movers().await?;
+        if self.state.phase == Phase::Returning {
+            self.lock_out().await?;
+            self.close_clients(&BTreeSet::new()).await?;
+            let snapshot = self.read_snapshot().await?;
+            self.copy_back(&snapshot).await?;
+        }
+        let backlog = self.move_to_source().await?;
+        let was_quiet = backlog.was_quiet(false);
+        let is_quiet = self.memory.quiet.record(was_quiet);
+        let is_empty = self
+            .memory
+            .empty
+            .record(was_quiet && self.report.is_empty());
+        let is_late = self.state.is_pause_over() && backlog.are_streams_copied() && !was_quiet;
+        if self.state.phase == Phase::Returning && (is_quiet || is_late) {
+            if !is_quiet {
+                self.give_up_order();
+            }
+            self.state.phase = Phase::Reopening;
+            self.store().await?;
+            self.end_lockout().await?;
+        } else if self.state.phase == Phase::Reopening && is_empty {
+            self.remove_movers().await?;
+            self.state.phase = Phase::Undone;
+        }
+        self.store().await?;
+        self.delete_returned_streams().await
+    }
+
+    /// Closes the connections to the virtual hosts in this broker.
+    pub(super) fn close_own_clients(&self) {
+        let connections = &self.handles.connections;
+        for connection in connections.all() {
+            if self.state.vhosts.contains(connection.vhost()) {
+                connections.command(
+                    connection.id,
+                    ConnectionCommand::Close(CLOSE_REASON.to_owned()),
+                );
+            }
+        }
+    }
+
+    /// Returns the queues of the virtual hosts in this broker, without the exclusive ones.
+    pub(super) fn own_queues<'t>(&self, topology: &'t Topology) -> Vec<&'t Arc<QueueRecord>> {
+        self.state
+            .vhosts
+            .iter()
+            .filter_map(|name| topology.vhost(name))
+            .flat_map(Vhost::queues)
+            .filter(|queue| queue.exclusive_owner.is_none())
+            .collect()
+    }
+
+    /// Moves messages for a few seconds.
+    async fn move_to_source(&mut self) -> Result<Backlog> {
+        let topology = self.topology();
+        let messages = self.message_counts(&topology).await;
+        let mut entries = self.set_aside_at_source().await?;
+        let mut delayed = Vec::new();
+        for queue in self.own_queues(&topology) {
+            let messages = messages.get(&queue.id).copied();
+            if let Some(exchange) = queue.delayed_exchange() {
+                delayed.extend(
+                    messages.map(|it| QueueStatus::of_delayed_exchange(&queue.vhost, exchange, it)),
+                );
+            } else {
+                entries.push(self.returning(queue, messages));
+            }
+        }
+        let mut backlog = self.count_backlog(entries).await?;
+        if backlog.entries.iter().any(Entry::is_due) {
+            let snapshot = self.read_snapshot().await?;
+            self.check_destinations(&mut backlog, &snapshot).await?;
+            self.move_backlog(&mut backlog, &snapshot).await?;
+        }
+        for Entry { job, .. } in &backlog.entries {
+            if let (Some(copy), Some(stream)) = (job.stream, topology.queue(&job.vhost, &job.queue))
+            {
+                let offsets = self.state.switch.stream_mut(&job.vhost, &job.queue);
+                *offsets = offsets.of_queue(stream.id);
+                offsets.here = copy.next;
+            }
+        }
+        self.report.queues = backlog.statuses();
+        self.report.queues.extend(delayed);
+        Ok(backlog)
+    }
+
+    fn returning(&self, queue: &QueueRecord, messages: Option<u64>) -> Entry {
+        let listed = SourceQueue {
+            vhost: queue.vhost.to_string(),
+            name: queue.name.to_string(),
+            kind: queue.queue_type().to_owned(),
+            messages,
+            auto_delete: queue.auto_delete,
+            exclusive: None,
+        };
+        let mut entry = Entry::new(listed, Side::Here, Side::Source, &self.state);
+        if let Some(copy) = &mut entry.job.stream {
+            let offsets = self
+                .state
+                .switch
+                .stream(&queue.vhost, &queue.name)
+                .of_queue(queue.id);
+            // Dead letters can lie between the messages from the source, so an undo reads the whole stream.
+            copy.next = offsets.here;
+            if self.state.switch.has_served {
+                copy.own_from = offsets.copied_until;
+            }
+        }
+        entry
+    }
+
+    /// Returns the queues of the source whose messages go back to their own queues there.
+    async fn set_aside_at_source(&mut self) -> Result<Vec<Entry>> {
+        let mut queues = self.source.queues().await?;
+        queues.retain(|it| self.state.vhosts.contains(&it.vhost));
+        let prefix = self.state.set_aside_prefix();
+        let mut entries = Vec::new();
+        for queue in &queues {
+            let Some(name) = queue.name.strip_prefix(&prefix) else {
+                continue;
+            };
+            if queues
+                .iter()
+                .any(|it| it.vhost == queue.vhost && it.name == name && it.kind == "stream")
+            {
+                // The stream still has these messages. The next switch has to find them there again.
+                if self.state.phase == Phase::Reopening {
+                    let delete = queue::Delete {
+                        queue: &queue.name,
+                        if_unused: false,
+                        if_empty: false,
+                        no_wait: false,
+                    };
+                    self.send_to_source(&queue.vhost, vec![ToServer::QueueDelete(delete)])
+                        .await?;
+                }
+            } else {
+                entries.push(Entry::new(
+                    queue.clone(),
+                    Side::Source,
+                    Side::Source,
+                    &self.state,
+                ));
+            }
+        }
+        Ok(entries)
+    }
+
+    /// Declares missing queues at the source, and keeps messages out of queues that could drop them.
+    async fn check_destinations(&mut self, backlog: &mut Backlog, source: &Snapshot) -> Result<()> {
+        let topology = self.topology();
+        for entry in &mut backlog.entries {
+            let job = &entry.job;
+            let Some(ours) = topology.queue(&job.vhost, &job.destination) else {
+                continue;
+            };
+            match source.topology.queue(&job.vhost, &job.destination) {
+                _ if !entry.is_due() => {}
+                None => self.copy_queue_back(ours).await?,
+                Some(theirs) if !is_same_queue(ours, theirs) => {
+                    let reason = "the queue has other arguments at the source; declare it there as it is in this broker";
+                    entry.failure = Some(reason.to_owned());
+                }
+                Some(_) => {}
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,383 @@
+//! `spec.service.aliases`: further Services that lead to the brokers, such as that of a RabbitMQ before a migration.
+//!
+//! The operator creates and owns an alias that does not exist. At the switch of a migration, it *borrows* an existing Service: it
+//! replaces the selector and the ports, and keeps the earlier ones in an annotation for an undo. If Helm or a GitOps tool later
+//! deletes that Service, the operator creates it again.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::api::{Patch, PatchParams, PostParams};
+use kube::{Api, Client, ResourceExt};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tracing::info;
+
+use crate::api::MigrationPhase;
+use crate::api::names::{FIELD_MANAGER, MANAGED_BY_LABEL};
+use crate::message_queue::resources::AMQP_PORT;
+use crate::message_queue::resources::owned::is_controlled_by;
+use crate::message_queue::resources::service::client_ports;
+use crate::message_queue::status::{Problem, Reason};
+use crate::message_queue::validate::Plan;
+use crate::platform::api_server::{REQUEST_TIMEOUT, error_message, with_timeout};
+
+/// Annotation of an alias: the name of its MessageQueue.
+const ALIAS_OF: &str = "warrenmq.dev/alias-of";
+
+/// Annotation of a borrowed Service: its earlier [`Target`], until the migration is finished.
+const BEFORE_SWITCH: &str = "warrenmq.dev/before-switch";
+
+/// Time between two checks of an alias that the operator does not own, and therefore does not watch.
+const PERIOD: Duration = Duration::from_secs(5);
+
+/// The state of all aliases after a reconcile.
+#[derive(Default)]
+pub(super) struct Aliases {
+    pub(super) problem: Option<Problem>,
+    pub(super) due_in: Option<Duration>,
+}
+
+/// The pods and the ports that a Service leads to.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Target {
+    selector: BTreeMap<String, String>,
+    ports: Vec<ServicePort>,
+}
+
+/// The broker that the Services of a migration's source have to lead to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Side {
+    Source,
+    Switched,
+    Finished,
+    NoMigration,
+}
+
+/// The wanted state of the aliases of a MessageQueue.
+struct Rules<'a> {
+    queue: &'a str,
+    brokers: Target,
+    side: Side,
+    /// Other virtual hosts stay at the source, and need its Service.
+    is_partial: bool,
+}
+
+/// The next step for an existing Service.
+#[derive(Debug, Default)]
+struct Decision {
+    patch: Option<Value>,
+    problem: Option<&'static str>,
+}
+
+/// Creates, borrows, repairs and returns the aliases. `phase`: that of the migration in the broker.
+pub(super) async fn apply(client: &Client, plan: &Plan, phase: Option<MigrationPhase>) -> Aliases {
+    use MigrationPhase::{Closing, Draining, Finished, Moving, Switched};
+    let from = plan.spec.migrate_from.as_ref();
+    let rules = Rules {
+        queue: &plan.queue.name,
+        brokers: Target {
+            selector: plan.queue.selector(),
+            ports: client_ports(plan),
+        },
+        side: match phase {
+            Some(Closing | Moving | Draining | Switched) => Side::Switched,
+            Some(Finished) => Side::Finished,
+            None if from.is_none() => Side::NoMigration,
+            _ => Side::Source,
+        },
+        is_partial: from.is_some_and(|it| !it.vhosts.is_empty()),
+    };
+    let api = Api::namespaced(client.clone(), &plan.queue.namespace);
+    let mut aliases = Aliases::default();
+    for name in &plan.spec.service.aliases {
+        if let Err(error) =
+            with_timeout(REQUEST_TIMEOUT, aliases.apply_one(&api, plan, &rules, name)).await
+        {
+            aliases.report(
+                name,
+                &format!("cannot be written: {}", error_message(&error)),
+            );
+        }
+    }
+    aliases
+}
+
+impl Aliases {
+    async fn apply_one(
+        &mut self,
+        api: &Api<Service>,
+        plan: &Plan,
+        rules: &Rules<'_>,
+        name: &str,
+    ) -> kube::Result<()> {
+        let Some(found) = api.get_opt(name).await? else {
+            api.create(
+                &PostParams::default(),
+                &new_service(plan, &rules.brokers, name),
+            )
+            .await?;
+            info!(service = name, "alias created");
+            return Ok(());
+        };
+        if !is_controlled_by(&found.metadata, &plan.owner.uid) {
+            self.due_in = Some(PERIOD);
+        }
+        let decision = rules.decide(&found);
+        if let Some(patch) = decision.patch {
+            api.patch(name, &PatchParams::default(), &Patch::Merge(patch))
+                .await?;
+            info!(service = name, "alias changed");
+        }
+        if let Some(problem) = decision.problem {
+            self.report(name, problem);
+        }
+        Ok(())
+    }
+
+    fn report(&mut self, name: &str, problem: &str) {
+        self.due_in = Some(PERIOD);
+        self.problem.get_or_insert_with(|| Problem {
+            reason: Reason::AliasUnusable,
+            message: format!("Service {name} in spec.service.aliases {problem}"),
+        });
+    }
+}
+
+impl Rules<'_> {
+    fn decide(&self, found: &Service) -> Decision {
+        let current = Target::of(found);
+        let annotations = found.annotations();
+        if annotations
+            .get(ALIAS_OF)
+            .is_none_or(|queue| queue != self.queue)
+        {
+            return self.decide_foreign(found, &current);
+        }
+        let before: Option<Target> = annotations
+            .get(BEFORE_SWITCH)
+            .and_then(|it| serde_json::from_str(it).ok());
+        if let (Side::Source, Some(before)) = (self.side, &before) {
+            let annotations = json!({ALIAS_OF: null, BEFORE_SWITCH: null});
+            return Decision {
+                patch: Some(patch(found, before, &annotations)),
+                problem: None,
+            };
+        }
+        let wanted = self.brokers.with_node_ports_of(&current);
+        let mut decision = Decision::default();
+        if before.is_some() && self.side != Side::Switched {
+            // A later migration must not return this Service.
+            decision.patch = Some(patch(found, &wanted, &json!({BEFORE_SWITCH: null})));
+        } else if current != wanted {
+            decision.patch = Some(patch(found, &wanted, &json!({})));
+        }
+        decision.problem = if current.selector == wanted.selector {
+            before.and_then(|before| self.missing_port(&before))
+        } else {
+            Some(
+                "was led away from the brokers by another tool; remove the Service from that tool, or pause it",
+            )
+        };
+        decision
+    }
+
+    /// Decides about a Service that is not yet an alias.
+    fn decide_foreign(&self, found: &Service, current: &Target) -> Decision {
+        if let Some(problem) = self.obstacle(found, current) {
+            return Decision {
+                patch: None,
+                problem: Some(problem),
+            };
+        }
+        let mut decision = Decision {
+            patch: None,
+            problem: self.missing_port(current),
+        };
+        if self.side != Side::Source {
+            let annotations =
+                json!({ALIAS_OF: self.queue, BEFORE_SWITCH: json!(current).to_string()});
+            decision.patch = Some(patch(
+                found,
+                &self.brokers.with_node_ports_of(current),
+                &annotations,
+            ));
+        }
+        decision
+    }
+
+    /// Returns the reason for which a Service cannot be borrowed.
+    fn obstacle(&self, found: &Service, current: &Target) -> Option<&'static str> {
+        let is_managed = found
+            .labels()
+            .get(MANAGED_BY_LABEL)
+            .is_some_and(|it| it == FIELD_MANAGER);
+        if is_managed || found.annotations().contains_key(ALIAS_OF) {
+            Some("belongs to a MessageQueue; choose another name")
+        } else if self.side == Side::NoMigration {
+            Some(
+                "exists already, and only a migration takes over a Service; delete it, or choose another name",
+            )
+        } else if self.is_partial {
+            Some(
+                "also serves the virtual hosts that stay at the source; remove the alias, or spec.migrateFrom.vhosts",
+            )
+        } else if current.selector.is_empty() {
+            Some("has no selector, so the operator cannot redirect it; delete it at the switch")
+        } else {
+            None
+        }
+    }
+
+    /// Returns the reason if clients of the source cannot use the ports of the brokers.
+    fn missing_port(&self, source: &Target) -> Option<&'static str> {
+        if source.port(AMQP_PORT).is_some() && self.brokers.port(AMQP_PORT).is_none() {
+            Some(
+                "has port 5672 at the source, and the brokers have only TLS; set spec.tls.plainPort to true",
+            )
+        } else if !source
+            .ports
+            .iter()
+            .any(|it| self.brokers.port(it.port).is_some())
+        {
+            Some("has none of the brokers' ports at the source; change the port in its clients")
+        } else {
+            None
+        }
+    }
+}
+
+impl Target {
+    fn of(service: &Service) -> Self {
+        let spec = service.spec.clone().unwrap_or_default();
+        Self {
+            selector: spec.selector.unwrap_or_default(),
+            ports: spec.ports.unwrap_or_default(),
+        }
+    }
+
+    fn port(&self, number: i32) -> Option<&ServicePort> {
+        self.ports.iter().find(|it| it.port == number)
+    }
+
+    /// Keeps the ports at which clients outside the cluster reach a Service.
+    fn with_node_ports_of(&self, current: &Self) -> Self {
+        let mut target = self.clone();
+        for port in &mut target.ports {
+            port.node_port = current.port(port.port).and_then(|it| it.node_port);
+        }
+        target
+    }
+}
+
+/// Returns the merge patch that leads a Service to `target`.
+fn patch(found: &Service, target: &Target, annotations: &Value) -> Value {
+    let mut selector = json!(target.selector);
+    for label in Target::of(found).selector.keys() {
+        if !target.selector.contains_key(label) {
+            selector[label] = Value::Null;
+        }
+    }
+    json!({
+        "metadata": {"resourceVersion": found.resource_version(), "annotations": annotations},
+        "spec": {"selector": selector, "ports": target.ports},
+    })
+}
+
+fn new_service(plan: &Plan, target: &Target, name: &str) -> Service {
+    Service {
+        metadata: ObjectMeta {
+            name: Some(name.to_owned()),
+            labels: Some(plan.queue.labels()),
+            annotations: Some([(ALIAS_OF.to_owned(), plan.queue.name.clone())].into()),
+            owner_references: Some(vec![plan.owner.clone()]),
+            ..ObjectMeta::default()
+        },
+        spec: Some(ServiceSpec {
+            selector: Some(target.selector.clone()),
+            ports: Some(target.ports.clone()),
+            ..ServiceSpec::default()
+        }),
+        status: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rules(side: Side) -> Rules<'static> {
+        let brokers = json!({"selector": {"new": "yes"}, "ports": [{"port": 5672}]});
+        Rules {
+            queue: "hello",
+            brokers: serde_json::from_value(brokers).unwrap(),
+            side,
+            is_partial: false,
+        }
+    }
+
+    fn old(metadata: &Value) -> Service {
+        let ports = json!([{"port": 5672, "nodePort": 30_002}, {"port": 15672}]);
+        serde_json::from_value(
+            json!({"metadata": metadata, "spec": {"selector": {"old": "yes"}, "ports": ports}}),
+        )
+        .unwrap()
+    }
+
+    #[test]
+    fn borrowed_service_keeps_its_node_port() {
+        let patch = rules(Side::Switched)
+            .decide(&old(&json!({})))
+            .patch
+            .unwrap();
+        assert_eq!(
+            patch["spec"],
+            json!({"selector": {"new": "yes", "old": null}, "ports": [{"port": 5672, "nodePort": 30_002}]})
+        );
+    }
+
+    #[test]
+    fn service_that_others_need_is_not_borrowed() {
+        let partial = Rules {
+            is_partial: true,
+            ..rules(Side::Switched)
+        };
+        for (rules, metadata, expected) in [
+            (rules(Side::NoMigration), json!({}), "exists already"),
+            (partial, json!({}), "virtual hosts that stay"),
+            (
+                rules(Side::Switched),
+                json!({"annotations": {ALIAS_OF: "other"}}),
+                "belongs to a MessageQueue",
+            ),
+            (
+                rules(Side::Switched),
+                json!({"labels": {MANAGED_BY_LABEL: FIELD_MANAGER}}),
+                "belongs to a MessageQueue",
+            ),
+        ] {
+            let decision = rules.decide(&old(&metadata));
+            assert_eq!(decision.patch, None);
+            assert!(decision.problem.unwrap().contains(expected), "{decision:?}");
+        }
+    }
+
+    #[test]
+    fn missing_plain_port_is_reported_before_the_switch() {
+        let mut rules = rules(Side::Source);
+        rules.brokers.ports[0].port = 5671;
+        let decision = rules.decide(&old(&json!({})));
+        assert_eq!(decision.patch, None);
+        assert!(decision.problem.unwrap().contains("plainPort"));
+    }
+
+    #[test]
+    fn alias_of_a_finished_migration_is_repaired_during_the_next_one() {
+        let decision =
+            rules(Side::Source).decide(&old(&json!({"annotations": {ALIAS_OF: "hello"}})));
+        assert_eq!(decision.patch.unwrap()["spec"]["selector"]["new"], "yes");
+        assert!(decision.problem.unwrap().contains("another tool"));
+    }
+}

@@ -1,0 +1,177 @@
+//! Migrations from another Warren. `tests/compatibility/differential` runs the same [`scenarios`] with RabbitMQ.
+
+mod scenarios;
+mod steps;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+use warren_testkit::{Broker, Connection, DataDirectory};
+
+use steps::{Addresses, CLASSIC, check_numbers, fill_queue, refusal, step, take_numbers, wait_for};
+
+use super::broker;
+
+fn with_each_source(test: impl Fn(Addresses) -> Result<()>) -> Result<()> {
+    let (_directory, source) = broker()?;
+    test(Addresses::of(&source))
+}
+
+#[test]
+fn broker_is_not_its_own_source() -> Result<()> {
+    let (_directory, new) = broker()?;
+    let reason = refusal(
+        &new,
+        &json!({"step": "prepare", "source": Addresses::of(&new).as_source()}),
+    )?;
+    ensure!(reason.contains("leads to this broker"), "{reason}");
+    Ok(())
+}
+
+#[test]
+fn lost_source_prevents_an_undo_but_no_forced_finish() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    fill_queue(source.address, "jobs", CLASSIC, (10, 10))?;
+    Addresses::of(&source).prepare(&new)?;
+    step(&new, "switch")?;
+    source.kill()?;
+    for name in ["undo", "finish"] {
+        let reason = refusal(&new, &json!({"step": name}))?;
+        ensure!(reason.contains("management API of the source"), "{reason}");
+    }
+    wait_for(&new, |status| {
+        status["complete"] == false && status["serving"] == "destination"
+    })?;
+    new.put(steps::MIGRATION, &json!({"step": "finish", "force": true}))?;
+    check_numbers(&take_numbers(new.address, "jobs")?, 10).map(drop)
+}
+
+#[test]
+fn clients_wait_no_longer_than_the_limit_for_a_queue_that_cannot_move() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    fill_queue(source.address, "jobs", CLASSIC, (10, 10))?;
+    let limit = "/api/vhost-limits/%2F/max-published-bytes-per-second";
+    source.put(limit, &json!({"value": 0}))?;
+    Addresses::of(&source).prepare(&new)?;
+    new.put(
+        steps::MIGRATION,
+        &json!({"step": "switch", "max_pause_seconds": 0}),
+    )?;
+    let status = wait_for(&new, |status| status["phase"] == "draining")?;
+    ensure!(
+        status["warnings"]
+            .to_string()
+            .contains("overtake old ones in 'jobs in /'"),
+        "{status}"
+    );
+    ensure!(take_numbers(new.address, "jobs")?.is_empty());
+    new.put(limit, &json!({"value": -1}))?;
+    step(&new, "switch")?;
+    check_numbers(&take_numbers(new.address, "jobs")?, 10).map(drop)
+}
+
+#[test]
+fn delayed_messages_keep_the_migration_open() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    let old = Addresses::of(&source);
+    old.put(
+        "exchanges/%2F/later",
+        json!({"type": "x-delayed-message", "arguments": {"x-delayed-type": "fanout"}}),
+    )?;
+    old.publish("later", "", json!({"headers": {"x-delay": 3_600_000}}))?;
+    old.prepare(&new)?;
+    new.put(steps::MIGRATION, &json!({"step": "switch"}))?;
+    wait_for(&new, |status| status["phase"] == "switched")?;
+    let reason = refusal(&new, &json!({"step": "finish"}))?;
+    ensure!(reason.contains("later in /: 1"), "{reason}");
+    Ok(())
+}
+
+#[test]
+fn commands_perform_all_steps() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let directory = DataDirectory::new()?;
+    let new = Broker::start(&directory)?;
+    fill_queue(source.address, "jobs", CLASSIC, (10, 10))?;
+    let from = format!("http://{}", source.management);
+    let url = format!("--url=http://{}", new.management);
+    for (command, succeeds, expected) in [
+        (&["status"][..], false, "the node has none"),
+        (
+            &["plan", &from, "--vhost=missing"],
+            false,
+            "no virtual host 'missing'",
+        ),
+        (&["plan", &from], true, "Time for the backlog"),
+        (&["prepare", &from], true, "Phase: prepared"),
+        (&["finish"], false, "the source still serves"),
+        (&["undo"], true, "Phase: undone"),
+        (&["finish"], true, "The copy is deleted"),
+        (&["prepare", &from], true, "Phase: prepared"),
+        (&["switch"], true, "the source is empty"),
+        (
+            &["set-source", &format!("{from}/")],
+            true,
+            "Phase: switched",
+        ),
+        (&["finish"], true, "Phase: finished"),
+        (&["finish"], true, "Phase: finished"),
+        (&["undo"], false, "the migration is finished"),
+        (&["plan", &from], false, "as after a finished migration"),
+    ] {
+        let output = Broker::command(&["migration"])?
+            .args(command)
+            .arg(&url)
+            .output()?;
+        let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+        ensure!(
+            output.status.success() == succeeds && text.contains(expected),
+            "{command:?}: {text}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn switch_does_not_begin_without_all_queues_of_the_source() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    fill_queue(source.address, "orders", CLASSIC, (1, 10))?;
+    source.put("/api/vhost-limits/%2F/max-queues", &json!({"value": 0}))?;
+    let reason = refusal(
+        &new,
+        &json!({"step": "switch", "source": Addresses::of(&source).as_source()}),
+    )?;
+    ensure!(reason.contains("queue limit"), "{reason}");
+    check_numbers(&take_numbers(source.address, "orders")?, 1).map(drop)
+}
+
+#[test]
+fn forced_finish_does_not_let_both_brokers_serve() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    Addresses::of(&source).prepare(&new)?;
+    let reason = refusal(&new, &json!({"step": "finish", "force": true}))?;
+    ensure!(reason.contains("both brokers would serve"), "{reason}");
+    Ok(())
+}
+
+#[test]
+fn queue_that_the_source_deletes_with_its_messages_is_reported() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    source.put("/api/queues/%2F/events", &json!({"auto_delete": true}))?;
+    steps::publish_numbers(source.address, "events", 0..10, 10)?;
+    let mut consumer = Connection::with_channel(source.address)?;
+    consumer.consume("events", false, 1)?;
+    Addresses::of(&source).prepare(&new)?;
+    step(&new, "switch")?;
+    let warnings = new.api(steps::MIGRATION)?["warnings"].to_string();
+    ensure!(
+        warnings.contains("has deleted the queues 'events in /'"),
+        "{warnings}"
+    );
+    Ok(())
+}

@@ -1,0 +1,469 @@
+//! Migrations that work alike from Warren and from RabbitMQ.
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+use warren_amqp::{Table, ToClient, ToServer, basic, queue};
+use warren_testkit::services::Switch;
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, to_queue, wait_until};
+
+use super::steps::{
+    Addresses, CLASSIC, KINDS, MIGRATION, STREAM, check_numbers, check_stream, fill_queue,
+    publish_numbers, refusal, step, take_numbers, wait_for,
+};
+use super::with_each_source;
+
+/// Runs a test with each source and an empty broker.
+fn migrate(test: impl Fn(Addresses, &Broker) -> Result<()>) -> Result<()> {
+    with_each_source(|old| {
+        let directory = DataDirectory::new()?;
+        test(old, &Broker::start(&directory)?)
+    })
+}
+
+fn add_user(broker: Addresses, name: &str, vhosts: &[&str]) -> Result<()> {
+    broker.put(
+        &format!("users/{name}"),
+        json!({"password": "secret", "tags": ""}),
+    )?;
+    for vhost in vhosts {
+        broker.put(
+            &format!("permissions/{vhost}/{name}"),
+            json!({"configure": ".*", "write": ".*", "read": "^j"}),
+        )?;
+    }
+    Ok(())
+}
+
+fn admits(broker: Addresses, user: &str, vhost: &str) -> bool {
+    Connection::open_as(broker.amqp, user, "secret", vhost)
+        .and_then(Connection::close)
+        .is_ok()
+}
+
+fn bind(broker: Addresses, exchange: &str, queue: &str, key: &str) -> Result<()> {
+    broker
+        .call(
+            "POST",
+            &format!("bindings/%2F/e/{exchange}/q/{queue}"),
+            json!({"routing_key": key}),
+        )
+        .map(drop)
+}
+
+fn fetch(broker: Addresses, queue: &str) -> Result<Value> {
+    let body = json!({"count": 10, "ackmode": "ack_requeue_false", "encoding": "auto"});
+    broker.call("POST", &format!("queues/%2F/{queue}/get"), body)
+}
+
+#[test]
+fn preparation_follows_the_source_and_leaves_it_unchanged() -> Result<()> {
+    migrate(|old, broker| {
+        let new = Addresses::of(broker);
+        new.put(
+            "users/admin",
+            json!({"password": "own", "tags": "administrator"}),
+        )?;
+        add_user(old, "admin", &["%2F"])?;
+        add_user(old, "former", &["%2F"])?;
+        fill_queue(old.amqp, "jobs", CLASSIC, (10, 10))?;
+        fill_queue(old.amqp, "former", CLASSIC, (0, 0))?;
+        old.put(
+            "exchanges/%2F/inner",
+            json!({"type": "topic", "internal": true, "durable": true}),
+        )?;
+        old.put(
+            "policies/%2F/former",
+            json!({"pattern": "", "definition": {"max-length": 99}}),
+        )?;
+        bind(old, "inner", "jobs", "former")?;
+        let before = old.get("definitions")?;
+        old.prepare(broker)?;
+        assert_eq!(old.get("definitions")?, before);
+        assert_eq!(
+            new.get("definitions")?
+                .to_string()
+                .matches("\"former\"")
+                .count(),
+            5
+        );
+        let refused = Connection::open(new.amqp)
+            .err()
+            .context("the copy admits clients")?;
+        ensure!(
+            format!("{refused:#}").contains("closed for a migration"),
+            "{refused:#}"
+        );
+
+        for path in [
+            "users/former",
+            "queues/%2F/former",
+            "policies/%2F/former",
+            "bindings/%2F/e/inner/q/jobs/former",
+        ] {
+            old.call("DELETE", path, Value::Null)?;
+        }
+        bind(old, "inner", "jobs", "later")?;
+        wait_until(HANG, || {
+            let copy = new.get("definitions")?.to_string();
+            Ok(copy.contains("\"later\"") && !copy.contains("\"former\""))
+        })?;
+        assert_eq!(new.get("users/admin")?["tags"], json!(["administrator"]));
+        check_numbers(&take_numbers(old.amqp, "jobs")?, 10).map(drop)
+    })
+}
+
+#[test]
+fn virtual_host_in_use_is_not_replaced() -> Result<()> {
+    migrate(|old, broker| {
+        fill_queue(broker.address, "own", CLASSIC, (1, 10))?;
+        let reason = refusal(
+            broker,
+            &json!({"step": "prepare", "source": old.as_source()}),
+        )?;
+        ensure!(reason.contains("a migration replaces it"), "{reason}");
+        check_numbers(&take_numbers(broker.address, "own")?, 1).map(drop)
+    })
+}
+
+#[test]
+fn wrong_amqp_port_is_found_before_clients_lose_their_broker() -> Result<()> {
+    migrate(|old, broker| {
+        let directory = DataDirectory::new()?;
+        let other = Broker::start(&directory)?;
+        let wrong = Addresses {
+            amqp: other.address,
+            ..old
+        };
+        let reason = refusal(
+            broker,
+            &json!({"step": "switch", "source": wrong.as_source()}),
+        )?;
+        ensure!(reason.contains("AMQP URI"), "{reason}");
+        ensure!(!old.get("users")?.to_string().contains("warren-migration"));
+        Connection::open(old.amqp)?.close()
+    })
+}
+
+#[test]
+fn only_the_selected_virtual_host_changes_its_broker() -> Result<()> {
+    migrate(|old, broker| {
+        let new = Addresses::of(broker);
+        old.put("vhosts/shop", json!({}))?;
+        add_user(old, "moves", &["shop"])?;
+        add_user(old, "shared", &["shop", "%2F"])?;
+        add_user(old, "stays", &["%2F"])?;
+        old.put("user-limits/moves/max-connections", json!({"value": 7}))?;
+        let before = [
+            old.get("user-limits/moves")?,
+            old.get("permissions/shop/shared")?,
+        ];
+        let mut staying = Connection::open_as(old.amqp, "shared", "secret", "/")?;
+        let mut leaving = Connection::open_as(old.amqp, "shared", "secret", "shop")?;
+        let mut source = old.as_source();
+        source["vhosts"] = json!(["shop"]);
+        broker.put(MIGRATION, &json!({"step": "prepare", "source": source}))?;
+        Connection::open(new.amqp)?.close()?;
+
+        step(broker, "switch")?;
+        assert_eq!(leaving.closed_with()?.0, 320);
+        staying.declare_queue("jobs", true, false)?;
+        ensure!(admits(old, "shared", "/") && new.get("users/stays").is_err());
+        for user in ["moves", "shared"] {
+            ensure!(
+                admits(new, user, "shop") && !admits(old, user, "shop"),
+                "{user}"
+            );
+        }
+
+        step(broker, "undo")?;
+        for user in ["moves", "shared"] {
+            ensure!(
+                admits(old, user, "shop") && !admits(new, user, "shop"),
+                "{user}"
+            );
+        }
+        assert_eq!(
+            [
+                old.get("user-limits/moves")?,
+                old.get("permissions/shop/shared")?
+            ],
+            before
+        );
+        ensure!(!old.get("users")?.to_string().contains("warren-migration"));
+        Ok(())
+    })
+}
+
+#[test]
+fn backlog_moves_there_and_back_and_there_through_cuts_and_kills() -> Result<()> {
+    const PART: u64 = 3_000;
+    with_each_source(|old| {
+        let directory = DataDirectory::new()?;
+        let mut broker = Broker::start(&directory)?;
+        for (number, kind) in KINDS.into_iter().enumerate() {
+            fill_queue(old.amqp, &number.to_string(), kind, (PART, 100))?;
+        }
+        let link = Switch::new(old.amqp)?;
+        Addresses {
+            amqp: link.address,
+            ..old
+        }
+        .prepare(&broker)?;
+        for (round, name) in (1..).zip(["switch", "undo", "switch"]) {
+            let start = link.forwarded_bytes();
+            broker.put(
+                MIGRATION,
+                &json!({"step": name, "max_pause_seconds": HANG.as_secs()}),
+            )?;
+            wait_until(HANG, || Ok(link.forwarded_bytes() > start + PART * 100))?;
+            link.cut();
+            wait_until(HANG, || Ok(link.forwarded_bytes() > start + PART * 300))?;
+            broker.kill()?;
+            broker = Broker::start(&directory)?;
+            wait_for(&broker, |status| status["complete"] == true)?;
+            let serving = if name == "undo" {
+                old.amqp
+            } else {
+                broker.address
+            };
+            for number in 0..KINDS.len() {
+                publish_numbers(
+                    serving,
+                    &number.to_string(),
+                    round * PART..(round + 1) * PART,
+                    100,
+                )?;
+            }
+        }
+        step(&broker, "finish")?;
+        for (number, kind) in KINDS.into_iter().enumerate() {
+            let queue = number.to_string();
+            if kind == STREAM {
+                check_stream(&broker, &queue, 4 * PART)?;
+            } else {
+                check_numbers(&take_numbers(broker.address, &queue)?, 4 * PART as usize)
+                    .context(queue)?;
+            }
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn held_transient_and_ownerless_messages_move_and_survive_a_restart() -> Result<()> {
+    with_each_source(|old| {
+        let directory = DataDirectory::new()?;
+        let broker = Broker::start(&directory)?;
+        let mut client = Connection::with_channel(old.amqp)?;
+        let generated = declare_with_generated_name(&mut client)?;
+        client.declare_queue("held", true, false)?;
+        for name in ["unused", "subscriber"] {
+            old.put(
+                &format!("queues/%2F/{name}"),
+                json!({"durable": true, "auto_delete": true}),
+            )?;
+        }
+        let queues = ["held", "unused", &generated];
+        client.confirm_select()?;
+        for (before, queue) in (0..).step_by(20).zip(queues) {
+            client.publish_all(
+                (0..20).map(|number| (to_queue(queue), false, number.to_string().into_bytes())),
+            )?;
+            client.wait_for_confirms_after(before, before + 20)?;
+        }
+        client.consume("subscriber", true, 0)?;
+        client.consume("held", false, 5)?;
+        old.prepare(&broker)?;
+        step(&broker, "switch")?;
+        broker.kill()?;
+        let broker = Broker::start(&directory)?;
+        ensure!(Addresses::of(&broker).get("queues/%2F/subscriber").is_err());
+        for queue in queues {
+            check_numbers(&take_numbers(broker.address, queue)?, 20).context(queue.to_owned())?;
+        }
+        Ok(())
+    })
+}
+
+fn declare_with_generated_name(client: &mut Connection) -> Result<String> {
+    let declare = queue::Declare {
+        queue: "",
+        passive: false,
+        durable: true,
+        exclusive: false,
+        auto_delete: false,
+        no_wait: false,
+        arguments: Table::EMPTY,
+    };
+    match ToClient::decode(&client.call(1, ToServer::QueueDeclare(declare))?)? {
+        ToClient::QueueDeclareOk(declared) => Ok(declared.queue.to_owned()),
+        other => anyhow::bail!("{other:?}"),
+    }
+}
+
+#[test]
+fn queues_expire_only_after_the_finish() -> Result<()> {
+    migrate(|old, broker| {
+        let new = Addresses::of(broker);
+        fill_queue(old.amqp, "jobs", CLASSIC, (10, 10))?;
+        old.prepare(broker)?;
+        step(broker, "switch")?;
+        new.put(
+            "policies/%2F/short",
+            json!({"pattern": "", "definition": {"expires": 1}}),
+        )?;
+        // The same policy in another virtual host shows when the time is over.
+        new.put("vhosts/other", json!({}))?;
+        new.put(
+            "permissions/other/guest",
+            json!({"configure": ".*", "write": ".*", "read": ".*"}),
+        )?;
+        new.put("queues/other/jobs", json!({"durable": true}))?;
+        new.put(
+            "policies/other/short",
+            json!({"pattern": "", "definition": {"expires": 100}}),
+        )?;
+        wait_until(HANG, || Ok(new.get("queues/other/jobs").is_err()))?;
+        assert_eq!(new.get("queues/%2F/jobs")?["messages"], 10);
+        step(broker, "finish")?;
+        wait_until(HANG, || Ok(new.get("queues/%2F/jobs").is_err()))
+    })
+}
+
+#[test]
+fn retry_loop_continues_to_count() -> Result<()> {
+    migrate(|old, broker| {
+        old.put(
+            "queues/%2F/jobs",
+            json!({"durable": true, "arguments": {"x-dead-letter-exchange": ""}}),
+        )?;
+        publish_numbers(old.amqp, "jobs", 0..1, 1)?;
+        reject_once(old)?;
+        old.prepare(broker)?;
+        step(broker, "switch")?;
+        let new = Addresses::of(broker);
+        reject_once(new)?;
+        let messages = fetch(new, "jobs")?;
+        assert_eq!(
+            messages[0]["properties"]["headers"]["x-death"][0]["count"], 2,
+            "{messages}"
+        );
+        Ok(())
+    })
+}
+
+/// Rejects the message of the queue `jobs`, and waits until it is back.
+fn reject_once(broker: Addresses) -> Result<()> {
+    let mut client = Connection::with_channel(broker.amqp)?;
+    let delivery_tag = client
+        .get_to_acknowledge("jobs")?
+        .context("a message")?
+        .delivery_tag;
+    client.send(
+        1,
+        ToServer::BasicReject(basic::Reject {
+            delivery_tag,
+            requeue: false,
+        }),
+    )?;
+    wait_until(
+        HANG,
+        || Ok(client.declare_queue("jobs", true, true)?.0 == 1),
+    )?;
+    client.close()
+}
+
+#[test]
+fn undo_returns_new_objects_and_the_addresses_of_messages() -> Result<()> {
+    migrate(|old, broker| {
+        let new = Addresses::of(broker);
+        fill_queue(old.amqp, "audit", CLASSIC, (0, 0))?;
+        bind(old, "amq.topic", "audit", "#")?;
+        old.prepare(broker)?;
+        step(broker, "switch")?;
+        new.call(
+            "DELETE",
+            "bindings/%2F/e/amq.topic/q/audit/%2523",
+            Value::Null,
+        )?;
+        new.put(
+            "exchanges/%2F/events",
+            json!({"type": "topic", "durable": true}),
+        )?;
+        new.put(
+            "policies/%2F/long",
+            json!({"pattern": "", "definition": {"max-length": 99}}),
+        )?;
+        fill_queue(new.amqp, "billing", CLASSIC, (0, 0))?;
+        bind(new, "events", "billing", "order.*")?;
+        bind(new, "events", "audit", "order.refunded")?;
+        new.publish("events", "order.paid", json!({"user_id": "guest"}))?;
+        new.publish(
+            "events",
+            "order.refunded",
+            json!({"headers": {"CC": ["audit"]}}),
+        )?;
+        step(broker, "undo")?;
+
+        old.get("policies/%2F/long")?;
+        old.publish("amq.topic", "unbound", json!({}))?;
+        assert_eq!(fetch(old, "audit")?.as_array().map(Vec::len), Some(1));
+        let messages = fetch(old, "billing")?;
+        assert_eq!(messages.as_array().map(Vec::len), Some(2));
+        assert_eq!(messages[0]["exchange"], "events");
+        assert_eq!(messages[0]["routing_key"], "order.paid");
+        assert_eq!(messages[0]["properties"]["user_id"], "guest");
+        assert_eq!(messages[1]["routing_key"], "order.refunded");
+        Ok(())
+    })
+}
+
+#[test]
+fn refused_message_is_set_aside_without_reaching_its_delivery_limit() -> Result<()> {
+    with_each_source(|old| {
+        let directory = DataDirectory::new()?;
+        let broker = Broker::start_with_config(&directory, "max_message_bytes = 1000")?;
+        fill_queue(
+            old.amqp,
+            "jobs",
+            ("quorum", "x-delivery-limit", 0),
+            (20, 10),
+        )?;
+        publish_numbers(old.amqp, "jobs", 100..102, 60_000)?;
+        publish_numbers(old.amqp, "jobs", 20..100, 10)?;
+        old.prepare(&broker)?;
+        for is_last in [false, true] {
+            broker.put(MIGRATION, &json!({"step": "switch"}))?;
+            wait_for(&broker, |status| status["phase"] == "switched")?;
+            let reason = refusal(&broker, &json!({"step": "finish"}))?;
+            ensure!(
+                reason.contains("warren-set-aside.") && reason.contains("60000 bytes"),
+                "{reason}"
+            );
+            if !is_last {
+                step(&broker, "undo")?;
+                assert_eq!(
+                    Connection::with_channel(old.amqp)?
+                        .declare_queue("jobs", true, true)?
+                        .0,
+                    102
+                );
+            }
+        }
+        broker.stop()?;
+        let broker = Broker::start(&directory)?;
+        wait_for(&broker, |status| status["complete"] == true)?;
+        let mut client = Connection::with_channel(broker.address)?;
+        for _ in 0..102 {
+            assert_eq!(
+                client
+                    .get("jobs")?
+                    .context("a message is lost")?
+                    .routing_key,
+                "jobs"
+            );
+        }
+        ensure!(client.get("jobs")?.is_none());
+        Ok(())
+    })
+}

@@ -1,0 +1,226 @@
+//! The steps of a migration, and queues with numbered messages.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::ops::Range;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+use warren_amqp::{Header, Table, TableBuilder, ToServer, basic};
+use warren_testkit::{Broker, Connection, HANG, Message, request_as, to_queue, wait_until};
+
+pub(super) const MIGRATION: &str = "/api/warren/migration";
+
+/// The type of a queue, with the name and the value of an argument.
+pub(super) type Kind = (&'static str, &'static str, i32);
+
+pub(super) const CLASSIC: Kind = ("classic", "x-message-ttl", 86_400_000);
+
+/// Small segments give RabbitMQ's offsets gaps.
+pub(super) const STREAM: Kind = ("stream", "x-stream-max-segment-size-bytes", 50_000);
+
+pub(super) const KINDS: [Kind; 4] = [
+    CLASSIC,
+    ("classic", "x-max-priority", 5),
+    ("quorum", "x-delivery-limit", 20),
+    STREAM,
+];
+
+/// The ports of Warren or RabbitMQ.
+#[derive(Clone, Copy)]
+pub(super) struct Addresses {
+    pub(super) amqp: SocketAddr,
+    pub(super) management: SocketAddr,
+}
+
+impl Addresses {
+    pub(super) fn of(broker: &Broker) -> Self {
+        Self {
+            amqp: broker.address,
+            management: broker.management,
+        }
+    }
+
+    pub(super) fn as_source(self) -> Value {
+        json!({
+            "management_uri": format!("http://{}", self.management),
+            "amqp_uri": format!("amqp://{}", self.amqp),
+            "username": "guest",
+            "password": "guest",
+        })
+    }
+
+    /// Prepares a migration from this broker.
+    pub(super) fn prepare(self, new: &Broker) -> Result<()> {
+        new.put(
+            MIGRATION,
+            &json!({"step": "prepare", "source": self.as_source()}),
+        )
+    }
+
+    pub(super) fn call(self, method: &str, path: &str, body: Value) -> Result<Value> {
+        let body = (!body.is_null()).then_some(&body);
+        let (status, answer) = request_as(
+            "guest:guest",
+            self.management,
+            method,
+            &format!("/api/{path}"),
+            body,
+        )?;
+        ensure!(status < 300, "{method} {path}: {status} {answer}");
+        Ok(answer)
+    }
+
+    pub(super) fn get(self, path: &str) -> Result<Value> {
+        self.call("GET", path, Value::Null)
+    }
+
+    pub(super) fn put(self, path: &str, body: Value) -> Result<()> {
+        self.call("PUT", path, body).map(drop)
+    }
+
+    pub(super) fn publish(self, exchange: &str, key: &str, properties: Value) -> Result<()> {
+        let body = json!({"routing_key": key, "properties": properties, "payload": "0", "payload_encoding": "string"});
+        self.call("POST", &format!("exchanges/%2F/{exchange}/publish"), body)
+            .map(drop)
+    }
+}
+
+/// Requests a step, and waits until it is complete.
+pub(super) fn step(new: &Broker, name: &str) -> Result<()> {
+    new.put(MIGRATION, &json!({"step": name}))?;
+    wait_for(new, |status| status["complete"] == true).map(drop)
+}
+
+/// Returns the reason for which a request is refused.
+pub(super) fn refusal(new: &Broker, request: &Value) -> Result<String> {
+    let (status, answer) = request_as(
+        "guest:guest",
+        new.management,
+        "PUT",
+        MIGRATION,
+        Some(request),
+    )?;
+    ensure!(status == 400, "{status} {answer}");
+    Ok(answer["reason"].to_string())
+}
+
+/// Waits for a status of the migration.
+pub(super) fn wait_for(new: &Broker, is_it: impl Fn(&Value) -> bool) -> Result<Value> {
+    let mut status = Value::Null;
+    wait_until(HANG, || {
+        status = new.api(MIGRATION)?;
+        Ok(is_it(&status))
+    })
+    .with_context(|| status.to_string())?;
+    Ok(status)
+}
+
+/// Declares a queue, and publishes `count` numbered messages of `size` bytes.
+pub(super) fn fill_queue(
+    broker: SocketAddr,
+    queue: &str,
+    (kind, argument, value): (&str, &str, i32),
+    (count, size): (u64, usize),
+) -> Result<()> {
+    let mut connection = Connection::with_channel(broker)?;
+    connection.declare_queue_with(queue, |arguments| {
+        arguments.put("x-queue-type", kind).put(argument, value);
+    })?;
+    connection.close()?;
+    publish_numbers(broker, queue, 0..count, size)
+}
+
+pub(super) fn publish_numbers(
+    broker: SocketAddr,
+    queue: &str,
+    numbers: Range<u64>,
+    size: usize,
+) -> Result<()> {
+    let mut connection = Connection::with_channel(broker)?;
+    connection.confirm_select()?;
+    let body = |number: u64| format!("{number:0size$}").into_bytes();
+    for first in numbers.clone().step_by(1_000) {
+        let end = numbers.end.min(first + 1_000);
+        connection.publish_all((first..end).map(|number| (to_queue(queue), true, body(number))))?;
+        connection.wait_for_confirms_after(first - numbers.start, end - numbers.start)?;
+    }
+    connection.close()
+}
+
+/// Checks that a stream has each number below `count` once, in order.
+pub(super) fn check_stream(broker: &Broker, queue: &str, count: u64) -> Result<()> {
+    let state = broker.api(&format!("/api/queues/%2F/{queue}"))?;
+    ensure!(
+        state["messages"] == count,
+        "{} of {count} messages",
+        state["messages"]
+    );
+    let mut connection = Connection::with_channel(broker.address)?;
+    connection.call(
+        1,
+        ToServer::BasicQos(basic::Qos {
+            prefetch_size: 0,
+            prefetch_count: u16::MAX,
+            global: false,
+        }),
+    )?;
+    let arguments = TableBuilder::build(|table| {
+        table.put("x-stream-offset", "first");
+    });
+    let consume = basic::Consume {
+        queue,
+        consumer_tag: "",
+        no_local: false,
+        no_ack: false,
+        exclusive: false,
+        no_wait: false,
+        arguments: Table::new(&arguments),
+    };
+    connection.call(1, ToServer::BasicConsume(consume))?;
+    for expected in 0..count {
+        let number: u64 = str::from_utf8(&connection.receive_message()?.body)?.parse()?;
+        ensure!(number == expected, "{number} instead of {expected}");
+    }
+    Ok(())
+}
+
+/// Consumes all messages of a queue, and returns their numbers with their flags.
+pub(super) fn take_numbers(broker: SocketAddr, queue: &str) -> Result<Vec<(u64, bool)>> {
+    let mut connection = Connection::with_channel(broker)?;
+    let (count, _) = connection.declare_queue(queue, true, true)?;
+    connection.consume(queue, true, 0)?;
+    let next = |_| {
+        let message = connection.receive_message()?;
+        Ok((
+            str::from_utf8(&message.body)?.parse()?,
+            is_flagged(&message)?,
+        ))
+    };
+    (0..count).map(next).collect()
+}
+
+fn is_flagged(message: &Message) -> Result<bool> {
+    let headers = Header::decode(&message.header)?.properties.headers()?;
+    let flag = headers.map(|headers| headers.get("x-redelivered"));
+    Ok(message.redelivered || flag.transpose()?.flatten().is_some())
+}
+
+/// Checks that there are `expected` different numbers, in order, and that all repetitions are flagged. Returns their count.
+pub(super) fn check_numbers(numbers: &[(u64, bool)], expected: usize) -> Result<usize> {
+    let mut seen = BTreeSet::new();
+    for (number, is_flagged) in numbers {
+        let last = seen.last().copied();
+        if seen.insert(*number) {
+            ensure!(last < Some(*number), "{number} comes after {last:?}");
+        } else {
+            ensure!(*is_flagged, "{number} comes again without a flag");
+        }
+    }
+    ensure!(
+        seen.len() == expected,
+        "{} of {expected} messages",
+        seen.len()
+    );
+    Ok(numbers.len() - expected)
+}

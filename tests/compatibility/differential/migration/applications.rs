@@ -1,0 +1,185 @@
+//! The example shop and stock clients move to a cluster, back to RabbitMQ, and to the cluster again. Each step has faults.
+
+use std::io::{BufReader, Read};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
+use warren_testkit::applications::shop::{build, last_lines, wait_until_open};
+use warren_testkit::sample::sample_size;
+use warren_testkit::services::Switch;
+use warren_testkit::services::rabbitmq::Server;
+use warren_testkit::{Broker, Cluster, Connection, HANG, wait_until};
+
+use super::programs::{LANGUAGES, Programs};
+use super::steps::{
+    Addresses, KINDS, MIGRATION, STREAM, check_numbers, check_stream, fill_queue, step,
+    take_numbers, wait_for,
+};
+use super::{addresses, with_each_rabbitmq};
+
+/// Messages in each queue without consumers.
+const BACKLOG: u64 = 5_000;
+
+/// Size of these messages in bytes.
+const BODY_BYTES: usize = 100;
+
+#[test]
+fn working_shop_is_migrated_and_returned_and_migrated_again() -> Result<()> {
+    let shop = tempfile::tempdir()?;
+    let python = build(shop.path())?;
+    with_each_rabbitmq(|old| {
+        let mut brokers = BothBrokers::start(old)?;
+        let mut run = Command::new(&python)
+            .arg(shop.path().join("run.py"))
+            .arg(format!("amqp://{}", brokers.clients.address))
+            .arg(format!("--timeout={}", HANG.as_secs()))
+            // As after any restart of a broker, a running job is delivered again.
+            .arg("--allow=started_twice")
+            .env("JOB_SECONDS", "1")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .context("start the shop")?;
+        let mut progress = BufReader::new(run.stderr.take().context("standard error is a pipe")?);
+        let migrated = wait_until_open(&mut progress).and_then(|()| brokers.migrate());
+        // The end of its input closes the shop.
+        let output = run.wait_with_output()?;
+        let mut details = String::from_utf8_lossy(&output.stdout).into_owned();
+        progress.read_to_string(&mut details)?;
+        eprintln!("{details}");
+        let logs = last_lines(&shop.path().join("logs"));
+        migrated.with_context(|| logs.clone())?;
+        ensure!(output.status.success(), "{logs}");
+        brokers.check()
+    })
+}
+
+/// Both brokers and their clients.
+struct BothBrokers {
+    programs: Vec<Programs>,
+    /// The address of the applications.
+    clients: Switch,
+    /// The address at which the new broker reaches the old one.
+    movers: Switch,
+    /// Number of queues with a backlog.
+    queues: u64,
+    old: Server,
+    new: Cluster,
+}
+
+impl BothBrokers {
+    fn start(old: Server) -> Result<Self> {
+        let queues = sample_size(4, 20);
+        for (number, kind) in (0..queues).zip(KINDS.into_iter().cycle()) {
+            fill_queue(
+                old.address,
+                &format!("backlog-{number}"),
+                kind,
+                (BACKLOG, BODY_BYTES),
+            )?;
+        }
+        let clients = Switch::new(old.address)?;
+        let mut programs = Vec::new();
+        for (language, kind) in &LANGUAGES[..sample_size(1, 3) as usize] {
+            fill_queue(
+                old.address,
+                language,
+                (kind, "x-max-length", 1 << 30),
+                (0, 0),
+            )?;
+            programs.push(Programs::start(language, clients.address)?);
+        }
+        Ok(Self {
+            programs,
+            clients,
+            movers: Switch::new(old.address)?,
+            queues,
+            old,
+            new: Cluster::start(3)?,
+        })
+    }
+
+    fn leader(&self) -> Result<&Broker> {
+        self.new.node(self.new.leader()?)
+    }
+
+    fn migrate(&mut self) -> Result<()> {
+        let source = Addresses {
+            amqp: self.movers.address,
+            ..addresses(&self.old)?
+        };
+        source.prepare(self.leader()?)?;
+        self.kill_leader()?;
+        for name in ["switch", "undo", "switch"] {
+            let request = json!({"step": name, "max_pause_seconds": 10 * HANG.as_secs()});
+            self.leader()?.put(MIGRATION, &request)?;
+            self.disturb().context(name)?;
+            // Until now, the applications have tried the broker that refuses them.
+            let serving = if name == "undo" {
+                vec![self.old.address]
+            } else {
+                self.new.addresses()
+            };
+            self.clients.lead_to(&serving);
+            wait_for(self.leader()?, |status| status["complete"] == true)?;
+            self.programs
+                .iter()
+                .try_for_each(Programs::wait_for_progress)?;
+            let mut client = Connection::with_channel(serving[0])?;
+            for queue in ["orders", "payments", "receipts"] {
+                wait_until(HANG, || Ok(client.declare_queue(queue, true, true)?.1 > 0))
+                    .with_context(|| format!("{queue} has no consumer after the {name}"))?;
+            }
+        }
+        step(self.leader()?, "finish")
+    }
+
+    /// Causes each fault after another part of the backlog has moved.
+    fn disturb(&mut self) -> Result<()> {
+        let start = self.movers.forwarded_bytes();
+        let part = self.queues * BACKLOG * BODY_BYTES as u64 / 5;
+        wait_until(HANG, || Ok(self.movers.forwarded_bytes() > start + part))?;
+        self.movers.cut();
+        wait_until(
+            HANG,
+            || Ok(self.movers.forwarded_bytes() > start + 2 * part),
+        )?;
+        self.kill_leader()?;
+        wait_until(
+            HANG,
+            || Ok(self.movers.forwarded_bytes() > start + 3 * part),
+        )?;
+        self.old.kill_and_restart()
+    }
+
+    fn kill_leader(&mut self) -> Result<()> {
+        self.new.wait_until_repaired()?;
+        let leader = self.new.leader()?;
+        self.new.kill(leader)?;
+        self.new.leader_after(leader)?;
+        self.new.start_node(leader)
+    }
+
+    /// Checks the stock clients and the queues with a backlog.
+    fn check(&mut self) -> Result<()> {
+        for programs in &mut self.programs {
+            let (confirmed, repeated) = programs.finish()?;
+            eprintln!(
+                "a client has got all {confirmed} messages, and {repeated} flagged repetitions"
+            );
+        }
+        let broker = self.leader()?;
+        for (number, kind) in (0..self.queues).zip(KINDS.into_iter().cycle()) {
+            let queue = format!("backlog-{number}");
+            if kind == STREAM {
+                check_stream(broker, &queue, BACKLOG).context(queue)?;
+            } else {
+                check_numbers(&take_numbers(broker.address, &queue)?, BACKLOG as usize)
+                    .context(queue)?;
+            }
+        }
+        Ok(())
+    }
+}
