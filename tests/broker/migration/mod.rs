@@ -175,3 +175,22 @@ fn queue_that_the_source_deletes_with_its_messages_is_reported() -> Result<()> {
     );
     Ok(())
 }
+
+#[test]
+fn federation_policy_is_reported_as_without_effect() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    source.put(
+        "/api/policies/%2F/east",
+        &json!({"pattern": "", "definition": {"federation-upstream-set": "all"}}),
+    )?;
+    Addresses::of(&source).prepare(&new)?;
+    for (path, expected) in [
+        (steps::MIGRATION, "bind a durable queue at the upstream"),
+        ("/api/vhosts/%2F", "federates nothing"),
+    ] {
+        let warnings = new.api(path)?["warnings"].to_string();
+        ensure!(warnings.contains(expected), "{warnings}");
+    }
+    Ok(())
+}

@@ -28,6 +28,7 @@ enum WarningKind {
     UndeliverableDeadLetters { queue: String },
     ConnectionLimit,
     QueueLimit,
+    FederationPolicy,
     DeclarationsNotReady,
 }
 
@@ -85,6 +86,11 @@ pub(super) fn warnings(
                  temporary ones. Delete some, or ask for a higher limit"
             ),
         });
+    }
+    if let Some(policy) = vhost.policies().find(|policy| policy.names_upstream()) {
+        warnings.push(VhostWarning { kind: WarningKind::FederationPolicy, message: format!(
+"the policy {} of the virtual host {name} federates nothing, because Warren has no federation links. Fetch the \
+                 upstream's messages with a shovel, and remove the federation keys from the policy", policy.name) });
     }
     if vhost.has_unready_declarations() {
         warnings.push(VhostWarning {

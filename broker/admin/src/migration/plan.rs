@@ -352,9 +352,7 @@ impl Plan {
 
     fn check_federation(&mut self, vhost: &Vhost) {
         for policy in vhost.policies() {
-            if policy.get("federation-upstream").is_some()
-                || policy.get("federation-upstream-set").is_some()
-            {
+            if policy.names_upstream() {
                 self.warnings.push(format!(
                     "the policy '{}' in virtual host '{}' will not federate. Replace each federated queue with a shovel from the upstream's queue. \
                      For each federated exchange, bind a durable queue at the upstream, and shovel it to the exchange",

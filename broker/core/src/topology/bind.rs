@@ -182,6 +182,7 @@ fn check_binding(
     match source.record.kind {
         ExchangeKind::Direct
         | ExchangeKind::Fanout
+        | ExchangeKind::FederationUpstream
         | ExchangeKind::ModulusHash
         | ExchangeKind::Random => Ok(()),
         ExchangeKind::ConsistentHash => check_weight(key),

@@ -6,6 +6,7 @@ use core::iter::once;
 use rpds::RedBlackTreeSetSync;
 
 use super::binding::Binding;
+use super::federation::Downstream;
 use super::hash_exchange::{HashInput, WeightedBindings};
 use super::header_index::HeaderIndex;
 use super::headers::MessageHeaders;
@@ -40,6 +41,7 @@ enum BindingTable {
     ConsistentHash(WeightedBindings),
     ModulusHash(BindingSet),
     Random(BindingSet),
+    Federation(BindingSet, Arc<Downstream>),
 }
 
 impl Exchange {
@@ -47,6 +49,10 @@ impl Exchange {
         let table = match record.kind {
             ExchangeKind::Direct => BindingTable::Direct(NameMap::new()),
             ExchangeKind::Fanout => BindingTable::Fanout(BindingSet::new_sync()),
+            ExchangeKind::FederationUpstream => BindingTable::Federation(
+                BindingSet::new_sync(),
+                Arc::new(Downstream::of(&record.arguments)),
+            ),
             ExchangeKind::Topic => BindingTable::Topic(TopicTree::new()),
             ExchangeKind::Headers => BindingTable::Headers(HeaderIndex::new()),
             ExchangeKind::ConsistentHash => BindingTable::ConsistentHash(WeightedBindings::new(
@@ -75,6 +81,7 @@ impl Exchange {
                 None => by_key.insert(Arc::clone(&binding.routing_key), KeyBindings::One(binding)),
             },
             BindingTable::Fanout(bucket)
+            | BindingTable::Federation(bucket, _)
             | BindingTable::ModulusHash(bucket)
             | BindingTable::Random(bucket) => bucket.insert_mut(binding),
             BindingTable::Headers(index) => index.insert(binding),
@@ -94,6 +101,7 @@ impl Exchange {
                 }
             }
             BindingTable::Fanout(bucket)
+            | BindingTable::Federation(bucket, _)
             | BindingTable::ModulusHash(bucket)
             | BindingTable::Random(bucket) => {
                 bucket.remove_mut(binding);
@@ -124,7 +132,9 @@ impl Exchange {
     /// Returns true if routing uses more than the routing key, such as headers or random numbers.
     pub(super) fn depends_on_message(&self) -> bool {
         match &self.table {
-            BindingTable::Headers(_) | BindingTable::Random(_) => true,
+            BindingTable::Headers(_) | BindingTable::Random(_) | BindingTable::Federation(..) => {
+                true
+            }
             BindingTable::ConsistentHash(weighted) => weighted.hash_input().is_in_the_message(),
             _ => false,
         }
@@ -155,6 +165,12 @@ impl Exchange {
             }
             BindingTable::Fanout(bucket) => {
                 bucket.iter().for_each(found);
+                bucket.size()
+            }
+            BindingTable::Federation(bucket, downstream) => {
+                if downstream.accepts(message.headers.unwrap_or_default()) {
+                    bucket.iter().for_each(found);
+                }
                 bucket.size()
             }
             BindingTable::Topic(tree) if message.further_keys.is_empty() => {
@@ -188,6 +204,7 @@ impl Exchange {
                     .for_each(|bindings| bindings.for_each(&mut each));
             }
             BindingTable::Fanout(bucket)
+            | BindingTable::Federation(bucket, _)
             | BindingTable::ModulusHash(bucket)
             | BindingTable::Random(bucket) => bucket.iter().for_each(each),
             BindingTable::Headers(index) => index.iter().for_each(each),

@@ -53,6 +53,7 @@ mod queue_type;
 // Routing.
 mod binding;
 mod exchange;
+mod federation;
 mod hash_exchange;
 mod header_index;
 mod headers;

@@ -37,11 +37,13 @@ pub enum ExchangeKind {
     /// Selects a random binding to a queue on the node of the publisher. With a single node, this
     /// means all queues.
     LocalRandom,
+    /// Uses all bindings, unless the message would circle between federated brokers.
+    FederationUpstream,
 }
 
 impl ExchangeKind {
     /// All kinds, in the order of their codes in the log.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Direct,
         Self::Fanout,
         Self::Topic,
@@ -50,6 +52,7 @@ impl ExchangeKind {
         Self::ModulusHash,
         Self::Random,
         Self::LocalRandom,
+        Self::FederationUpstream,
     ];
 
     /// Returns the name in `exchange.declare`.
@@ -63,6 +66,7 @@ impl ExchangeKind {
             Self::ModulusHash => "x-modulus-hash",
             Self::Random => "x-random",
             Self::LocalRandom => "x-local-random",
+            Self::FederationUpstream => "x-federation-upstream",
         }
     }
 

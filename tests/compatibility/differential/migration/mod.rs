@@ -1,6 +1,7 @@
 //! Migrations from RabbitMQ: the scenarios of `tests/broker`, and applications that work meanwhile.
 
 mod applications;
+mod federation;
 mod programs;
 #[path = "../../../broker/migration/scenarios.rs"]
 mod scenarios;

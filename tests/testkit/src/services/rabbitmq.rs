@@ -246,10 +246,26 @@ impl Server {
     /// # Errors
     /// As for [`Self::start`].
     pub fn start_with_management_and(chroot: &Chroot, config: &str) -> Result<Self> {
+        Self::start_with_plugins(
+            chroot,
+            config,
+            "rabbitmq_shovel_management,rabbitmq_consistent_hash_exchange",
+        )
+    }
+
+    /// Starts RabbitMQ with its management API and federation.
+    ///
+    /// # Errors
+    /// As for [`Self::start`].
+    pub fn start_with_federation(chroot: &Chroot) -> Result<Self> {
+        Self::start_with_plugins(chroot, "", "rabbitmq_federation_management")
+    }
+
+    fn start_with_plugins(chroot: &Chroot, config: &str, plugins: &str) -> Result<Self> {
         let directory = data_directory()?;
         std::fs::write(
             directory.path().join("enabled_plugins"),
-            "[rabbitmq_management,rabbitmq_shovel_management,rabbitmq_consistent_hash_exchange].\n",
+            format!("[rabbitmq_management,{plugins}].\n"),
         )
         .context("write RabbitMQ's plugins")?;
         let port = ReservedPort::new()?;

@@ -273,6 +273,8 @@ const NO_SUCH_MEMORY: [&str; 16] = [
 pub(super) fn exchange_types() -> Json {
     ExchangeKind::ALL
         .iter()
+        // As in RabbitMQ, the list has no type that only a federation link declares.
+        .filter(|kind| **kind != ExchangeKind::FederationUpstream)
         .map(|kind| exchange_type_to_json(kind.name()))
         .chain([exchange_type_to_json("x-delayed-message")])
         .collect()

@@ -6,6 +6,7 @@
 //! | `hash-header` | `x-consistent-hash` | name of the header to hash |
 //! | `hash-property` | `x-consistent-hash` | property to hash: `message_id`, `correlation_id` or `timestamp`; excludes `hash-header` |
 //! | `x-delayed-type` | `x-delayed-message` | exchange type that routes the message after its delay |
+//! | `x-max-hops`, `x-downstream-name`, `x-downstream-vhost` | `x-federation-upstream` | number of links that a message may pass; cluster and virtual host that receive it |
 //! | `x-source-vhost` | subscription exchanges | virtual host of the source exchange |
 //! | `x-managed-by` | all | name of the tool that declares the exchange |
 
@@ -14,6 +15,7 @@ use alloc::string::String;
 
 use warren_amqp::Value;
 
+use super::super::federation::MAX_HOPS;
 use super::super::hash_exchange::HashInput;
 use super::super::predeclared::MANAGED_BY;
 use super::super::records::{DELAYED_TYPE, ExchangeKind};
@@ -46,7 +48,18 @@ pub(in super::super) fn check(
     }
     match kind {
         ExchangeKind::ConsistentHash => check_hash(exchange, arguments),
+        ExchangeKind::FederationUpstream => check_max_hops(exchange, arguments),
         _ => Ok(()),
+    }
+}
+
+fn check_max_hops(exchange: &str, arguments: &[u8]) -> Result<(), Exception> {
+    match lookup(arguments, MAX_HOPS) {
+        Some(value) if value.as_integer().is_some() => Ok(()),
+        Some(value) => Err(wrong_type(value, MAX_HOPS, exchange)),
+        None => Err(precondition(format!(
+            "{exchange} needs the argument {MAX_HOPS}"
+        ))),
     }
 }
 

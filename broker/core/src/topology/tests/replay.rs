@@ -228,14 +228,14 @@ fn topology_log_format_is_stable() {
 fn invalid_changes_are_errors() {
     assert_eq!(Change::decode(b""), Err(ChangeError::Truncated));
     assert_eq!(Change::decode(b"\x00"), Err(ChangeError::UnknownKind(0)));
-    assert_eq!(Change::decode(b"\x1a"), Err(ChangeError::UnknownKind(26)));
+    assert_eq!(Change::decode(b"\x1b"), Err(ChangeError::UnknownKind(27)));
     assert_eq!(
         Change::decode(b"\x02\x01\xff\x01x"),
         Err(ChangeError::NotUtf8)
     );
     assert_eq!(
-        Change::decode(b"\x01\x01/\x01x\x08\x00\x00\x00\x00\x00"),
-        Err(ChangeError::UnknownCode(8))
+        Change::decode(b"\x01\x01/\x01x\x09\x00\x00\x00\x00\x00"),
+        Err(ChangeError::UnknownCode(9))
     );
     assert_eq!(
         Change::decode(b"\x01\x01/\x01x\x00\x10\x00\x00\x00\x00"),
