@@ -119,6 +119,7 @@ fn spec(managed: &ManagedBroker, auth: Value) -> Result<DeclarationSpec> {
         topology: Topology::default(),
         migrate_from: None,
         service_aliases: Vec::new(),
+        alias_problem: None,
         backup: BackupSpec::default(),
     })
 }

@@ -96,33 +96,35 @@ pub(super) async fn continue_migration(
     api: &BrokerApi,
     from: &MigrateFrom,
     source: Result<Value, String>,
+    alias_problem: Option<&str>,
 ) -> Result<MigrationReport, BrokerError> {
     let mut current = read(api).await?;
     if current.status.phase == Some(MigrationPhase::Finished) {
-        // The Secret is no longer needed.
-        if from.step == MigrationStep::Finish && source.is_err() {
+        if !source
+            .as_ref()
+            .is_ok_and(|source| current.differs_from(from, source))
+        {
             return Ok(report(current));
         }
-        // It may be the migration from another source.
         current = Migration::default();
     }
     let source = match source {
         Ok(source) => source,
+        // The broker has the login, and a rollback may have removed the Secret.
+        Err(_)
+            if current.status.phase.is_some()
+                && matches!(from.step, MigrationStep::Undo | MigrationStep::Finish) =>
+        {
+            Value::Null
+        }
         Err(problem) => return Ok(refused(current, problem)),
     };
-    let step = match from.step {
-        MigrationStep::Plan if current.status.phase.is_none() => return plan(api, &source).await,
-        MigrationStep::Plan => {
-            return Ok(refused(
-                current,
-                "the migration has begun; choose another step than Plan".to_owned(),
-            ));
-        }
-        MigrationStep::Prepare => "prepare",
-        MigrationStep::Switch => "switch",
-        MigrationStep::Undo => "undo",
-        MigrationStep::Finish if current.step == "switch" && !current.complete => "switch",
-        MigrationStep::Finish => "finish",
+    if from.step == MigrationStep::Plan && current.status.phase.is_none() {
+        return plan(api, &source).await;
+    }
+    let step = match next_step(from.step, &current, alias_problem) {
+        Ok(step) => step,
+        Err(problem) => return Ok(refused(current, problem.to_owned())),
     };
     let max_pause = from.max_pause_seconds.unwrap_or(MAX_PAUSE_SECONDS);
     let body = json!({"step": step, "source": source, "max_pause_seconds": max_pause, "managed_by": MANAGER});
@@ -133,6 +135,33 @@ pub(super) async fn continue_migration(
         return Ok(refused(current, answer.reason()));
     }
     parse(answer).map(report)
+}
+
+/// Returns the step to request from the broker, or the reason for requesting none.
+fn next_step<'a>(
+    wanted: MigrationStep,
+    current: &Migration,
+    alias_problem: Option<&'a str>,
+) -> Result<&'static str, &'a str> {
+    match (wanted, alias_problem) {
+        (MigrationStep::Plan, _) => Err("the migration has begun; choose another step than Plan"),
+        (MigrationStep::Prepare, _) => Ok("prepare"),
+        (MigrationStep::Undo, _) => Ok("undo"),
+        (MigrationStep::Finish, _) if current.step == "undo" => {
+            Err("the migration was undone; to end it, remove spec.migrateFrom and its alias")
+        }
+        // An undo that the source cannot complete has to be abandoned.
+        (MigrationStep::Switch, _) if current.status.phase == Some(MigrationPhase::Returning) => {
+            Ok("switch")
+        }
+        // The clients would have no broker.
+        (_, Some(problem)) => Err(problem),
+        (MigrationStep::Switch, None) => Ok("switch"),
+        (MigrationStep::Finish, None) if current.step == "switch" && !current.complete => {
+            Ok("switch")
+        }
+        (MigrationStep::Finish, None) => Ok("finish"),
+    }
 }
 
 async fn plan(api: &BrokerApi, source: &Value) -> Result<MigrationReport, BrokerError> {
@@ -153,7 +182,7 @@ async fn plan(api: &BrokerApi, source: &Value) -> Result<MigrationReport, Broker
     Ok(report(plan))
 }
 
-/// Ends a migration that this operator has begun, as soon as its last step is complete. Returns its state until then.
+/// Ends a migration that this operator has begun, if the source serves. Otherwise returns its state.
 pub(super) async fn end_migration(api: &BrokerApi) -> Result<Option<MigrationReport>, BrokerError> {
     let current = read(api).await?;
     if current.managed_by.as_deref() != Some(MANAGER) {
@@ -161,8 +190,16 @@ pub(super) async fn end_migration(api: &BrokerApi) -> Result<Option<MigrationRep
     }
     let steps: &[&str] = match current.status.phase {
         Some(MigrationPhase::Prepared) => &["undo", "finish"],
-        _ if current.complete => &["finish"],
-        _ => return Ok(Some(report(current))),
+        Some(MigrationPhase::Undone) => &["finish"],
+        Some(MigrationPhase::Finished) => &[],
+        Some(MigrationPhase::Returning | MigrationPhase::Reopening) => {
+            return Ok(Some(report(current)));
+        }
+        // A reverted manifest must not end the chance of an undo.
+        _ => {
+            let problem = "spec.migrateFrom was removed after the switch; add it again, with the step Finish or Undo";
+            return Ok(Some(refused(current, problem.to_owned())));
+        }
     };
     for step in steps {
         let body = json!({"step": step, "managed_by": MANAGER});
@@ -202,12 +239,26 @@ fn succeeded(answer: Answer) -> Result<Answer, BrokerError> {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Migration {
+    source: String,
+    /// A list of names in a state, and of objects in a plan.
+    vhosts: Vec<Value>,
     step: String,
     complete: bool,
     problem: Option<String>,
     managed_by: Option<String>,
     #[serde(flatten)]
     status: MigrationStatus,
+}
+
+impl Migration {
+    /// Returns whether a specification names another source, or further virtual hosts.
+    fn differs_from(&self, from: &MigrateFrom, source: &Value) -> bool {
+        source["management_uri"] != self.source
+            || from
+                .vhosts
+                .iter()
+                .any(|name| !self.vhosts.iter().any(|it| it == name))
+    }
 }
 
 fn report(migration: Migration) -> MigrationReport {
@@ -296,6 +347,21 @@ mod tests {
                 "shop",
             );
             assert_eq!(checked.is_ok(), is_usable, "{uri}");
+        }
+    }
+
+    #[test]
+    fn unusable_alias_stops_switch_and_finish_but_no_undo() {
+        for (wanted, expected) in [
+            (MigrationStep::Prepare, Ok("prepare")),
+            (MigrationStep::Switch, Err("no port")),
+            (MigrationStep::Finish, Err("no port")),
+            (MigrationStep::Undo, Ok("undo")),
+        ] {
+            assert_eq!(
+                next_step(wanted, &Migration::default(), Some("no port")),
+                expected
+            );
         }
     }
 }

@@ -44,6 +44,8 @@ pub struct DeclarationSpec {
     pub migrate_from: Option<MigrateFrom>,
     /// Services that the switch of the migration redirects.
     pub service_aliases: Vec<String>,
+    /// Reason why the clients of one of them would not reach the brokers.
+    pub alias_problem: Option<String>,
     /// The backup of the broker, and the one that it restores.
     pub backup: BackupSpec,
 }
@@ -170,6 +172,9 @@ impl DeclarationTasks {
             uid,
             auth,
             topology,
+            migrate_from,
+            service_aliases,
+            alias_problem,
             ..
         }) = known
         {
@@ -177,6 +182,9 @@ impl DeclarationTasks {
                 uid,
                 auth,
                 topology,
+                migrate_from,
+                service_aliases,
+                alias_problem,
                 ..spec
             };
             self.set(queue, spec);
@@ -281,6 +289,7 @@ mod tests {
             topology: Topology::default(),
             migrate_from: None,
             service_aliases: Vec::new(),
+            alias_problem: None,
             backup: BackupSpec::default(),
         }
     }

@@ -492,7 +492,9 @@ impl Worker {
         let source = settings.and_then(|it| {
             migration::check_addresses(it, &spec.service_aliases, &self.queue.namespace)
         });
-        continue_migration(&api, from, source).await.map(Some)
+        continue_migration(&api, from, source, spec.alias_problem.as_deref())
+            .await
+            .map(Some)
     }
 
     /// Writes the state of the migration to the output. Requests a reconcile if it has changed.

@@ -4,12 +4,12 @@
 //! replaces the selector and the ports, and keeps the earlier ones in an annotation for an undo. If Helm or a GitOps tool later
 //! deletes that Service, the operator creates it again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::api::{Patch, PatchParams, PostParams};
+use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, Client, ResourceExt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -47,10 +47,11 @@ struct Target {
     ports: Vec<ServicePort>,
 }
 
-/// The broker that the Services of a migration's source have to lead to.
+/// The progress of the migration, as far as it concerns Services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Side {
-    Source,
+enum Stage {
+    BeforeSwitch,
+    Undone,
     Switched,
     Finished,
     NoMigration,
@@ -60,7 +61,7 @@ enum Side {
 struct Rules<'a> {
     queue: &'a str,
     brokers: Target,
-    side: Side,
+    stage: Stage,
     /// Other virtual hosts stay at the source, and need its Service.
     is_partial: bool,
 }
@@ -74,7 +75,9 @@ struct Decision {
 
 /// Creates, borrows, repairs and returns the aliases. `phase`: that of the migration in the broker.
 pub(super) async fn apply(client: &Client, plan: &Plan, phase: Option<MigrationPhase>) -> Aliases {
-    use MigrationPhase::{Closing, Draining, Finished, Moving, Switched};
+    use MigrationPhase::{
+        Closing, Draining, Finished, Moving, Reopening, Returning, Switched, Undone,
+    };
     let from = plan.spec.migrate_from.as_ref();
     let rules = Rules {
         queue: &plan.queue.name,
@@ -82,17 +85,30 @@ pub(super) async fn apply(client: &Client, plan: &Plan, phase: Option<MigrationP
             selector: plan.queue.selector(),
             ports: client_ports(plan),
         },
-        side: match phase {
-            Some(Closing | Moving | Draining | Switched) => Side::Switched,
-            Some(Finished) => Side::Finished,
-            None if from.is_none() => Side::NoMigration,
-            _ => Side::Source,
+        stage: match phase {
+            Some(Closing | Moving | Draining | Switched) => Stage::Switched,
+            Some(Finished) => Stage::Finished,
+            None if from.is_none() => Stage::NoMigration,
+            Some(Returning | Reopening | Undone) => Stage::Undone,
+            _ => Stage::BeforeSwitch,
         },
         is_partial: from.is_some_and(|it| !it.vhosts.is_empty()),
     };
-    let api = Api::namespaced(client.clone(), &plan.queue.namespace);
+    let api: Api<Service> = Api::namespaced(client.clone(), &plan.queue.namespace);
     let mut aliases = Aliases::default();
-    for name in &plan.spec.service.aliases {
+    let mut names = BTreeSet::from_iter(plan.spec.service.aliases.clone());
+    if rules.stage == Stage::Undone {
+        // A rollback may have removed the alias together with the step Switch.
+        match with_timeout(REQUEST_TIMEOUT, api.list_metadata(&ListParams::default())).await {
+            Ok(all) => names.extend(
+                all.iter()
+                    .filter(|it| rules.has_borrowed(it.annotations()))
+                    .map(ResourceExt::name_any),
+            ),
+            Err(_) => aliases.due_in = Some(PERIOD),
+        }
+    }
+    for name in &names {
         if let Err(error) =
             with_timeout(REQUEST_TIMEOUT, aliases.apply_one(&api, plan, &rules, name)).await
         {
@@ -114,6 +130,13 @@ impl Aliases {
         name: &str,
     ) -> kube::Result<()> {
         let Some(found) = api.get_opt(name).await? else {
+            if rules.does_source_serve() {
+                self.report(
+                    name,
+                    "does not exist; name the Service at which applications reach the source",
+                );
+                return Ok(());
+            }
             api.create(
                 &PostParams::default(),
                 &new_service(plan, &rules.brokers, name),
@@ -147,6 +170,17 @@ impl Aliases {
 }
 
 impl Rules<'_> {
+    fn does_source_serve(&self) -> bool {
+        matches!(self.stage, Stage::BeforeSwitch | Stage::Undone)
+    }
+
+    fn has_borrowed(&self, annotations: &BTreeMap<String, String>) -> bool {
+        annotations.contains_key(BEFORE_SWITCH)
+            && annotations
+                .get(ALIAS_OF)
+                .is_some_and(|queue| queue == self.queue)
+    }
+
     fn decide(&self, found: &Service) -> Decision {
         let current = Target::of(found);
         let annotations = found.annotations();
@@ -159,7 +193,14 @@ impl Rules<'_> {
         let before: Option<Target> = annotations
             .get(BEFORE_SWITCH)
             .and_then(|it| serde_json::from_str(it).ok());
-        if let (Side::Source, Some(before)) = (self.side, &before) {
+        if self.stage == Stage::Undone && before.is_none() {
+            let problem = "was not taken from the source, so the undo cannot return it; if the source's clients use it, remove the alias, and apply the source's Service again";
+            return Decision {
+                patch: None,
+                problem: Some(problem),
+            };
+        }
+        if let (Stage::Undone, Some(before)) = (self.stage, &before) {
             let annotations = json!({ALIAS_OF: null, BEFORE_SWITCH: null});
             return Decision {
                 patch: Some(patch(found, before, &annotations)),
@@ -168,7 +209,7 @@ impl Rules<'_> {
         }
         let wanted = self.brokers.with_node_ports_of(&current);
         let mut decision = Decision::default();
-        if before.is_some() && self.side != Side::Switched {
+        if before.is_some() && self.stage == Stage::Finished {
             // A later migration must not return this Service.
             decision.patch = Some(patch(found, &wanted, &json!({BEFORE_SWITCH: null})));
         } else if current != wanted {
@@ -178,7 +219,7 @@ impl Rules<'_> {
             before.and_then(|before| self.missing_port(&before))
         } else {
             Some(
-                "was led away from the brokers by another tool; remove the Service from that tool, or pause it",
+                "was led away from the brokers by another tool; let that tool ignore the Service, or pause it",
             )
         };
         decision
@@ -196,7 +237,7 @@ impl Rules<'_> {
             patch: None,
             problem: self.missing_port(current),
         };
-        if self.side != Side::Source {
+        if !self.does_source_serve() {
             let annotations =
                 json!({ALIAS_OF: self.queue, BEFORE_SWITCH: json!(current).to_string()});
             decision.patch = Some(patch(
@@ -216,16 +257,16 @@ impl Rules<'_> {
             .is_some_and(|it| it == FIELD_MANAGER);
         if is_managed || found.annotations().contains_key(ALIAS_OF) {
             Some("belongs to a MessageQueue; choose another name")
-        } else if self.side == Side::NoMigration {
-            Some(
-                "exists already, and only a migration takes over a Service; delete it, or choose another name",
-            )
+        } else if self.stage == Stage::NoMigration {
+            Some("exists already, and only a migration takes over a Service; remove the alias")
         } else if self.is_partial {
             Some(
                 "also serves the virtual hosts that stay at the source; remove the alias, or spec.migrateFrom.vhosts",
             )
         } else if current.selector.is_empty() {
-            Some("has no selector, so the operator cannot redirect it; delete it at the switch")
+            Some(
+                "has no selector, so the operator cannot redirect it; remove the alias, and change the Service yourself",
+            )
         } else {
             None
         }
@@ -308,12 +349,12 @@ fn new_service(plan: &Plan, target: &Target, name: &str) -> Service {
 mod tests {
     use super::*;
 
-    fn rules(side: Side) -> Rules<'static> {
+    fn rules(stage: Stage) -> Rules<'static> {
         let brokers = json!({"selector": {"new": "yes"}, "ports": [{"port": 5672}]});
         Rules {
             queue: "hello",
             brokers: serde_json::from_value(brokers).unwrap(),
-            side,
+            stage,
             is_partial: false,
         }
     }
@@ -328,7 +369,7 @@ mod tests {
 
     #[test]
     fn borrowed_service_keeps_its_node_port() {
-        let patch = rules(Side::Switched)
+        let patch = rules(Stage::Switched)
             .decide(&old(&json!({})))
             .patch
             .unwrap();
@@ -342,18 +383,18 @@ mod tests {
     fn service_that_others_need_is_not_borrowed() {
         let partial = Rules {
             is_partial: true,
-            ..rules(Side::Switched)
+            ..rules(Stage::Switched)
         };
         for (rules, metadata, expected) in [
-            (rules(Side::NoMigration), json!({}), "exists already"),
+            (rules(Stage::NoMigration), json!({}), "exists already"),
             (partial, json!({}), "virtual hosts that stay"),
             (
-                rules(Side::Switched),
+                rules(Stage::Switched),
                 json!({"annotations": {ALIAS_OF: "other"}}),
                 "belongs to a MessageQueue",
             ),
             (
-                rules(Side::Switched),
+                rules(Stage::Switched),
                 json!({"labels": {MANAGED_BY_LABEL: FIELD_MANAGER}}),
                 "belongs to a MessageQueue",
             ),
@@ -366,7 +407,7 @@ mod tests {
 
     #[test]
     fn missing_plain_port_is_reported_before_the_switch() {
-        let mut rules = rules(Side::Source);
+        let mut rules = rules(Stage::BeforeSwitch);
         rules.brokers.ports[0].port = 5671;
         let decision = rules.decide(&old(&json!({})));
         assert_eq!(decision.patch, None);
@@ -376,7 +417,7 @@ mod tests {
     #[test]
     fn alias_of_a_finished_migration_is_repaired_during_the_next_one() {
         let decision =
-            rules(Side::Source).decide(&old(&json!({"annotations": {ALIAS_OF: "hello"}})));
+            rules(Stage::BeforeSwitch).decide(&old(&json!({"annotations": {ALIAS_OF: "hello"}})));
         assert_eq!(decision.patch.unwrap()["spec"]["selector"]["new"], "yes");
         assert!(decision.problem.unwrap().contains("another tool"));
     }

@@ -132,6 +132,7 @@ fn declaration_spec(plan: &Plan, observed: &Observed) -> DeclarationSpec {
         auth: plan.spec.auth.clone(),
         topology: plan.spec.topology.clone(),
         migrate_from: plan.spec.migrate_from.clone(),
+        alias_problem: plan.alias_problem.clone(),
         service_aliases: plan.spec.service.aliases.clone(),
         backup: BackupSpec::of(&plan.spec),
     }

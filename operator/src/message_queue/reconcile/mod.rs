@@ -139,14 +139,16 @@ async fn apply_valid(
     }
     // The StatefulSet may lose pods only after the cluster has removed their brokers.
     let kept_replicas = replication::update_members(broker, &mut plan, observed).await;
+    let report = context.declarations.migration(&observed.queue);
+    let phase = status::migration_status(&observed.queue, report.as_ref()).and_then(|it| it.phase);
+    let aliases = Box::pin(aliases::apply(&context.client, &plan, phase)).await;
+    // A migration waits with its switch until the clients can follow.
+    plan.alias_problem = aliases.problem.as_ref().map(|it| it.message.clone());
     let mut result = if plan.awaits_certificate() {
         Box::pin(request_certificate(context, &plan, observed)).await
     } else {
         Box::pin(apply(context, &plan, observed)).await
     };
-    let report = context.declarations.migration(&observed.queue);
-    let phase = status::migration_status(&observed.queue, report.as_ref()).and_then(|it| it.phase);
-    let aliases = Box::pin(aliases::apply(&context.client, &plan, phase)).await;
     result.aliases_due_in = aliases.due_in;
     result.omission = result
         .omission

@@ -78,6 +78,8 @@ pub struct Plan {
     pub(crate) apis: InstalledApis,
     /// Namespace of the operator's pods, if they run in the cluster.
     pub(crate) operator_namespace: Option<String>,
+    /// Reason why a Service in `spec.service.aliases` is unusable.
+    pub(crate) alias_problem: Option<String>,
 }
 
 impl Plan {
@@ -114,6 +116,7 @@ impl Plan {
             issuer_config_maps: observed.issuer_config_maps.clone(),
             restart: queue.annotations().get(RESTART_ANNOTATION).cloned(),
             apis: observed.apis.clone(),
+            alias_problem: None,
             operator_namespace: settings.operator_namespace.clone(),
             operator: settings.operator_name.clone(),
             inherited_labels: inherited_labels(queue.labels()),
