@@ -168,9 +168,18 @@ impl ManagementClient {
 
     /// Makes a request, and returns an error unless it succeeds.
     pub(crate) fn call(&self, call: &Call<'_>) -> Result<Response<Bytes>, CommandError> {
+        self.call_accepting(call, StatusCode::OK)
+    }
+
+    /// Like [`Self::call`], and also returns a response with the status `accepted`.
+    pub(crate) fn call_accepting(
+        &self,
+        call: &Call<'_>,
+        accepted: StatusCode,
+    ) -> Result<Response<Bytes>, CommandError> {
         let server = self.server(call)?;
         let response = self.send_to(&server, call)?;
-        if response.status().is_success() {
+        if response.status().is_success() || response.status() == accepted {
             Ok(response)
         } else {
             Err(server.refusal(call, &response))

@@ -139,7 +139,11 @@ fn wrong_amqp_port_is_found_before_clients_lose_their_broker() -> Result<()> {
             &json!({"step": "switch", "source": wrong.as_source()}),
         )?;
         ensure!(reason.contains("AMQP URI"), "{reason}");
-        ensure!(!old.get("users")?.to_string().contains("warren-migration"));
+        ensure!(
+            !old.get("definitions")?
+                .to_string()
+                .contains("warren-migration")
+        );
         Connection::open(old.amqp)?.close()
     })
 }
@@ -189,7 +193,11 @@ fn only_the_selected_virtual_host_changes_its_broker() -> Result<()> {
             ],
             before
         );
-        ensure!(!old.get("users")?.to_string().contains("warren-migration"));
+        ensure!(
+            !old.get("definitions")?
+                .to_string()
+                .contains("warren-migration")
+        );
         Ok(())
     })
 }
@@ -429,6 +437,10 @@ fn refused_message_is_set_aside_without_reaching_its_delivery_limit() -> Result<
             ("quorum", "x-delivery-limit", 0),
             (20, 10),
         )?;
+        old.put(
+            "policies/%2F/others",
+            json!({"pattern": "^[^j]", "definition": {"message-ttl": 0}}),
+        )?;
         publish_numbers(old.amqp, "jobs", 100..102, 60_000)?;
         publish_numbers(old.amqp, "jobs", 20..100, 10)?;
         old.prepare(&broker)?;
@@ -465,5 +477,34 @@ fn refused_message_is_set_aside_without_reaching_its_delivery_limit() -> Result<
         }
         ensure!(client.get("jobs")?.is_none());
         Ok(())
+    })
+}
+
+#[test]
+fn repetitions_push_no_message_out_of_a_nearly_full_queue() -> Result<()> {
+    migrate(|old, broker| {
+        fill_queue(
+            old.amqp,
+            "jobs",
+            ("classic", "x-max-length", 3_000),
+            (2_900, 1_000),
+        )?;
+        let link = Switch::new(old.amqp)?;
+        Addresses {
+            amqp: link.address,
+            ..old
+        }
+        .prepare(broker)?;
+        for name in ["switch", "undo"] {
+            let start = link.forwarded_bytes();
+            broker.put(
+                MIGRATION,
+                &json!({"step": name, "max_pause_seconds": HANG.as_secs()}),
+            )?;
+            wait_until(HANG, || Ok(link.forwarded_bytes() > start + 1_000_000))?;
+            link.cut();
+            wait_for(broker, |status| status["complete"] == true)?;
+        }
+        check_numbers(&take_numbers(old.amqp, "jobs")?, 2_900).map(drop)
     })
 }

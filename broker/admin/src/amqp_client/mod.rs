@@ -97,7 +97,7 @@ pub(crate) enum ClientError {
     Refused,
     /// The broker closes the connection without a reason if it refuses the user, and when it stops.
     #[error(
-        "the broker has closed the connection without a reason; check the user and its password"
+        "the connection has ended without a reason; check the network and the broker, and for a login the user and its password"
     )]
     Lost,
     #[error("the broker's response is invalid")]

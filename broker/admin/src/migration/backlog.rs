@@ -11,16 +11,15 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
 use warren_platform::sync::Mutex;
 
-use super::movers::{Brokers, Job, Link, Mover, Outcome, Side, StreamCopy, count, last_message};
+use super::movers::{
+    Brokers, Job, LengthLimit, Link, Mover, Outcome, Side, StreamCopy, count, last_message,
+};
 use super::run::Run;
 use super::snapshot::Snapshot;
 use super::source::SourceQueue;
 use super::state::{Phase, State};
 use super::status::{QueueState, QueueStatus};
 use crate::limits::{MIGRATION_MOVERS, MIGRATION_TIMEOUT};
-
-/// The start of the name of a queue with messages that the other broker refuses. See `State::set_aside_prefix`.
-pub(super) const SET_ASIDE_PREFIX: &str = "warren-set-aside.";
 
 /// Time after which the movers of a pass begin no further round.
 const MOVE_TIME: Duration = Duration::from_secs(4);
@@ -36,6 +35,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Longest pause between attempts.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+const WAITING: &str = "the queue counts messages that it does not deliver: unacknowledged or delayed ones, or dead letters \
+                       whose target is missing in its broker";
 
 /// The queues with messages for the other broker.
 #[derive(Default)]
@@ -101,6 +103,7 @@ impl Entry {
                 destination,
                 messages: 0,
                 is_auto_delete: queue.auto_delete,
+                length_limit: None,
                 stream: is_stream.then_some(StreamCopy {
                     id: 0,
                     next,
@@ -218,7 +221,10 @@ impl Entry {
             name: job.queue.clone(),
             state,
             messages,
-            reason: self.failure.clone(),
+            reason: match state {
+                QueueState::Waiting => Some(WAITING.to_owned()),
+                _ => self.failure.clone(),
+            },
         }
     }
 }
@@ -276,6 +282,18 @@ impl Run<'_> {
                 entry.failure = Some(retry.reason.clone());
             }
         }
+        for Entry {
+            job,
+            listed,
+            failure,
+            ..
+        } in &entries
+        {
+            // A mover deletes such a queue when it has emptied it.
+            if job.is_set_aside() && job.is_done() && *listed == 0 && failure.is_none() {
+                self.state.warn(format!("the queue '{} in {}' is empty; its messages have probably expired or were purged, and are lost", job.queue, job.vhost));
+            }
+        }
         Ok(Backlog { entries })
     }
 
@@ -294,6 +312,10 @@ impl Run<'_> {
             .collect();
         for entry in &mut due {
             let job = &mut entry.job;
+            // In this broker, the same limit applies after the switch.
+            let destination = source.topology.queue(&job.vhost, &job.destination);
+            job.length_limit =
+                destination.and_then(|it| LengthLimit::of(&source.topology.settings(it)));
             if job.from == Side::Source
                 && let Some(queue) = source.topology.queue(&job.vhost, &job.queue)
             {
@@ -315,10 +337,13 @@ impl Run<'_> {
         let movers = (0..MIGRATION_MOVERS)
             .map(|_| run_jobs(Mover::new(&brokers, source, has_clients), &due, until));
         for (entry, outcome) in join_all(movers).await.into_iter().flatten() {
+            let Job {
+                vhost, destination, ..
+            } = &entry.job;
+            if outcome.overflows {
+                self.state.warn(format!("with repeated or new messages, '{destination} in {vhost}' exceeds its length limit, and drops its oldest ones"));
+            }
             if outcome.refusal.is_some() {
-                let Job {
-                    vhost, destination, ..
-                } = &entry.job;
                 self.state.warn(format!("messages of '{destination} in {vhost}' were set aside, and have lost their place in the queue"));
             }
             entry.record(outcome, &mut self.memory.retries);

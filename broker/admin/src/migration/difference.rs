@@ -7,10 +7,9 @@ use std::sync::Arc;
 
 use serde_json::Value as Json;
 use warren_core::topology::{
-    Bind, Destination, ExchangeRecord, Policy, QueueRecord, Topology, Vhost,
+    Bind, Destination, ExchangeRecord, Policy, QueueRecord, SET_ASIDE_PREFIX, Topology, Vhost,
 };
 
-use super::backlog::SET_ASIDE_PREFIX;
 use crate::json::tables::of_table;
 
 /// The objects of a virtual host that another topology lacks, or has with other settings.

@@ -67,7 +67,7 @@ impl Run<'_> {
             !(is_reachable && admits_clients),
             "the source runs and admits clients, so both brokers would serve them; stop the source first, or complete a switch or an undo"
         );
-        if !is_reachable || self.remove_movers().await.is_err() {
+        if !is_reachable || self.remove_mover_user().await.is_err() {
             warning += &format!(
                 ". If the source runs again, keep its clients out, and delete its user '{}'",
                 self.state.mover()

@@ -106,7 +106,7 @@ pub(super) async fn connection_limits(source: &Source) -> Result<BTreeMap<String
 }
 
 impl Run<'_> {
-    /// Creates the user of the movers, unless it exists.
+    /// Creates the user of the movers, unless it exists, and the policy for messages that they set aside.
     pub(super) async fn admit_movers(&self) -> Result<()> {
         let mover = self.state.mover();
         let all: Vec<Permissions> = self.source.list("/api/permissions").await?;
@@ -121,7 +121,12 @@ impl Run<'_> {
         let user = json!({"password": self.state.mover_password, "tags": "impersonator"});
         self.source.put(&path("users", &[&mover]), &user).await?;
         let everything = json!({"configure": ".*", "write": ".*", "read": ".*"});
+        // Only the policy with the highest priority applies, so no other one gives these queues a TTL or a length limit.
+        let policy = json!({"pattern": format!("^{}", self.state.set_aside_prefix()), "apply-to": "queues", "priority": i32::MAX, "definition": {"overflow": "reject-publish"}});
         for vhost in missing {
+            self.source
+                .put(&path("policies", &[&vhost, &mover]), &policy)
+                .await?;
             self.source
                 .put(&path("permissions", &[&vhost, &mover]), &everything)
                 .await?;
@@ -130,6 +135,16 @@ impl Run<'_> {
     }
 
     pub(super) async fn remove_movers(&self) -> Result<()> {
+        self.remove_mover_user().await?;
+        for vhost in &self.state.vhosts {
+            self.source
+                .delete(&path("policies", &[vhost, &self.state.mover()]))
+                .await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn remove_mover_user(&self) -> Result<()> {
         self.source
             .delete(&path("users", &[&self.state.mover()]))
             .await

@@ -11,7 +11,7 @@ use warren_core::topology::{QueueRecord, Vhost};
 
 use super::difference::{Difference, is_copied, is_declared};
 use super::lockout::{Permissions, connection_limits, users_of_other_vhosts};
-use super::movers::{CONNECTION_NAME, in_time};
+use super::movers::{CONNECTION_NAME, LengthLimit, in_time};
 use super::run::Run;
 use super::snapshot::{Parameter, Snapshot};
 use super::source::{Overview, SourceConnection, SourceQueue, has_status};
@@ -321,6 +321,7 @@ impl Plan {
             "have a message TTL, which starts again when a message moves",
         );
         self.warn_about(vhost, |queue| topology.settings(queue).expires.is_some(), "expire when they are unused; if the switch is interrupted for that long, the source deletes them with their messages");
+        self.warn_about(vhost, |queue| LengthLimit::of(&topology.settings(queue)).is_some(), "drop their oldest messages at a length limit; if they are nearly full, unacknowledged messages that return at the switch, and repetitions after a failure, push some out");
         self.warn_about(
             vhost,
             |queue| !queue.durable && !queue.auto_delete,

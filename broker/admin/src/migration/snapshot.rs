@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
 use serde_json::{Value as Json, json};
-use warren_core::topology::Topology;
+use warren_core::topology::{SET_ASIDE_PREFIX, Topology};
 use warren_platform::blocking;
 
-use super::backlog::SET_ASIDE_PREFIX;
 use super::source::{DELAYED_PREFIX, Source, parse};
 use super::state::MOVER_PREFIX;
 use crate::definitions::check::trial_topology;
@@ -100,6 +99,9 @@ impl Snapshot {
         export["global_parameters"] = Json::Null;
         select_users(&mut export, selected.is_empty());
         select_queues(&mut export);
+        retain(&mut export, "policies", |it| {
+            !text(it, "name").starts_with(MOVER_PREFIX)
+        });
         let parameters = take_plugin_parameters(&mut export);
         let forwarding_exchanges = entries(&export, "bindings")
             .filter(|it| it["destination_type"] == "exchange")

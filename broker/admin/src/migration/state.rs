@@ -14,11 +14,12 @@ use std::sync::Arc;
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use warren_core::QueueId;
-use warren_core::topology::{MigrationRecord, MigrationStage, SecretJson, Topology};
+use warren_core::topology::{
+    MigrationRecord, MigrationStage, SET_ASIDE_PREFIX, SecretJson, Topology,
+};
 use warren_platform::random::random;
 use warren_platform::wall_clock::wall_clock_ms;
 
-use super::backlog::SET_ASIDE_PREFIX;
 use super::lockout::Lockout;
 use super::settings::Settings;
 use crate::limits::MIGRATION_NOTES;

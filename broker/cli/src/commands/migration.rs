@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use crate::error::{self, CommandError};
@@ -66,7 +66,7 @@ pub enum Migration {
     Undo(Handover),
     /// Check that the source is empty, and forget its password. After an undo, delete the copy instead.
     Finish {
-        /// Admit the clients here and forget the source in any phase, for example because it is lost. Its messages stay there.
+        /// Admit the clients here and forget the source without a check, for example because it is lost. Its messages stay there.
         #[arg(long)]
         force: bool,
         /// This node.
@@ -270,7 +270,16 @@ impl Node {
             body: body.to_string().into(),
             ..Call::get("the step has failed", path, ADMINISTRATOR)
         };
-        Ok(response_json(&self.client.call(&call)?))
+        let response = self.client.call_accepting(&call, StatusCode::BAD_REQUEST)?;
+        let answer = response_json(&response);
+        if response.status() == StatusCode::BAD_REQUEST {
+            return Err(call.error(
+                1,
+                text(&answer["reason"]),
+                "remove the cause, and repeat the step",
+            ));
+        }
+        Ok(answer)
     }
 
     fn status(&self) -> Result<Value, CommandError> {
@@ -360,7 +369,7 @@ fn failure(status: &Value) -> Option<String> {
     }
     let queue = list(&status["queues"])
         .iter()
-        .find(|it| it["reason"].is_string())?;
+        .find(|it| it["reason"].is_string() && it["state"] != "waiting")?;
     Some(format!(
         "{} in {}: {}",
         text(&queue["name"]),

@@ -52,7 +52,7 @@ impl Topology {
         }
         resolve_dependencies(&mut settings);
         if let Some(stage) = self.migration_stage(&queue.vhost) {
-            stage.suspend(&mut settings);
+            stage.suspend(&queue.name, &mut settings);
         }
         settings
     }

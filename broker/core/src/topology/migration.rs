@@ -15,6 +15,9 @@ use super::shovel::SecretJson;
 use crate::Exception;
 use crate::queue_settings::{QueueKind, QueueSettings};
 
+/// The start of the name of a queue with messages that the other broker refuses.
+pub const SET_ASIDE_PREFIX: &str = "warren-set-aside.";
+
 /// A migration from another broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MigrationRecord {
@@ -42,8 +45,11 @@ impl MigrationStage {
     pub(super) const ALL: [Self; 3] = [Self::Closed, Self::Filling, Self::Open];
 
     /// Removes the settings that do not apply in this stage.
-    pub(super) fn suspend(self, settings: &mut QueueSettings) {
+    pub(super) fn suspend(self, queue: &str, settings: &mut QueueSettings) {
         settings.expires = None;
+        if self == Self::Closed && queue.starts_with(SET_ASIDE_PREFIX) {
+            settings.message_ttl = None;
+        }
         // The limit of a stream is its retention.
         if self != Self::Open && settings.kind != QueueKind::Stream {
             settings.max_length = None;

@@ -337,7 +337,10 @@ impl Server {
 
     fn wait_until_it_answers(&mut self) -> Result<()> {
         let started = Instant::now();
-        while Connection::with_channel(self.address).is_err() {
+        // A migration refuses `guest` with a limit.
+        while Connection::with_channel(self.address)
+            .is_err_and(|error| !format!("{error:#}").contains("connection limit"))
+        {
             if started.elapsed() > HANG || self.process.try_wait()?.is_some() {
                 bail!(
                     "RabbitMQ does not answer; its output:\n{}",

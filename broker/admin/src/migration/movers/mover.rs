@@ -15,7 +15,7 @@ use warren_node::limits::INPUT_MEMORY_PAUSE;
 use super::addresses::Addresses;
 use super::reader::{Message, Round, count, last_message};
 use super::writer::{Answer, Writer, origin_offset, restore_address};
-use super::{Brokers, Link, Side, in_time};
+use super::{Brokers, LengthLimit, Link, Side, in_time};
 use crate::amqp_client::CHANNEL;
 use crate::limits::{
     MIGRATION_BATCH_BYTES, MIGRATION_TIMEOUT, MIGRATION_WINDOW, MIGRATION_WINDOW_BYTES,
@@ -45,6 +45,8 @@ pub(crate) struct Job {
     /// Messages that are still to move. For a stream, an estimate.
     pub(crate) messages: u64,
     pub(crate) is_auto_delete: bool,
+    /// The limit of the destination.
+    pub(crate) length_limit: Option<LengthLimit>,
     pub(crate) stream: Option<StreamCopy>,
 }
 
@@ -80,6 +82,8 @@ pub(crate) struct Outcome {
     pub(crate) has_consumed: bool,
     /// A round is complete.
     pub(crate) has_progressed: bool,
+    /// The destination gets more messages than its length limit keeps.
+    pub(crate) overflows: bool,
     /// The reason for the last message that was set aside.
     pub(crate) refusal: Option<String>,
     pub(crate) error: Option<anyhow::Error>,
@@ -156,8 +160,21 @@ impl<'a> Mover<'a> {
     async fn move_messages(&mut self, job: &mut Job, until: Instant) -> Result<()> {
         self.origin.lead_to(job.from, &job.vhost, "").await;
         self.output.open(job).await?;
+        let mut length = job.messages;
+        if let Some(limit) = job.length_limit {
+            length += count(
+                self.output.destination.link.client().await?,
+                &job.destination,
+            )
+            .await?
+            .ready;
+            self.output.outcome.overflows = length > limit.messages;
+        }
         let mut window = WINDOW_GROWTH;
         while !job.is_done() {
+            if let Some(limit) = job.length_limit {
+                window = window.min(saturated(limit.window(length, self.output.largest_bytes)));
+            }
             self.output.check_alarms(job)?;
             self.move_round(job, window).await?;
             // The answer also proves that the acknowledgements have arrived.

@@ -7,13 +7,13 @@ use warren_amqp::{
 };
 use warren_core::limits::NAME_BYTES;
 use warren_core::session::{KEEP_ADDRESSES, REDELIVERED_HEADER};
+use warren_core::topology::SET_ASIDE_PREFIX;
 
 use super::addresses::{Address, Addresses};
 use super::reader::{Message, Round, STREAM_OFFSET};
 use super::{Link, Side, in_time, no_answer};
 use crate::amqp_client::{CHANNEL, ClientError, ReceivedFrame, durable_queue};
 use crate::limits::{MIGRATION_TIMEOUT, SHOVEL_WRITE_BYTES};
-use crate::migration::backlog::SET_ASIDE_PREFIX;
 
 /// The header of a message from a stream, with the id of the copy and the offset in the other broker. Consumers find their
 /// stored offset by it. Movers recognise the messages that must not go back, and the place of an interrupted undo.
