@@ -210,3 +210,56 @@ fn shovel_with_a_full_destination_stops_returning_its_messages() -> Result<()> {
     set_limit(100)?;
     wait_for_messages(&destination, 40)
 }
+
+/// Returns a source with 20 small and 2 large messages that must not return, and a destination that refuses the large ones.
+fn brokers_with_large_messages() -> Result<[(DataDirectory, Broker); 2]> {
+    let (from, source) = broker()?;
+    let arguments = json!({"x-queue-type": "quorum", "x-delivery-limit": 0});
+    source.put(
+        "/api/queues/%2F/from",
+        &json!({"durable": true, "arguments": arguments}),
+    )?;
+    publish(&source, 2, 60_000)?;
+    publish(&source, 20, 1)?;
+    let to = DataDirectory::new()?;
+    let destination = Broker::start_with_config(&to, "max_message_bytes = 1000")?;
+    Ok([(from, source), (to, destination)])
+}
+
+#[test]
+fn shovel_sets_refused_messages_aside_and_moves_the_others() -> Result<()> {
+    let [(_from, source), (_to, destination)] = brokers_with_large_messages()?;
+    put_shovel(&source, &destination, json!({}))?;
+    wait_for_messages(&destination, 20)?;
+    assert_eq!(
+        source.api("/api/queues/%2F/from.set-aside")?["message_bytes"],
+        120_000
+    );
+    assert_eq!(
+        destination.api("/api/shovels")?[0]["set_aside"]["messages"],
+        2
+    );
+    wait_until(HANG, || {
+        Ok(source.api("/api/queues/%2F/from")?["messages"] == 0)
+    })?;
+    wait_until(HANG, || {
+        Ok(destination
+            .api("/api/warren/problems")?
+            .to_string()
+            .contains("from.set-aside"))
+    })
+}
+
+#[test]
+fn move_fails_for_refused_messages_after_it_has_moved_the_others() -> Result<()> {
+    let [(_from, source), (_to, destination)] = brokers_with_large_messages()?;
+    let to = format!("--to=amqp://{}", destination.address);
+    let url = format!("--url=http://{}", source.management);
+    let output = Broker::command(&["move", "from", "to", &to, &url])?.output()?;
+    let error = String::from_utf8(output.stderr)?;
+    ensure!(
+        !output.status.success() && error.contains("'from.set-aside' has 2"),
+        "{error}"
+    );
+    wait_for_messages(&destination, 20)
+}

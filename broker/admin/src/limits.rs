@@ -45,6 +45,9 @@ pub(crate) const SHOVEL_OWN_BYTES: u64 = 256 << 10;
 /// exceed the share.
 pub(crate) const SHOVEL_MEMORY_SHARE: u64 = 32;
 
+/// A shovel reads messages beyond `max_message_bytes` up to the memory limit divided by this number. It waits at a larger one.
+pub(crate) const SHOVEL_MESSAGE_SHARE: u64 = 4;
+
 /// Percentage of the memory limit up to which the messages of shovels may fill the node. The hard stop begins at 85.
 pub(crate) const SHOVEL_MEMORY_CEILING_PERCENT: u64 = 80;
 

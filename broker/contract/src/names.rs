@@ -21,6 +21,9 @@ pub const RECENT_DROPS: &str = "warren_recent_drops";
 /// The text between the name and the id of a queue that another one has replaced.
 pub const REPLACED: &str = ".replaced-";
 
+/// The end of the name of a queue with messages that the destination of a shovel has refused.
+const SET_ASIDE: &str = ".set-aside";
+
 /// The limits that a virtual host can have.
 pub const VHOST_LIMITS: [&str; 4] = [
     "max-connections",
@@ -28,6 +31,15 @@ pub const VHOST_LIMITS: [&str; 4] = [
     "max-stored-bytes",
     "max-published-bytes-per-second",
 ];
+
+/// Returns the name of the queue for the refused messages of a shovel's source. It has at most 255 bytes.
+pub fn set_aside_queue(source: &str) -> String {
+    let mut name = source.to_owned();
+    while name.len() + SET_ASIDE.len() > usize::from(u8::MAX) {
+        name.pop();
+    }
+    name + SET_ASIDE
+}
 
 #[cfg(test)]
 mod tests {

@@ -1,10 +1,10 @@
 //! A message that a shovel keeps until the destination has confirmed it.
 
-use warren_amqp::{Header, ToServer, basic, content};
+use warren_amqp::{Frame, Header, ToServer, basic, content, decode_frame};
 
 use super::definition::{AckMode, Place};
 use super::message_changes::MessageChanges;
-use crate::amqp_client::{CHANNEL, ClientError};
+use crate::amqp_client::{CHANNEL, ClientError, FRAME_MAX};
 use crate::limits::SHOVEL_WRITE_BYTES;
 
 /// The settings for publishes to the destination.
@@ -108,6 +108,18 @@ impl Message {
     pub(super) fn memory_bytes(&self) -> usize {
         // The list that holds the message may be half empty.
         2 * size_of::<Self>() + self.method.capacity() + self.content.capacity()
+    }
+
+    /// Returns the address at the destination, the payload of the header frame, and the body of a complete message.
+    pub(super) fn parts(&self) -> Result<(basic::Publish<'_>, &[u8], &[u8]), ClientError> {
+        let (header, _) = self.lengths.ok_or(ClientError::Malformed)?;
+        let (header, body) = self.content.split_at(header);
+        if let Ok(Some((Frame::Method { payload, .. }, _))) = decode_frame(&self.method, FRAME_MAX)
+            && let ToServer::BasicPublish(address) = ToServer::decode(payload)?
+        {
+            return Ok((address, header, body));
+        }
+        Err(ClientError::Malformed)
     }
 
     /// Appends the method and the header that publish the complete message.

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! [`definition`](mod@definition) has the settings, [`uri`] the addresses, [`worker`] the reactions to errors, [`link`] the sockets, and
-//! [`transfer`] the rules for each message. [`memory`] limits the messages that shovels hold.
+//! [`transfer`] the rules for each message. [`memory`] limits the messages that shovels hold, and [`set_aside`] removes
+//! those that cannot move.
 
 mod connect;
 mod definition;
@@ -17,6 +18,7 @@ mod memory;
 mod message;
 mod message_changes;
 mod progress;
+mod set_aside;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -49,6 +51,7 @@ use warren_platform::sync::Mutex;
 
 use crate::limits::SHOVEL_FAILURE_TIME;
 use memory::SharedMemory;
+use status::SetAside;
 use worker::Worker;
 
 pub(crate) use connect::{CloseGuard, Stream, full_access, open_here, open_remote};
@@ -120,13 +123,21 @@ impl Shovels {
         self.running.lock().clear();
     }
 
-    /// Reports the first shovel with a lasting failure as a problem of the node.
+    /// Reports the first shovel with a lasting failure or with refused messages as a problem of the node.
     fn report_failures(&self) {
         let problems = &self.handles.problems;
         for ((vhost, name), shovel) in self.running.lock().iter() {
             if let Some(reason) = shovel.status.lasting_failure(SHOVEL_FAILURE_TIME) {
                 let message = format!(
                     "the shovel '{name}' in virtual host '{vhost}' moves no messages. Remove the cause, or delete the shovel; `rabbitmqctl shovel_status` lists all shovels. Reason: {reason}"
+                );
+                return problems.set(ProblemKind::ShovelFailed, message);
+            }
+        }
+        for ((vhost, name), shovel) in self.running.lock().iter() {
+            if let Some(SetAside { queue, reason, .. }) = shovel.status.set_aside() {
+                let message = format!(
+                    "the shovel '{name}' in virtual host '{vhost}' has set messages aside in the queue '{queue}' of its source. Move or delete them, and restart the shovel. Reason: {reason}"
                 );
                 return problems.set(ProblemKind::ShovelFailed, message);
             }

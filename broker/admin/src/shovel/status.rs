@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use serde::Serialize;
 use tokio::time::Instant;
 use warren_platform::sync::Mutex;
 
@@ -17,6 +18,17 @@ pub(crate) struct Status {
     state: Mutex<(State, SystemTime)>,
     failure: Mutex<Option<Failure>>,
     stall: Mutex<Option<Stall>>,
+    set_aside: Mutex<Option<SetAside>>,
+}
+
+/// The messages that a shovel has set aside since its start.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct SetAside {
+    messages: u64,
+    /// Their queue at the source.
+    pub(super) queue: String,
+    /// The destination's reason for refusing the last one.
+    pub(super) reason: String,
 }
 
 /// A blockage since which the destination has confirmed no message. It outlasts the retries of a refused message.
@@ -93,6 +105,7 @@ impl Status {
             state: Mutex::new((State::Starting, SystemTime::now())),
             failure: Mutex::default(),
             stall: Mutex::default(),
+            set_aside: Mutex::default(),
         }
     }
 
@@ -111,6 +124,20 @@ impl Status {
     /// Returns the state, and the time since which the shovel is in it.
     pub(crate) fn get(&self) -> (State, SystemTime) {
         self.state.lock().clone()
+    }
+
+    pub(crate) fn set_aside(&self) -> Option<SetAside> {
+        self.set_aside.lock().clone()
+    }
+
+    pub(super) fn count_set_aside(&self, queue: String, reason: String) {
+        let mut set_aside = self.set_aside.lock();
+        let messages = set_aside.as_ref().map_or(0, |it| it.messages) + 1;
+        *set_aside = Some(SetAside {
+            messages,
+            queue,
+            reason,
+        });
     }
 
     fn update_failure(&self, state: &State) {

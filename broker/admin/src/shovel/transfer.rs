@@ -86,6 +86,8 @@ pub(super) struct Transfer {
     is_blocked: bool,
     /// The destination has refused a message, and [`Self::resume`] has not been called since.
     is_paused: bool,
+    /// The destination has closed its channel because of the content of a message.
+    has_invalid_message: bool,
     /// Size of the next message in bytes, if it exceeds the limit.
     oversized: Option<u64>,
     /// The connections that have ended after [`Self::close`].
@@ -124,6 +126,7 @@ impl Transfer {
             forwarded: 0,
             is_blocked: false,
             is_paused: false,
+            has_invalid_message: false,
             oversized: None,
             source_is_closed: false,
             destination_is_closed: false,
@@ -404,8 +407,34 @@ impl Transfer {
         self.to_destination.clear();
         self.destination_frame_max = frame_max;
         self.answered = 0;
+        self.has_invalid_message = false;
         self.is_blocked = false;
         self.is_paused = false;
+    }
+
+    /// Returns whether the destination has closed its channel because of one of the unconfirmed messages.
+    pub(super) fn has_invalid_message(&self) -> bool {
+        self.has_invalid_message && (self.outgoing.is_some() || !self.in_flight.is_empty())
+    }
+
+    /// Lends that message to the caller, who has to pass it to [`Self::end_loan`]. `None`: it is one of several. The next channel
+    /// publishes them one at a time.
+    pub(super) fn lend_invalid_message(&mut self) -> Option<Message> {
+        match (self.in_flight.len(), &self.outgoing) {
+            (0, Some(_)) => self.outgoing.take().map(|(message, _)| message),
+            (1, None) => self.in_flight.pop_front().map(|(message, _)| message),
+            _ => None,
+        }
+    }
+
+    /// Acknowledges a lent message if it is set aside, and otherwise publishes it again.
+    pub(super) fn end_loan(&mut self, message: Message, is_set_aside: bool) {
+        if is_set_aside {
+            self.complete_bytes -= message.memory_bytes();
+            self.acknowledge(message.delivery_tag, false);
+        } else {
+            self.publish_again(message);
+        }
     }
 
     /// Continues after the destination has refused a message.
@@ -469,6 +498,8 @@ impl Transfer {
     /// The destination has closed the channel or has lost its queue, or its bytes are invalid.
     pub(super) fn read_destination(&mut self, bytes: &[u8]) -> Result<usize, ClientError> {
         let consumed = self.destination_frames(bytes);
+        self.has_invalid_message = self.publishing.ack_mode == AckMode::OnConfirm
+            && consumed.as_ref().is_err_and(ClientError::is_about_content);
         // Confirms before an error count, too.
         self.settle();
         consumed

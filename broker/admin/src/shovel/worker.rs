@@ -13,15 +13,16 @@ use super::connect::{Connected, connect};
 use super::definition::{AckMode, Definition, DeleteAfter, Place};
 use super::link::{Link, LinkError};
 use super::memory::{Reservation, SharedMemory};
-use super::message::Publishing;
+use super::message::{Message, Publishing};
 use super::message_changes::{MessageChanges, ShovelNames};
 use super::progress::Progress;
 use super::status::{Blockage, Running, State, Status};
 use super::transfer::{Transfer, TransferLimits};
 use super::uri::BrokerUri;
-use super::{CONSUMER_TAG, ShovelHandles};
+use super::{CONSUMER_TAG, ShovelHandles, set_aside};
 use crate::amqp_client::{CHANNEL, ClientError, durable_queue};
 use crate::cluster_name::cluster_name;
+use crate::limits::SHOVEL_MESSAGE_SHARE;
 
 /// Time in which a broker has to answer before messages move.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -106,10 +107,13 @@ impl Worker {
                 Some(reason) => State::Terminated(reason),
                 None => State::Running(running.progress(&link.transfer, blockage)),
             });
-            match (
-                link.step(self.handles.alarms.memory()).await,
-                reconnect_delay,
-            ) {
+            let mut result = link.step(self.handles.alarms.memory()).await;
+            if let Err(LinkError::Destination(reason)) = &result
+                && link.transfer.has_invalid_message()
+            {
+                result = self.pass_invalid_message(link, reason.clone()).await;
+            }
+            match (result, reconnect_delay) {
                 (Ok(()), _) => {}
                 (Err(LinkError::Destination(reason)), Some(delay)) => {
                     self.reconnect_destination(link, reason, delay).await?;
@@ -162,10 +166,82 @@ impl Worker {
     /// Explains why the shovel does not take the next message.
     fn oversized(&self, transfer: &Transfer) -> Option<String> {
         let size = transfer.oversized()?;
-        let limit = self.handles.amqp.message_limits.body_bytes;
+        let limit = self.largest_body();
         Some(format!(
-            "the next message has {size} bytes, and this broker accepts {limit}; raise its max_message_bytes"
+            "the next message has {size} bytes, and a shovel of this broker can hold {limit}; raise its memory limit"
         ))
+    }
+
+    /// Returns the size of the largest body that the shovel reads, in bytes.
+    fn largest_body(&self) -> u64 {
+        let share = self.handles.alarms.memory().limit / SHOVEL_MESSAGE_SHARE;
+        self.handles.amqp.message_limits.body_bytes.max(share)
+    }
+
+    /// Sets the message aside for which the destination has closed its channel, as soon as it is known, and opens another channel.
+    async fn pass_invalid_message(&self, link: &mut Link, reason: String) -> Result<(), LinkError> {
+        if let Some(message) = link.transfer.lend_invalid_message() {
+            let result = self
+                .serve_source_during(link, self.set_aside(&message, &reason))
+                .await;
+            link.transfer.end_loan(message, result.is_ok());
+            result?;
+        }
+        let to = self
+            .serve_source_during(link, self.open_destination())
+            .await?;
+        link.set_destination(to)
+            .map_err(|error| LinkError::Destination(error.to_string()))
+    }
+
+    async fn set_aside(&self, message: &Message, reason: &str) -> Result<(), String> {
+        let vhost = &*self.shovel.vhost;
+        let shovel = &*self.shovel.name;
+        let queue = set_aside::queue_name(&self.definition.source.place, shovel);
+        let failed =
+            |error| format!("{reason}; the message cannot be set aside in '{queue}': {error}");
+        let source = self
+            .connect(&self.definition.source.uris, "")
+            .await
+            .map_err(failed)?;
+        in_time(
+            source.uri,
+            set_aside::publish(source.client, &queue, message, reason),
+        )
+        .await
+        .map_err(failed)?;
+        if self.status.set_aside().is_none() {
+            warn!(
+                vhost,
+                shovel,
+                queue,
+                reason,
+                "the shovel sets messages aside that its destination refuses"
+            );
+        }
+        self.status.count_set_aside(queue, reason.to_owned());
+        Ok(())
+    }
+
+    /// Keeps the source's connection alive while a link without a destination waits for `work`.
+    async fn serve_source_during<T>(
+        &self,
+        link: &mut Link,
+        work: impl Future<Output = Result<T, String>>,
+    ) -> Result<T, LinkError> {
+        tokio::select! {
+            result = Box::pin(work) => result.map_err(LinkError::Destination),
+            reason = self.serve_source(link) => Err(LinkError::Source(reason)),
+        }
+    }
+
+    /// Returns the reason when the source's connection ends.
+    async fn serve_source(&self, link: &mut Link) -> String {
+        loop {
+            if let Err(LinkError::Source(reason)) = link.step(self.handles.alarms.memory()).await {
+                return reason;
+            }
+        }
     }
 
     /// Replaces the destination's connection, and keeps that of the source with its unconfirmed messages.
@@ -191,18 +267,9 @@ impl Worker {
                 }
             }
         };
-        let serve_source = async {
-            loop {
-                if let Err(LinkError::Source(reason)) =
-                    link.step(self.handles.alarms.memory()).await
-                {
-                    return reason;
-                }
-            }
-        };
         let to = tokio::select! {
             to = connect => to,
-            reason = serve_source => return Err(reason),
+            reason = self.serve_source(link) => return Err(reason),
         };
         link.set_destination(to).map_err(|error| error.to_string())
     }
@@ -276,7 +343,7 @@ impl Worker {
         }
         let limits = TransferLimits {
             messages: remaining,
-            body_bytes: self.handles.amqp.message_limits.body_bytes,
+            body_bytes: self.largest_body(),
             source_frame_max: from.client.frame_max(),
             stream: progress.stream,
         };

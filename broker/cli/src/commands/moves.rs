@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use hyper::{Method, StatusCode};
 use serde_json::{Map, Value, json};
-use warren_contract::names::REPLACED;
+use warren_contract::names::{REPLACED, set_aside_queue};
 
 use super::messages::{Amount, QueueName};
 use crate::error::{self, CommandError};
@@ -273,7 +273,27 @@ impl Move {
         };
         self.client.send(&delete)?;
         let hint = "solve the problem and repeat the command; no message is lost";
-        outcome.map_or(Ok(()), |reason| Err(put.error(1, reason, hint)))
+        match outcome {
+            Some(reason) => Err(put.error(1, reason, hint)),
+            None => self.check_none_set_aside(queue),
+        }
+    }
+
+    /// Fails if the destination has refused messages of a queue.
+    fn check_none_set_aside(&self, queue: &str) -> Result<(), CommandError> {
+        let name = set_aside_queue(queue);
+        let path = self.path(&name);
+        let call = Call::get("some messages have not moved", &path, TAGS);
+        let state = response_json(&self.client.call_accepting(&call, StatusCode::NOT_FOUND)?);
+        let Some(messages @ 1..) = state["messages"].as_u64() else {
+            return Ok(());
+        };
+        let reason = format!("the queue '{name}' has {messages} that a destination has refused");
+        Err(call.error(
+            1,
+            reason,
+            "their header x-set-aside has the reason; move or delete them",
+        ))
     }
 
     /// Waits until the shovel of a queue has ended or the queue is empty. Returns the reason if the shovel has failed.

@@ -98,6 +98,7 @@ async fn restart(request: ApiRequest) -> ApiResult {
 /// Converts the status of a shovel to JSON with RabbitMQ's names.
 fn to_json(request: &ApiRequest, shovel: &Shovel) -> Json {
     let status = request.handles.shovels.status(shovel);
+    let set_aside = status.as_ref().and_then(|status| status.set_aside());
     let (state, since) = status.map_or_else(
         || (state_without_task(request, shovel), SystemTime::now()),
         |status| status.get(),
@@ -109,6 +110,9 @@ fn to_json(request: &ApiRequest, shovel: &Shovel) -> Json {
     put("name", (*shovel.name).into());
     put("vhost", (*shovel.vhost).into());
     put("type", "dynamic".into());
+    if let Some(set_aside) = set_aside {
+        put("set_aside", json!(set_aside));
+    }
     match state {
         State::Starting => put("state", "starting".into()),
         State::Terminated(reason) => {
