@@ -2880,7 +2880,8 @@ spec:
                   aliases:
                     description: |-
                       Names of further Services in this namespace that lead to the AMQP ports. The operator creates missing ones
-                      with the type ClusterIP. It redirects an existing one at the switch of migrateFrom. Clients with TLS need the
+                      with the type ClusterIP. It redirects an existing one at the switch of migrateFrom, if its annotation
+                      warrenmq.dev/redirect-to names this MessageQueue. Clients with TLS need the
                       name in tls.dnsNames.
                     items:
                       maxLength: 63

@@ -39,6 +39,16 @@ objects:
           'prometheusrules': [''],
           'certificates': ['-cert-manager']
         }
+    # The Service of an old broker, whose owner permits a migration to redirect it. The policy `services` checks the change.
+    - name: isLent
+      expression: |-
+        request.resource.resource == 'services' && request.operation == 'UPDATE' &&
+        'warrenmq.dev/redirect-to' in oldObject.metadata.?annotations.orValue({})
+    # A Service in spec.service.aliases has any name.
+    - name: isAlias
+      expression: |-
+        object != null && request.resource.resource == 'services' &&
+        'warrenmq.dev/alias-of' in object.metadata.?annotations.orValue({})
     # The CA of a MessageQueue in a namespace that uses it: <name>.<namespace>-ca.
     - name: isCopiedCa
       expression: |-
@@ -51,7 +61,7 @@ objects:
     # The label alone is enough: a backup restores objects without their owners. The owner alone is enough:
     # the operator restores labels that were removed.
     - expression: |-
-        oldObject == null ||
+        oldObject == null || variables.isLent ||
         oldObject.metadata.?labels[?'app.kubernetes.io/managed-by'].orValue('') == 'warren-operator' ||
         oldObject.metadata.?ownerReferences.orValue([]).exists(owner,
           owner.kind == 'MessageQueue' && owner.apiVersion.startsWith('warrenmq.dev/') && owner.?controller.orValue(false))
@@ -62,8 +72,9 @@ objects:
         object.metadata.?ownerReferences.orValue([]).exists(owner,
           owner.kind == 'MessageQueue' && owner.apiVersion.startsWith('warrenmq.dev/') && owner.?controller.orValue(false) &&
           object.metadata.?labels[?'warrenmq.dev/messagequeue'].orValue('') == owner.name &&
-          object.metadata.name in variables.suffixes[request.resource.resource].map(suffix, owner.name + suffix)) ||
-        variables.isCopiedCa
+          (variables.isAlias ||
+            object.metadata.name in variables.suffixes[request.resource.resource].map(suffix, owner.name + suffix))) ||
+        variables.isCopiedCa || variables.isLent
       message: the Warren operator may write only objects with the owner, the labels and the name of a MessageQueue's objects
 
 # Applications such as CoreDNS read ConfigMaps by name, so the operator writes only files that brokers read. Entries that a
@@ -255,9 +266,19 @@ services:
   resources:
     - {apiGroups: [""], resources: [services]}
   operations: [CREATE, UPDATE]
+  variables:
+    - name: permission
+      expression: "oldObject == null ? optional.none() : oldObject.metadata.?annotations[?'warrenmq.dev/redirect-to']"
   validations:
     - expression: |-
-        object.spec.?selector[?'app.kubernetes.io/name'].orValue('') == 'warren-broker' &&
+        object.metadata.?annotations[?'warrenmq.dev/redirect-to'] == variables.permission &&
+        (!variables.permission.hasValue() ||
+          object.metadata.?labels == oldObject.metadata.?labels &&
+          object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences && object.spec.?type == oldObject.spec.?type)
+      message: the Warren operator may not set the annotation warrenmq.dev/redirect-to, and may only redirect a Service that has it
+    # An undo restores the selector of the old broker.
+    - expression: |-
+        (object.spec.?selector[?'app.kubernetes.io/name'].orValue('') == 'warren-broker' || variables.permission.hasValue()) &&
         object.spec.?type.orValue('') != 'ExternalName' &&
         (object.spec.?externalIPs.orValue([]).size() == 0 ||
           oldObject != null && object.spec.?externalIPs == oldObject.spec.?externalIPs)

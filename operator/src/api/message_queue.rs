@@ -567,7 +567,8 @@ pub struct Service {
     pub load_balancer_source_ranges: Vec<String>,
 
     /// Names of further Services in this namespace that lead to the AMQP ports. The operator creates missing ones
-    /// with the type ClusterIP. It redirects an existing one at the switch of migrateFrom. Clients with TLS need the
+    /// with the type ClusterIP. It redirects an existing one at the switch of migrateFrom, if its annotation
+    /// warrenmq.dev/redirect-to names this MessageQueue. Clients with TLS need the
     /// name in tls.dnsNames.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8), inner(length(max = 63)))]

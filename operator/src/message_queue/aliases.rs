@@ -24,6 +24,9 @@ use crate::message_queue::status::{Problem, Reason};
 use crate::message_queue::validate::Plan;
 use crate::platform::api_server::{REQUEST_TIMEOUT, error_message, with_timeout};
 
+/// Annotation with which the owner of a Service lets a MessageQueue borrow it. The admission policies require it.
+const REDIRECT_TO: &str = "warrenmq.dev/redirect-to";
+
 /// Annotation of an alias: the name of its MessageQueue.
 const ALIAS_OF: &str = "warrenmq.dev/alias-of";
 
@@ -70,6 +73,8 @@ struct Rules<'a> {
 #[derive(Debug, Default)]
 struct Decision {
     patch: Option<Value>,
+    /// The API server only checks the patch, so that a refusal is known before the switch.
+    is_dry_run: bool,
     problem: Option<&'static str>,
 }
 
@@ -150,9 +155,14 @@ impl Aliases {
         }
         let decision = rules.decide(&found);
         if let Some(patch) = decision.patch {
-            api.patch(name, &PatchParams::default(), &Patch::Merge(patch))
-                .await?;
-            info!(service = name, "alias changed");
+            let parameters = PatchParams {
+                dry_run: decision.is_dry_run,
+                ..PatchParams::default()
+            };
+            api.patch(name, &parameters, &Patch::Merge(patch)).await?;
+            if !decision.is_dry_run {
+                info!(service = name, "alias changed");
+            }
         }
         if let Some(problem) = decision.problem {
             self.report(name, problem);
@@ -196,15 +206,15 @@ impl Rules<'_> {
         if self.stage == Stage::Undone && before.is_none() {
             let problem = "was not taken from the source, so the undo cannot return it; if the source's clients use it, remove the alias, and apply the source's Service again";
             return Decision {
-                patch: None,
                 problem: Some(problem),
+                ..Decision::default()
             };
         }
         if let (Stage::Undone, Some(before)) = (self.stage, &before) {
             let annotations = json!({ALIAS_OF: null, BEFORE_SWITCH: null});
             return Decision {
                 patch: Some(patch(found, before, &annotations)),
-                problem: None,
+                ..Decision::default()
             };
         }
         let wanted = self.brokers.with_node_ports_of(&current);
@@ -229,24 +239,20 @@ impl Rules<'_> {
     fn decide_foreign(&self, found: &Service, current: &Target) -> Decision {
         if let Some(problem) = self.obstacle(found, current) {
             return Decision {
-                patch: None,
                 problem: Some(problem),
+                ..Decision::default()
             };
         }
-        let mut decision = Decision {
-            patch: None,
-            problem: self.missing_port(current),
-        };
-        if !self.does_source_serve() {
-            let annotations =
-                json!({ALIAS_OF: self.queue, BEFORE_SWITCH: json!(current).to_string()});
-            decision.patch = Some(patch(
+        let annotations = json!({ALIAS_OF: self.queue, BEFORE_SWITCH: json!(current).to_string()});
+        Decision {
+            patch: Some(patch(
                 found,
                 &self.brokers.with_node_ports_of(current),
                 &annotations,
-            ));
+            )),
+            is_dry_run: self.does_source_serve(),
+            problem: self.missing_port(current),
         }
-        decision
     }
 
     /// Returns the reason for which a Service cannot be borrowed.
@@ -262,6 +268,14 @@ impl Rules<'_> {
         } else if self.is_partial {
             Some(
                 "also serves the virtual hosts that stay at the source; remove the alias, or spec.migrateFrom.vhosts",
+            )
+        } else if found
+            .annotations()
+            .get(REDIRECT_TO)
+            .is_none_or(|queue| queue != self.queue)
+        {
+            Some(
+                "may not be redirected; give it the annotation warrenmq.dev/redirect-to with the name of this MessageQueue",
             )
         } else if current.selector.is_empty() {
             Some(
@@ -370,7 +384,7 @@ mod tests {
     #[test]
     fn borrowed_service_keeps_its_node_port() {
         let patch = rules(Stage::Switched)
-            .decide(&old(&json!({})))
+            .decide(&old(&json!({"annotations": {REDIRECT_TO: "hello"}})))
             .patch
             .unwrap();
         assert_eq!(
@@ -387,6 +401,7 @@ mod tests {
         };
         for (rules, metadata, expected) in [
             (rules(Stage::NoMigration), json!({}), "exists already"),
+            (rules(Stage::Switched), json!({}), "may not be redirected"),
             (partial, json!({}), "virtual hosts that stay"),
             (
                 rules(Stage::Switched),
@@ -409,8 +424,8 @@ mod tests {
     fn missing_plain_port_is_reported_before_the_switch() {
         let mut rules = rules(Stage::BeforeSwitch);
         rules.brokers.ports[0].port = 5671;
-        let decision = rules.decide(&old(&json!({})));
-        assert_eq!(decision.patch, None);
+        let decision = rules.decide(&old(&json!({"annotations": {REDIRECT_TO: "hello"}})));
+        assert!(decision.is_dry_run);
         assert!(decision.problem.unwrap().contains("plainPort"));
     }
 

@@ -865,6 +865,14 @@ spec:
           'prometheusrules': [''],
           'certificates': ['-cert-manager']
         }
+    - name: isLent
+      expression: |-
+        request.resource.resource == 'services' && request.operation == 'UPDATE' &&
+        'warrenmq.dev/redirect-to' in oldObject.metadata.?annotations.orValue({})
+    - name: isAlias
+      expression: |-
+        object != null && request.resource.resource == 'services' &&
+        'warrenmq.dev/alias-of' in object.metadata.?annotations.orValue({})
     - name: isCopiedCa
       expression: |-
         object != null && request.resource.resource == 'configmaps' &&
@@ -875,7 +883,7 @@ spec:
   validations:
     - message: "the Warren operator may change and delete only objects of MessageQueues"
       expression: |-
-        oldObject == null ||
+        oldObject == null || variables.isLent ||
         oldObject.metadata.?labels[?'app.kubernetes.io/managed-by'].orValue('') == 'warren-operator' ||
         oldObject.metadata.?ownerReferences.orValue([]).exists(owner,
           owner.kind == 'MessageQueue' && owner.apiVersion.startsWith('warrenmq.dev/') && owner.?controller.orValue(false))
@@ -886,8 +894,9 @@ spec:
         object.metadata.?ownerReferences.orValue([]).exists(owner,
           owner.kind == 'MessageQueue' && owner.apiVersion.startsWith('warrenmq.dev/') && owner.?controller.orValue(false) &&
           object.metadata.?labels[?'warrenmq.dev/messagequeue'].orValue('') == owner.name &&
-          object.metadata.name in variables.suffixes[request.resource.resource].map(suffix, owner.name + suffix)) ||
-        variables.isCopiedCa
+          (variables.isAlias ||
+            object.metadata.name in variables.suffixes[request.resource.resource].map(suffix, owner.name + suffix))) ||
+        variables.isCopiedCa || variables.isLent
 ---
 # Source: warren/templates/admission.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1054,10 +1063,20 @@ spec:
         apiVersions: [v1]
         resources: ["services"]
         operations: ["CREATE","UPDATE"]
+  variables:
+    - name: permission
+      expression: |-
+        oldObject == null ? optional.none() : oldObject.metadata.?annotations[?'warrenmq.dev/redirect-to']
   validations:
+    - message: "the Warren operator may not set the annotation warrenmq.dev/redirect-to, and may only redirect a Service that has it"
+      expression: |-
+        object.metadata.?annotations[?'warrenmq.dev/redirect-to'] == variables.permission &&
+        (!variables.permission.hasValue() ||
+          object.metadata.?labels == oldObject.metadata.?labels &&
+          object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences && object.spec.?type == oldObject.spec.?type)
     - message: "the Warren operator may create only Services that lead to brokers"
       expression: |-
-        object.spec.?selector[?'app.kubernetes.io/name'].orValue('') == 'warren-broker' &&
+        (object.spec.?selector[?'app.kubernetes.io/name'].orValue('') == 'warren-broker' || variables.permission.hasValue()) &&
         object.spec.?type.orValue('') != 'ExternalName' &&
         (object.spec.?externalIPs.orValue([]).size() == 0 ||
           oldObject != null && object.spec.?externalIPs == oldObject.spec.?externalIPs)

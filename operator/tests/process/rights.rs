@@ -1,7 +1,7 @@
 //! Limits of the operator's ServiceAccount: it may write the objects of MessageQueues, and no others.
 
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Secret};
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Secret, Service};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, GroupVersionKind};
@@ -601,6 +601,50 @@ async fn operator_changes_only_its_annotations_of_pods() {
         let what = format!("{metadata} {spec}");
         let result = patch(metadata, spec).await;
         assert_refused(&what, result, "only its own annotations of pods");
+    }
+    remove_namespace(&clients.admin, &clients.namespace).await;
+}
+
+#[tokio::test]
+async fn operator_redirects_a_service_only_with_the_permission_of_its_owner() {
+    let clients = TwoClients::new("redirect").await;
+    let permission = json!({"warrenmq.dev/redirect-to": "orders"});
+    for (name, annotations) in [("rabbitmq", permission.clone()), ("postgres", json!({}))] {
+        let spec = json!({"selector": {"app": name}, "ports": [{"port": 5672}]});
+        clients
+            .create::<Service>(
+                json!({"metadata": {"name": name, "annotations": annotations}, "spec": spec}),
+            )
+            .await;
+    }
+    let services = clients.as_operator::<Service>();
+    let patch = async |name: &str, patch: Value| {
+        discard(
+            services
+                .patch(
+                    name,
+                    &PatchParams::default().dry_run(),
+                    &Patch::Merge(patch),
+                )
+                .await,
+        )
+    };
+    let spec = json!({"selector": {"app.kubernetes.io/name": "warren-broker"}});
+    patch("rabbitmq", json!({"spec": spec})).await.unwrap();
+    for (name, change) in [
+        ("postgres", json!({"spec": spec})),
+        (
+            "postgres",
+            json!({"spec": spec, "metadata": {"annotations": permission}}),
+        ),
+        ("rabbitmq", json!({"spec": {"type": "NodePort"}})),
+        (
+            "rabbitmq",
+            json!({"metadata": {"labels": {"app.kubernetes.io/managed-by": "warren-operator"}}}),
+        ),
+    ] {
+        let what = format!("{name} {change}");
+        assert_refused(&what, patch(name, change).await, "the Warren operator may");
     }
     remove_namespace(&clients.admin, &clients.namespace).await;
 }

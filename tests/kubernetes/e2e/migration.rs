@@ -44,6 +44,11 @@ pub(crate) fn check(kubernetes: &Kubernetes, release: &Release) -> Result<()> {
     kubernetes.apply(&manifest(NEW, spec))?;
     let queue = format!("mq/{NEW}");
     let service = format!("service/{OLD}");
+    shop.kubectl(&[
+        "annotate",
+        &service,
+        &format!("warrenmq.dev/redirect-to={NEW}"),
+    ])?;
     let before = shop.field(&service, "{.spec}")?;
     for (step, phase, is_redirected) in [
         ("Plan", "Planned", false),
@@ -62,7 +67,7 @@ pub(crate) fn check(kubernetes: &Kubernetes, release: &Release) -> Result<()> {
         wait_until(HANG, || {
             Ok((shop.field(&service, "{.spec}")? != before) == is_redirected)
         })
-        .context(step)?;
+        .with_context(|| format!("{step}: {:?}", shop.field(&queue, "{.status.conditions}")))?;
     }
     shop.wait_for("condition=CutOver", &queue)?;
     let end = json!({"spec": {"migrateFrom": null}}).to_string();

@@ -54,6 +54,7 @@ fn working_shop_is_migrated_and_returned_and_migrated_again() -> Result<()> {
         let logs = last_lines(&shop.path().join("logs"));
         migrated.with_context(|| logs.clone())?;
         let verdict: Value = serde_json::from_slice(&output.stdout)?;
+        ensure!(verdict["state"] == "closed", "{logs}");
         let problems = verdict["problems"]
             .as_object()
             .context("the verdict has no problems")?;
@@ -162,7 +163,21 @@ impl BothBrokers {
             HANG,
             || Ok(self.movers.forwarded_bytes() > start + 3 * part),
         )?;
-        self.old.kill_and_restart()
+        self.kill_both()
+    }
+
+    /// Kills RabbitMQ when it has no message in a retry delay. Even without a migration, a kill loses the dead letters that its
+    /// classic queues have just passed on.
+    fn kill_both(&mut self) -> Result<()> {
+        self.movers.lead_to(&[]);
+        let old = addresses(&self.old)?;
+        let retries = "queues/%2F/payments.retry?disable_stats=true&enable_queue_totals=true";
+        wait_until(HANG, || Ok(old.get(retries)?["messages"] == 0))?;
+        self.kill_leader()?;
+        self.new.wait_until_repaired()?;
+        self.old.kill_and_restart()?;
+        self.movers.lead_to(&[self.old.address]);
+        Ok(())
     }
 
     fn kill_leader(&mut self) -> Result<()> {
