@@ -194,3 +194,20 @@ fn federation_policy_is_reported_as_without_effect() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn queues_that_deliver_nothing_do_not_keep_another_one_from_moving() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    let old = Addresses::of(&source);
+    for number in 0..12 {
+        fill_queue(source.address, &number.to_string(), CLASSIC, (1, 10))?;
+        old.put(&format!("queues/%2F/{number}/pause"), json!({}))?;
+    }
+    fill_queue(source.address, "jobs", CLASSIC, (10, 10))?;
+    old.prepare(&new)?;
+    new.put(steps::MIGRATION, &json!({"step": "switch"}))?;
+    let status = wait_for(&new, |status| status["queues"][12]["state"] == "moved")?;
+    ensure!(status.to_string().contains("it is paused"), "{status}");
+    Ok(())
+}

@@ -330,7 +330,9 @@ impl Run<'_> {
             }
         }
         // The sort is stable, so movers seldom change their virtual host.
-        due.sort_by_key(|entry| entry.rank());
+        // Queues that have failed take turns after the others.
+        let retries = &self.memory.retries;
+        due.sort_by_cached_key(|entry| (retries.get(&entry.key()).map(|it| it.at), entry.rank()));
         let due = Mutex::new(due.into_iter());
         let until = Instant::now() + MOVE_TIME;
         let has_clients = self.state.phase == Phase::Reopening;

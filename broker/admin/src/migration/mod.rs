@@ -331,7 +331,7 @@ impl StepRequest {
         if let Some(source) = &self.source {
             ensure!(
                 state.phase.is_source_unchanged() || source.vhosts == state.settings.vhosts,
-                "the virtual hosts cannot change after the switch; select the same ones as for the step prepare"
+                "the virtual hosts cannot change after the switch; select the same ones as for the step prepare, or finish this migration first"
             );
             state.settings = source.clone();
         }

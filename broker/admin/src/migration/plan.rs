@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
 use axum::http::StatusCode;
-use serde::Serialize;
-use warren_amqp::ReplyCode;
+use serde::{Deserialize, Serialize};
+use warren_amqp::{ReplyCode, Table, Value};
 use warren_core::queue::QueueKind;
-use warren_core::topology::{QueueRecord, Vhost};
+use warren_core::topology::{ExchangeKind, QueueRecord, Vhost};
 
 use super::difference::{Difference, is_copied, is_declared};
 use super::lockout::{Permissions, connection_limits, users_of_other_vhosts};
@@ -90,6 +90,7 @@ impl Run<'_> {
         }
         self.check_lockout(snapshot, &mut plan).await?;
         self.check_own_vhosts(snapshot, &mut plan).await;
+        self.check_resources(snapshot, &mut plan).await?;
         self.check_own_users(snapshot, &mut plan);
         plan.check_connections(snapshot, &connections);
         for vhost in snapshot
@@ -100,7 +101,11 @@ impl Run<'_> {
             plan.count(vhost, &connections);
             plan.check_vhost(vhost);
             plan.check_queues(snapshot, vhost, &overview);
+            plan.check_routing(vhost);
             plan.check_federation(vhost);
+        }
+        if !snapshot.outside_shovels.is_empty() {
+            plan.warnings.push(format!("the shovels {} stay at the source, and name a virtual host that moves; give them the address of this broker at the switch", names(&snapshot.outside_shovels)));
         }
         plan.warnings
             .extend(snapshot.parameters.iter().map(plugin_warning));
@@ -211,6 +216,36 @@ impl Run<'_> {
                 "virtual host '{name}' has {content} in this broker, and a migration replaces it; remove them, or select other virtual hosts"
             ));
         }
+    }
+
+    /// Checks that this broker can take the backlog.
+    async fn check_resources(&self, snapshot: &Snapshot, plan: &mut Plan) -> Result<()> {
+        #[derive(Deserialize)]
+        struct Size {
+            vhost: String,
+            message_bytes: Option<u64>,
+        }
+        let alarms = &self.handles.alarms;
+        if let Some(reason) = alarms.current().reason() {
+            plan.blockers.push(format!(
+                "this broker blocks publishers ({reason}); end its alarm"
+            ));
+        }
+        let sizes: Vec<Size> = self
+            .source
+            .list("/api/queues?columns=vhost,message_bytes")
+            .await?;
+        let bytes: u64 = sizes
+            .iter()
+            .filter(|it| snapshot.vhosts.contains(&it.vhost))
+            .filter_map(|it| it.message_bytes)
+            .sum();
+        plan.seconds = plan.seconds.max(bytes.div_ceil(MESSAGES_PER_SECOND << 10));
+        let free = alarms.volume().free;
+        if bytes > free {
+            plan.blockers.push(format!("the backlog has {bytes} bytes, and the volume of this broker has {free} free; consume messages, or enlarge the volume"));
+        }
+        Ok(())
     }
 
     fn check_own_users(&self, snapshot: &Snapshot, plan: &mut Plan) {
@@ -324,6 +359,16 @@ impl Plan {
         self.warn_about(vhost, |queue| LengthLimit::of(&topology.settings(queue)).is_some(), "drop their oldest messages at a length limit; if they are nearly full, unacknowledged messages that return at the switch, and repetitions after a failure, push some out");
         self.warn_about(
             vhost,
+            |queue| topology.settings(queue).retry_delay.is_some(),
+            "have a retry delay; messages that consumers hold at the switch move only after it",
+        );
+        self.warn_about(
+            vhost,
+            |queue| topology.settings(queue).deduplication.is_some(),
+            "will not recognise duplicates of messages from before the switch",
+        );
+        self.warn_about(
+            vhost,
             |queue| !queue.durable && !queue.auto_delete,
             "are not durable; a restart of the broker that has their messages deletes them",
         );
@@ -351,17 +396,61 @@ impl Plan {
         }
     }
 
+    fn check_routing(&mut self, vhost: &Vhost) {
+        let name = vhost.name();
+        let hashing: BTreeSet<_> = vhost
+            .exchanges()
+            .filter(|it| {
+                matches!(
+                    it.kind,
+                    ExchangeKind::ConsistentHash | ExchangeKind::ModulusHash
+                )
+            })
+            .map(|it| &it.name)
+            .collect();
+        if !hashing.is_empty() {
+            self.warnings.push(format!("in virtual host '{name}', the exchanges {} will send most keys to other queues than before; if the order of a key matters, let their queues run empty before the switch", names(hashing)));
+        }
+        let inexact: BTreeSet<_> = vhost
+            .bindings()
+            .filter(|it| {
+                vhost
+                    .exchange(&it.source)
+                    .is_some_and(|it| it.kind == ExchangeKind::Headers)
+                    && has_inexact_value(&it.arguments)
+            })
+            .map(|it| it.source)
+            .collect();
+        if !inexact.is_empty() {
+            self.warnings.push(format!("in virtual host '{name}', bindings of the exchanges {} compare binary or nested headers, which the source does not export exactly. They may match no message until their applications declare them again", names(inexact)));
+        }
+    }
+
     fn check_federation(&mut self, vhost: &Vhost) {
         for policy in vhost.policies() {
             if policy.names_upstream() {
                 self.warnings.push(format!(
                     "the policy '{}' in virtual host '{}' will not federate. Replace each federated queue with a shovel from the upstream's queue. \
-                     For each federated exchange, bind a durable queue at the upstream, and shovel it to the exchange",
+                     For each federated exchange, bind a durable queue at the upstream, and shovel it to the exchange. \
+                     A shovel counts no hops, so messages would circle if the upstream also federates from here",
                     policy.name, policy.vhost
                 ));
             }
         }
     }
+}
+
+fn has_inexact_value(arguments: &[u8]) -> bool {
+    Table::new(arguments)
+        .iter()
+        .flatten()
+        .any(|(name, value)| match value {
+            _ if name.starts_with("x-") => false,
+            Value::Array(_) | Value::Table(_) => true,
+            other => other.as_str().is_some_and(|it| {
+                it.starts_with("Not UTF-8") || it.contains(char::REPLACEMENT_CHARACTER)
+            }),
+        })
 }
 
 fn plugin_warning(
@@ -372,7 +461,9 @@ fn plugin_warning(
     }: &Parameter,
 ) -> String {
     let remedy = match component.as_str() {
-        "shovel" => "after the switch, delete it there, and create it in this broker",
+        "shovel" => {
+            "after the switch, delete it there, and create it in this broker. If it has a src-exchange, first give it a durable src-queue instead, or it misses messages meanwhile"
+        }
         "federation-upstream" => "delete it there when shovels have replaced it",
         _ => "Warren lacks its plugin",
     };

@@ -9,9 +9,11 @@ use warren_platform::blocking;
 
 use super::source::{DELAYED_PREFIX, Source, parse};
 use super::state::MOVER_PREFIX;
+use crate::amqp_client::PRODUCT;
 use crate::definitions::check::trial_topology;
 use crate::definitions::{self, Definitions, GENERATED_PREFIX, Skipped};
 use crate::json::size::parsed_bytes;
+use crate::shovel::BrokerUri;
 
 const EXPORT: &str = "/api/definitions";
 const EXCHANGES: &str = "/api/exchanges?disable_stats=true&columns=vhost,name,type,durable,auto_delete,internal,arguments";
@@ -42,6 +44,8 @@ pub(crate) struct Snapshot {
     pub(super) skipped: Vec<Skipped>,
     /// The parameters of plugins, such as shovels. They stay at the source.
     pub(super) parameters: Vec<Parameter>,
+    /// The shovels of other virtual hosts whose URIs name one of `vhosts`.
+    pub(super) outside_shovels: Vec<String>,
     /// The virtual hosts and names of exchanges that are bound to other exchanges.
     pub(super) forwarding_exchanges: BTreeSet<(String, String)>,
 }
@@ -93,6 +97,10 @@ impl Snapshot {
                 "the source has no virtual host '{name}'"
             );
         }
+        let outside_shovels = entries(&export, "parameters")
+            .filter(|it| !vhosts.contains(text(it, "vhost")) && names_vhost(&it["value"], &vhosts))
+            .map(|it| format!("{} in {}", text(it, "name"), text(it, "vhost")))
+            .collect();
         for list in IN_VHOST {
             retain(&mut export, list, |it| vhosts.contains(text(it, "vhost")));
         }
@@ -102,6 +110,9 @@ impl Snapshot {
         retain(&mut export, "policies", |it| {
             !text(it, "name").starts_with(MOVER_PREFIX)
         });
+        if export["product_name"] != PRODUCT {
+            restore_void_arguments(&mut export);
+        }
         let parameters = take_plugin_parameters(&mut export);
         let forwarding_exchanges = entries(&export, "bindings")
             .filter(|it| it["destination_type"] == "exchange")
@@ -117,6 +128,7 @@ impl Snapshot {
             topology,
             skipped,
             parameters,
+            outside_shovels,
             forwarding_exchanges,
         })
     }
@@ -164,6 +176,31 @@ fn select_queues(export: &mut Json) {
         // The argument `x-queue-type` precedes this field. Without both, the queue would get this broker's default type.
         queue.entry("type").or_insert_with(|| "classic".into());
     }
+}
+
+/// RabbitMQ exports the void value, with which a binding matches any value of a header, as a text.
+fn restore_void_arguments(export: &mut Json) {
+    let bindings = export["bindings"].as_array_mut().into_iter().flatten();
+    for arguments in bindings.filter_map(|it| it.get_mut("arguments")?.as_object_mut()) {
+        for value in arguments.values_mut().filter(|it| **it == "undefined") {
+            *value = Json::Null;
+        }
+    }
+}
+
+/// Returns whether a URI of a shovel names one of these virtual hosts, at any broker.
+fn names_vhost(shovel: &Json, vhosts: &BTreeSet<String>) -> bool {
+    let mut uris = Vec::new();
+    for field in ["src-uri", "dest-uri"] {
+        match &shovel[field] {
+            Json::Array(several) => uris.extend(several),
+            one => uris.push(one),
+        }
+    }
+    // RabbitMQ has more query parameters than Warren.
+    uris.iter()
+        .filter_map(|uri| BrokerUri::parse(uri.as_str()?.split('?').next()?).ok())
+        .any(|uri| vhosts.contains(&uri.vhost))
 }
 
 fn take_plugin_parameters(export: &mut Json) -> Vec<Parameter> {
@@ -214,4 +251,36 @@ fn key(entry: &Json, field: &str) -> (String, String) {
         text(entry, "vhost").to_owned(),
         text(entry, field).to_owned(),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::json::tables::of_table;
+
+    #[test]
+    fn binding_on_the_presence_of_a_header_keeps_its_void_value() {
+        let export = json!({
+            "vhosts": [{"name": "/"}],
+            "queues": [{"vhost": "/", "name": "q"}],
+            "bindings": [{"vhost": "/", "source": "amq.match", "destination": "q", "destination_type": "queue", "routing_key": "", "arguments": {"k": "undefined"}}],
+        });
+        let snapshot = Snapshot::of_export(export, &BTreeSet::new()).unwrap();
+        let binding = snapshot
+            .topology
+            .vhost("/")
+            .unwrap()
+            .bindings()
+            .next()
+            .unwrap();
+        assert_eq!(of_table(&binding.arguments), json!({"k": null}));
+    }
+
+    #[test]
+    fn shovel_of_another_virtual_host_is_found_by_its_uris() {
+        let shovel = |name, uri| json!({"vhost": "b", "component": "shovel", "name": name, "value": {"src-uri": [uri]}});
+        let export = json!({"vhosts": [{"name": "a"}], "parameters": [shovel("from", "amqps://old/a?verify=verify_none"), shovel("other", "amqp://")]});
+        let snapshot = Snapshot::of_export(export, &["a".to_owned()].into()).unwrap();
+        assert_eq!(snapshot.outside_shovels, ["from in b"]);
+    }
 }

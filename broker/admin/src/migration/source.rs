@@ -142,6 +142,15 @@ impl Source {
         }
     }
 
+    pub(super) async fn check_has_no_alarm(&self) -> Result<()> {
+        match self.get("/api/health/checks/alarms").await {
+            Err(error) if has_status(&error, StatusCode::SERVICE_UNAVAILABLE) => bail!(
+                "the source has a memory or disk alarm, and would accept no message; end the alarm first"
+            ),
+            result => result.map(drop),
+        }
+    }
+
     pub(super) async fn overview(&self) -> Result<Overview> {
         self.object("/api/overview").await
     }

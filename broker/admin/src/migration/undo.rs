@@ -26,6 +26,9 @@ impl Run<'_> {
                 self.try_movers()
                     .await
                     .context("the source cannot take the virtual hosts back")?;
+                if self.state.phase != Phase::Moving {
+                    self.source.check_has_no_alarm().await?;
+                }
                 self.state.begin_pause(Phase::Returning);
             }
             Phase::Returning | Phase::Reopening | Phase::Undone | Phase::Finished => {

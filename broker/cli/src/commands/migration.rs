@@ -36,7 +36,7 @@ const INTERVAL: Duration = Duration::from_millis(200);
 /// Time without a moving message after which a command stops waiting, if a broker serves the clients.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-const UNDO_NOTE: &str = "An undo returns all messages. RabbitMQ then delivers them without the flag redelivered, and some with \
+const UNDO_NOTE: &str = "An undo returns all messages. A RabbitMQ then delivers them without the flag redelivered, and some with \
 another exchange. New messages of streams get its offsets.";
 
 /// The subcommands of `migration`.
@@ -237,7 +237,7 @@ impl Node {
                 "connections",
             ];
             lines = format!(
-                "Virtual hosts of {}:\n{}\nUsers to copy: {}\nTime for the backlog: about {} s, with messages of 1 KiB\n{}{}\n{UNDO_NOTE}\n",
+                "Virtual hosts of {}:\n{}\nUsers to copy: {}\nTime for the backlog: about {} s\n{}{}\n{UNDO_NOTE}\n",
                 text(&plan["product"]),
                 table(&columns, list(&plan["vhosts"])),
                 plan["users"],
@@ -334,7 +334,7 @@ fn status_text(status: &Value) -> String {
     );
     let mut queues = list(&status["queues"]).to_vec();
     queues.retain(|queue| queue["messages"] != 0 || queue["reason"].is_string());
-    if !queues.is_empty() {
+    if !queues.is_empty() && status["phase"] != "prepared" {
         lines += "\n";
         lines += &table(&["vhost", "name", "state", "messages", "reason"], &queues);
     }

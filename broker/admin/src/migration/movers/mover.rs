@@ -13,7 +13,7 @@ use warren_node::alarms::memory_shares::MemoryReservation;
 use warren_node::limits::INPUT_MEMORY_PAUSE;
 
 use super::addresses::Addresses;
-use super::reader::{Message, Round, count, last_message};
+use super::reader::{Message, Round, Withheld, count, last_message};
 use super::writer::{Answer, Writer, origin_offset, restore_address};
 use super::{Brokers, LengthLimit, Link, Side, in_time};
 use crate::amqp_client::CHANNEL;
@@ -78,7 +78,7 @@ impl Job {
 /// The result of a job.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
-    /// The queue was asked for messages.
+    /// Messages may have returned to the queue.
     pub(crate) has_consumed: bool,
     /// A round is complete.
     pub(crate) has_progressed: bool,
@@ -138,6 +138,7 @@ impl<'a> Mover<'a> {
     pub(crate) async fn run(&mut self, job: &mut Job, until: Instant) -> Outcome {
         if let Err(error) = self.move_messages(job, until).await {
             self.links().into_iter().for_each(Link::abandon);
+            self.output.outcome.has_consumed &= !error.is::<Withheld>();
             self.output.outcome.error = Some(error);
         }
         std::mem::take(&mut self.output.outcome)

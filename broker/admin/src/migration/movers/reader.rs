@@ -21,6 +21,16 @@ pub(super) const STREAM_OFFSET: &str = "x-stream-offset";
 /// Time without a delivery after which a round asks whether its queue still has messages.
 const SILENCE: Duration = Duration::from_millis(500);
 
+/// Time after which a round stops waiting for a queue of Warren that answers, has messages, and delivers none.
+const WITHHELD_TIME: Duration = Duration::from_secs(2);
+
+/// The error for such a queue.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the queue delivers no messages; it is paused, has another active consumer, or their key waits for a retry delay"
+)]
+pub(super) struct Withheld;
+
 /// A message of a queue.
 #[derive(Debug)]
 pub(crate) struct Message {
@@ -241,12 +251,16 @@ impl<'a> Round<'a> {
                 ToClient::BasicGetEmpty(_) | ToClient::BasicCancelOk(_) => return Ok(None),
                 ToClient::BasicCancel(_) => bail!("the queue was deleted, or its node has stopped"),
                 ToClient::QueueDeclareOk(found) if found.message_count == 0 => self.stop().await,
+                ToClient::QueueDeclareOk(_)
+                    if waited >= WITHHELD_TIME && self.client.is_warren() =>
+                {
+                    bail!(Withheld)
+                }
                 _ => {}
             }
         }
-        Err(no_answer().context(
-            "the queue delivers no messages; it may be paused, or have another active consumer",
-        ))
+        Err(no_answer()
+            .context("the queue delivers no messages; it may have another active consumer"))
     }
 
     async fn message(
