@@ -640,6 +640,10 @@ async fn operator_redirects_a_service_only_with_the_permission_of_its_owner() {
         ("rabbitmq", json!({"spec": {"type": "NodePort"}})),
         (
             "rabbitmq",
+            json!({"metadata": {"annotations": {"internal": "false"}}}),
+        ),
+        (
+            "rabbitmq",
             json!({"metadata": {"labels": {"app.kubernetes.io/managed-by": "warren-operator"}}}),
         ),
     ] {

@@ -211,3 +211,23 @@ fn queues_that_deliver_nothing_do_not_keep_another_one_from_moving() -> Result<(
     ensure!(status.to_string().contains("it is paused"), "{status}");
     Ok(())
 }
+
+#[test]
+fn abandoned_undo_returns_the_messages_that_it_has_set_aside() -> Result<()> {
+    let old_directory = DataDirectory::new()?;
+    let source = Broker::start_with_config(&old_directory, "max_message_bytes = 1000")?;
+    let (_directory, new) = broker()?;
+    Addresses::of(&source).prepare(&new)?;
+    step(&new, "switch")?;
+    fill_queue(new.address, "jobs", CLASSIC, (1, 2_000))?;
+    // The other arguments of this queue keep the undo from reopening the source.
+    source.put("/api/queues/%2F/changed", &json!({"durable": true}))?;
+    fill_queue(new.address, "changed", CLASSIC, (1, 10))?;
+    new.put(
+        steps::MIGRATION,
+        &json!({"step": "undo", "max_pause_seconds": 3_600}),
+    )?;
+    wait_for(&new, |status| status["queues"][2]["state"] == "set-aside")?;
+    step(&new, "switch")?;
+    check_numbers(&take_numbers(new.address, "jobs")?, 1).map(drop)
+}

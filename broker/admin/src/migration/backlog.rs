@@ -2,6 +2,7 @@
 //!
 //! The lists of RabbitMQ's management API can be five seconds old, so a pass counts over AMQP.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -329,15 +330,27 @@ impl Run<'_> {
                 copy.id = u128::from(self.state.id) << 32 | u128::from(here.id.0);
             }
         }
-        // The sort is stable, so movers seldom change their virtual host.
-        // Queues that have failed take turns after the others.
+        // The sort is stable, so movers seldom change their virtual host. Queues that have failed come last. One mover begins
+        // at that end with the longest waiting one, so that neither kind keeps the other from moving.
         let retries = &self.memory.retries;
-        due.sort_by_cached_key(|entry| (retries.get(&entry.key()).map(|it| it.at), entry.rank()));
+        due.sort_by_cached_key(|entry| {
+            (
+                retries.get(&entry.key()).map(|it| Reverse(it.at)),
+                entry.rank(),
+            )
+        });
+        let has_retries = due.iter().any(|entry| retries.contains_key(&entry.key()));
         let due = Mutex::new(due.into_iter());
         let until = Instant::now() + MOVE_TIME;
         let has_clients = self.state.phase == Phase::Reopening;
-        let movers = (0..MIGRATION_MOVERS)
-            .map(|_| run_jobs(Mover::new(&brokers, source, has_clients), &due, until));
+        let movers = (0..MIGRATION_MOVERS).map(|number| {
+            run_jobs(
+                Mover::new(&brokers, source, has_clients),
+                &due,
+                has_retries && number == 0,
+                until,
+            )
+        });
         for (entry, outcome) in join_all(movers).await.into_iter().flatten() {
             let Job {
                 vhost, destination, ..
@@ -411,11 +424,17 @@ async fn count_part(brokers: &Brokers<'_>, entries: &mut [Entry]) -> Result<()> 
 async fn run_jobs<'e>(
     mut mover: Mover<'_>,
     due: &Mutex<std::vec::IntoIter<&'e mut Entry>>,
+    begins_at_end: bool,
     until: Instant,
 ) -> Vec<(&'e mut Entry, Outcome)> {
     let mut outcomes = Vec::new();
     while Instant::now() < until {
-        let Some(entry) = due.lock().next() else {
+        let next = if begins_at_end {
+            due.lock().next_back()
+        } else {
+            due.lock().next()
+        };
+        let Some(entry) = next else {
             break;
         };
         let outcome = mover.run(&mut entry.job, until).await;

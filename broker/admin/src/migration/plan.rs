@@ -242,7 +242,8 @@ impl Run<'_> {
             .sum();
         plan.seconds = plan.seconds.max(bytes.div_ceil(MESSAGES_PER_SECOND << 10));
         let free = alarms.volume().free;
-        if bytes > free {
+        // The free space is 0 before the first measurement.
+        if free > 0 && bytes > free {
             plan.blockers.push(format!("the backlog has {bytes} bytes, and the volume of this broker has {free} free; consume messages, or enlarge the volume"));
         }
         Ok(())

@@ -135,7 +135,7 @@ pub(super) struct StreamOffsets {
     pub(super) at_source: i64,
     /// The offset in this broker at which an undo continues.
     pub(super) here: i64,
-    /// The offset in this broker behind the last message from the source.
+    /// The offset in this broker from which the messages are those of its clients.
     pub(super) copied_until: i64,
     /// The stream of this broker that the offsets refer to.
     pub(super) queue_id: u32,

@@ -117,7 +117,7 @@ impl Run<'_> {
         if !self.state.switch.has_served {
             self.delete_ended_queues(&queues).await?;
         }
-        let mut entries = Vec::new();
+        let mut entries = self.set_aside_here().await;
         for queue in queues {
             match (queue.name.strip_prefix(DELAYED_PREFIX), queue.messages) {
                 (None, _) => entries.push(Entry::new(queue, Side::Source, Side::Here, &self.state)),
@@ -139,6 +139,24 @@ impl Run<'_> {
         self.report.queues = backlog.statuses();
         self.report.queues.extend(delayed);
         Ok(backlog.was_quiet(!clients.internal.is_empty()))
+    }
+
+    /// Returns the queues of this broker with messages that an abandoned undo has set aside. A stream still has its messages.
+    async fn set_aside_here(&self) -> Vec<Entry> {
+        let topology = self.topology();
+        let messages = self.message_counts(&topology).await;
+        let prefix = self.state.set_aside_prefix();
+        let mut entries = Vec::new();
+        for queue in self.own_queues(&topology) {
+            if let Some(name) = queue.name.strip_prefix(&prefix)
+                && topology
+                    .queue(&queue.vhost, name)
+                    .is_none_or(|it| it.queue_type() != "stream")
+            {
+                entries.push(self.own_entry(queue, messages.get(&queue.id).copied(), Side::Here));
+            }
+        }
+        entries
     }
 
     /// Adds a warning for queues that the source has deleted before their messages could move.
@@ -255,7 +273,10 @@ impl Run<'_> {
             }
             offsets.at_source = copy.next;
             let mut link = brokers.link(Side::Here, &job.vhost);
-            if let Some(last) = last_message(link.client().await?, &job.queue).await? {
+            // Behind the first message of a client, a repetition is better than a loss.
+            if !self.state.switch.has_served
+                && let Some(last) = last_message(link.client().await?, &job.queue).await?
+            {
                 offsets.copied_until = last.offset()? + 1;
             }
             link.close().await;

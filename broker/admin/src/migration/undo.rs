@@ -122,7 +122,7 @@ impl Run<'_> {
                     messages.map(|it| QueueStatus::of_delayed_exchange(&queue.vhost, exchange, it)),
                 );
             } else {
-                entries.push(self.returning(queue, messages));
+                entries.push(self.own_entry(queue, messages, Side::Source));
             }
         }
         let mut backlog = self.count_backlog(entries).await?;
@@ -144,7 +144,8 @@ impl Run<'_> {
         Ok(backlog)
     }
 
-    fn returning(&self, queue: &QueueRecord, messages: Option<u64>) -> Entry {
+    /// Returns the entry for a queue of this broker.
+    pub(super) fn own_entry(&self, queue: &QueueRecord, messages: Option<u64>, to: Side) -> Entry {
         let listed = SourceQueue {
             vhost: queue.vhost.to_string(),
             name: queue.name.to_string(),
@@ -153,7 +154,7 @@ impl Run<'_> {
             auto_delete: queue.auto_delete,
             exclusive: None,
         };
-        let mut entry = Entry::new(listed, Side::Here, Side::Source, &self.state);
+        let mut entry = Entry::new(listed, Side::Here, to, &self.state);
         if let Some(copy) = &mut entry.job.stream {
             let offsets = self
                 .state

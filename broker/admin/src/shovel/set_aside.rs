@@ -13,6 +13,9 @@ use crate::amqp_client::{AmqpClient, CHANNEL, ClientError, durable_queue};
 /// The header with the reason, and with the exchange and the routing key that the message had for the destination.
 const HEADER: &str = "x-set-aside";
 
+/// The longest expiration in milliseconds, which is ten years. The queue has no dead-letter exchange for expired messages.
+const NEVER: &str = "315360000000";
+
 /// Returns the name of the queue for the refused messages of a shovel.
 pub(super) fn queue_name(source: &Place, shovel: &str) -> String {
     match source {
@@ -36,11 +39,15 @@ pub(super) async fn publish(
     let (address, header, body) = message.parts()?;
     let original = Header::decode(header)?;
     let headers = original.properties.headers()?.unwrap_or_default();
+    let expiration = original.properties.expiration()?;
     let headers = TableBuilder::build(|table| {
         // With `CC`, the source would copy the message to further queues again.
         table.copy(headers, |name| name != "CC" && name != HEADER);
         table.table(HEADER, |fields| {
             fields.put("reason", reason);
+            if let Some(expiration) = expiration {
+                fields.put("expiration", expiration);
+            }
             fields.put("exchange", address.exchange);
             fields.put("routing-key", Value::LongString(address.routing_key));
         });
@@ -49,6 +56,7 @@ pub(super) async fn publish(
         headers: Some(Table::new(&headers)),
         // A quorum queue or a stream has kept even a transient message on disk.
         delivery_mode: Some(2),
+        expiration: expiration.and(Some(NEVER)),
         ..BasicProperties::default()
     };
     let mut frame = Vec::new();

@@ -27,6 +27,9 @@ use crate::limits::SHOVEL_MESSAGE_SHARE;
 /// Time in which a broker has to answer before messages move.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Pause after a message is set aside. Each one needs two new connections, and a destination may refuse all.
+const SET_ASIDE_PAUSE: Duration = Duration::from_millis(200);
+
 /// One shovel.
 pub(super) struct Worker {
     pub(super) handles: Arc<ShovelHandles>,
@@ -220,6 +223,7 @@ impl Worker {
             );
         }
         self.status.count_set_aside(queue, reason.to_owned());
+        sleep(SET_ASIDE_PAUSE).await;
         Ok(())
     }
 

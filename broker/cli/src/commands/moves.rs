@@ -163,6 +163,7 @@ impl Move {
             eprintln!(
                 "new messages go to the new queue; the others wait in '{old}' until they are consumed or moved"
             );
+            self.check_none_set_aside(&old)?;
             let hint =
                 "the queue has its new arguments; repeat the command to move the other messages";
             self.empty(&old).map_err(|error| error.with_hint(hint))?;

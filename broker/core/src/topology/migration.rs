@@ -47,7 +47,7 @@ impl MigrationStage {
     /// Removes the settings that do not apply in this stage.
     pub(super) fn suspend(self, queue: &str, settings: &mut QueueSettings) {
         settings.expires = None;
-        if self == Self::Closed && queue.starts_with(SET_ASIDE_PREFIX) {
+        if queue.starts_with(SET_ASIDE_PREFIX) {
             settings.message_ttl = None;
         }
         // The limit of a stream is its retention.

@@ -171,8 +171,14 @@ impl BothBrokers {
     fn kill_both(&mut self) -> Result<()> {
         self.movers.lead_to(&[]);
         let old = addresses(&self.old)?;
-        let retries = "queues/%2F/payments.retry?disable_stats=true&enable_queue_totals=true";
-        wait_until(HANG, || Ok(old.get(retries)?["messages"] == 0))?;
+        let queues = "queues/%2F?columns=name,messages&disable_stats=true&enable_queue_totals=true";
+        let empty = json!({"name": "payments.retry", "messages": 0});
+        wait_until(HANG, || {
+            Ok(old
+                .get(queues)?
+                .as_array()
+                .is_some_and(|all| all.contains(&empty)))
+        })?;
         self.kill_leader()?;
         self.new.wait_until_repaired()?;
         self.old.kill_and_restart()?;

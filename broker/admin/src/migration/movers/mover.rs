@@ -316,6 +316,8 @@ impl<'a> Output<'a> {
         let limit = self.here.amqp.message_limits.body_bytes;
         if message.body_bytes > limit {
             self.flush(job).await?;
+            // A stream keeps the message, so an undo would repeat it there.
+            message.is_redelivered |= job.stream.is_some();
             let writer = match job.to {
                 Side::Source => &mut self.destination,
                 Side::Here => self.set_aside_for(job, format!(
