@@ -1073,8 +1073,9 @@ spec:
         object.metadata.?annotations[?'warrenmq.dev/redirect-to'] == variables.permission &&
         (!variables.permission.hasValue() ||
           object.metadata.?labels == oldObject.metadata.?labels &&
-          (object.metadata.annotations.map(key, key) + oldObject.metadata.annotations.map(key, key)).all(key,
-            key.startsWith('warrenmq.dev/') || object.metadata.annotations[?key] == oldObject.metadata.annotations[?key]) &&
+          object.metadata.annotations.all(key, key.startsWith('warrenmq.dev/') ||
+            key in oldObject.metadata.annotations && object.metadata.annotations[key] == oldObject.metadata.annotations[key]) &&
+          oldObject.metadata.annotations.all(key, key.startsWith('warrenmq.dev/') || key in object.metadata.annotations) &&
           object.spec.?loadBalancerSourceRanges == oldObject.spec.?loadBalancerSourceRanges &&
           object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences && object.spec.?type == oldObject.spec.?type)
     - message: "the Warren operator may create only Services that lead to brokers"
