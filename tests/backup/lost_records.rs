@@ -11,15 +11,9 @@ use crate::setup::{
     take_messages, text, wait_for, wait_for_problem, wait_for_reason,
 };
 
-#[test]
-fn lost_segment_with_queued_messages_fails_each_check() -> Result<()> {
-    let store = Store::in_directory()?;
-    let config = format!("{SMALL_LOG}{}", store.backup());
-    let node = Node::start(&config)?;
-    for first in (0..2_000).step_by(40) {
-        publish(&node.broker, first..first + 40)?;
-    }
-    // The second checkpoint from now on knows all these messages.
+/// Publishes and purges messages until the node has written two checkpoints. The second one knows all earlier messages, and
+/// records follow the first one, so that even an idle backup uploads it.
+fn write_two_checkpoints(node: &Node) -> Result<()> {
     let checkpoint = node.directory.path().join("log/checkpoint");
     let mut publisher = Publisher::connect(node.broker.address)?;
     for _ in 0..2 {
@@ -30,11 +24,25 @@ fn lost_segment_with_queued_messages_fails_each_check() -> Result<()> {
             Ok(fs::read(&checkpoint).ok() != last)
         })?;
     }
-    drop(publisher);
+    // A kill could undo the last purge.
+    publisher.connection.delete_queue("consumed").map(drop)
+}
+
+#[test]
+fn lost_segment_with_queued_messages_fails_each_check() -> Result<()> {
+    let store = Store::in_directory()?;
+    let config = format!("{SMALL_LOG}{}", store.backup());
+    let node = Node::start(&config)?;
+    for first in (0..2_000).step_by(40) {
+        publish(&node.broker, first..first + 40)?;
+    }
+    write_two_checkpoints(&node)?;
     let before = archived(&node.broker)?;
     node.broker.stop()?;
     fs::remove_file(node.directory.path().join("log/wal-00000002"))?;
     let node = Node::start_on(node.directory, &config)?;
+    // Until the backup has a checkpoint without the segment, it reports the loss only as a gap.
+    write_two_checkpoints(&node)?;
     wait_for(&node.broker, |it| it["backup"]["damaged_records"] == true)?;
 
     // The next process finds no damage on its disk.
