@@ -25,7 +25,7 @@ Examples:
 With --type or --argument, the queue keeps its name, bindings and messages. Its consumers first get the old messages, and then \
 basic.cancel: they have to subscribe again, as after a deletion. Applications that declare the queue need the new arguments. New messages \
 overtake old ones that no consumer takes; if the order matters, stop the publishers first. The command refuses a change that \
-could drop messages.
+would drop messages at once. A new TTL applies to the old messages, too.
 
 For an administrator with --all or --to, a shovel in the broker moves the messages. It goes on if you interrupt the command.";
 
@@ -50,7 +50,8 @@ pub struct Move {
     /// Move all messages that the queue has now. For an administrator, the destination is declared if it does not exist.
     #[arg(long, conflicts_with = "count")]
     all: bool,
-    /// Move all messages to another broker: its AMQP URI with user and password; - reads it from standard input.
+    /// Move all messages to another broker: its AMQP URI with user and password; - reads it from standard input. First
+    /// check that the queue there has no length limit that drops messages.
     #[arg(long, value_name = "URI", conflicts_with = "count")]
     to: Option<String>,
     /// PEM file with the CAs for the other broker. Default: those of the operating system.
@@ -109,7 +110,13 @@ impl Move {
         if self.state(&self.queue.queue)?["type"] != "stream" {
             self.queue.check_empty(&self.client)?;
         }
-        Ok(print("all messages are moved\n")?)
+        // AMQP does not reveal the limits of a queue, and a broker confirms a message that pushes out another.
+        Ok(print(match self.to {
+            Some(_) => {
+                "the other broker has confirmed all messages; a length limit or TTL of its queue applies to them\n"
+            }
+            None => "all messages are moved\n",
+        })?)
     }
 
     /// Returns whether the destination exists with a length limit, at which a shovel would push its messages out.

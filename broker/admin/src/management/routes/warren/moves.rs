@@ -115,6 +115,10 @@ fn check_replacement(
                       consume them first";
         return Err(reason.to_owned());
     }
+    if messages > 0 && new.message_ttl == Some(0) {
+        let reason = "message-ttl would be 0 by an argument or a policy, so the messages would expire as they move; consume them first";
+        return Err(reason.to_owned());
+    }
     for (name, limit, used) in [
         ("max-length", new.max_length, messages),
         (
