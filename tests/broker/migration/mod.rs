@@ -2,10 +2,12 @@
 
 mod scenarios;
 mod steps;
+mod teams;
 
 use anyhow::{Result, ensure};
 use serde_json::json;
-use warren_testkit::{Broker, Connection, DataDirectory};
+use warren_testkit::machine::reserved_port::ReservedPort;
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, PodFiles, wait_until};
 
 use steps::{Addresses, CLASSIC, check_numbers, fill_queue, refusal, step, take_numbers, wait_for};
 
@@ -230,4 +232,102 @@ fn abandoned_undo_returns_the_messages_that_it_has_set_aside() -> Result<()> {
     wait_for(&new, |status| status["queues"][2]["state"] == "set-aside")?;
     step(&new, "switch")?;
     check_numbers(&take_numbers(new.address, "jobs")?, 1).map(drop)
+}
+
+#[test]
+fn message_that_waits_for_the_claim_of_a_sidecar_moves_before_clients_are_admitted() -> Result<()> {
+    let old_directory = DataDirectory::new()?;
+    let files = PodFiles::new()?;
+    let port = ReservedPort::new()?;
+    let config = format!(
+        "claim_timeout_ms = 4000\n{}",
+        files.broker_config(port.address)
+    );
+    let source = Broker::start_with_config(&old_directory, &config)?;
+    let (_directory, new) = broker()?;
+    fill_queue(source.address, "q", CLASSIC, (1, 10))?;
+    Addresses::of(&source).prepare(&new)?;
+    let sidecar = files.start_sidecar(port.address.port())?;
+    let mut application = Connection::with_channel(sidecar.address)?;
+    application.consume("q", false, 1)?;
+    application.receive_message()?;
+    drop(sidecar);
+    new.put(
+        steps::MIGRATION,
+        &json!({"step": "switch", "max_pause_seconds": 3_600}),
+    )?;
+    wait_for(&new, |status| status["serving"] == "destination")?;
+    check_numbers(&take_numbers(new.address, "q")?, 1).map(drop)
+}
+
+#[test]
+fn abandoned_migration_deletes_the_virtual_hosts_that_it_has_created() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    source.put("/api/vhosts/shop", &json!({}))?;
+    Addresses::of(&source).prepare(&new)?;
+    step(&new, "undo")?;
+    new.put(steps::MIGRATION, &json!({"step": "finish"}))?;
+    let vhosts = new.api("/api/vhosts?columns=name")?;
+    ensure!(vhosts == json!([{"name": "/"}]), "{vhosts}");
+    Ok(())
+}
+
+#[test]
+fn lost_queue_makes_the_commands_fail_until_the_finish() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    let old = Addresses::of(&source);
+    fill_queue(source.address, "jobs", CLASSIC, (10, 10))?;
+    old.put("queues/%2F/jobs/pause", json!({}))?;
+    old.prepare(&new)?;
+    new.put(steps::MIGRATION, &json!({"step": "switch"}))?;
+    wait_for(&new, |status| status["queues"][0]["state"] == "failed")?;
+    old.call("DELETE", "queues/%2F/jobs", json!(null))?;
+    let url = format!("--url=http://{}", new.management);
+    for (command, succeeds) in [("switch", false), ("status", false), ("finish", true)] {
+        let output = Broker::command(&["migration", command, &url])?.output()?;
+        let text = String::from_utf8(output.stdout)?;
+        ensure!(
+            output.status.success() == succeeds && text.contains("deleted the queues 'jobs in /'"),
+            "{command}: {text}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn alarm_of_the_source_prevents_a_switch_while_it_has_clients() -> Result<()> {
+    let old_directory = DataDirectory::new()?;
+    let source = Broker::start_with_config(
+        &old_directory,
+        "[memory]\nhigh_watermark = 0.001\nlimit_bytes = 1073741824",
+    )?;
+    let (_directory, new) = broker()?;
+    let old = Addresses::of(&source);
+    wait_until(HANG, || Ok(old.get("health/checks/alarms").is_err()))?;
+    let client = Connection::with_channel(source.address)?;
+    let reason = refusal(&new, &json!({"step": "switch", "source": old.as_source()}))?;
+    ensure!(
+        reason.contains("the source has a memory or disk alarm"),
+        "{reason}"
+    );
+    client.close()?;
+    wait_until(HANG, || Ok(old.get("connections")? == json!([])))?;
+    old.prepare(&new)
+}
+
+#[test]
+fn plan_names_users_that_cannot_connect() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    source.put("/api/users/app", &json!({"password": "secret", "tags": ""}))?;
+    source.put("/api/user-limits/app/max-connections", &json!({"value": 0}))?;
+    Addresses::of(&source).prepare(&new)?;
+    let warnings = new.api(steps::MIGRATION)?["warnings"].to_string();
+    ensure!(
+        warnings.contains("'app' have max-connections 0"),
+        "{warnings}"
+    );
+    Ok(())
 }

@@ -427,6 +427,37 @@ fn undo_returns_new_objects_and_the_addresses_of_messages() -> Result<()> {
 }
 
 #[test]
+fn returned_message_keeps_the_routing_key_of_its_dead_letter() -> Result<()> {
+    migrate(|old, broker| {
+        let waiting = json!({"durable": true, "arguments": {"x-dead-letter-exchange": ""}});
+        old.put("queues/%2F/waiting", waiting)?;
+        for queue in ["jobs", "audit"] {
+            fill_queue(old.amqp, queue, CLASSIC, (0, 0))?;
+        }
+        for queue in ["waiting", "audit"] {
+            bind(old, "amq.topic", queue, "#")?;
+        }
+        old.prepare(broker)?;
+        step(broker, "switch")?;
+        Addresses::of(broker).publish("amq.topic", "jobs", json!({}))?;
+        step(broker, "undo")?;
+        let mut client = Connection::with_channel(old.amqp)?;
+        let message = client.get_to_acknowledge("waiting")?.context("a message")?;
+        let reject = basic::Reject {
+            delivery_tag: message.delivery_tag,
+            requeue: false,
+        };
+        client.send(1, ToServer::BasicReject(reject))?;
+        wait_until(
+            HANG,
+            || Ok(client.declare_queue("jobs", true, true)?.0 == 1),
+        )?;
+        client.close()?;
+        step(broker, "switch")
+    })
+}
+
+#[test]
 fn refused_message_is_set_aside_without_reaching_its_delivery_limit() -> Result<()> {
     with_each_source(|old| {
         let directory = DataDirectory::new()?;

@@ -57,6 +57,8 @@ pub(super) struct Entry {
     expires: bool,
     /// The broker's own number of all messages, including those that it does not deliver now.
     listed: u64,
+    /// Those among them that clients hold.
+    unacked: u64,
     consumers: u32,
     /// The queue had ready messages when it was counted.
     pub(super) had_messages: bool,
@@ -95,6 +97,7 @@ impl Entry {
             } else {
                 queue.messages.unwrap_or_default()
             },
+            unacked: queue.messages_unacknowledged.unwrap_or_default(),
             job: Job {
                 vhost: queue.vhost,
                 from,
@@ -234,8 +237,9 @@ impl Backlog {
     /// Returns whether the pass has found no message that clients wait for. `has_own_consumers`: the source's shovels stay connected.
     pub(super) fn was_quiet(&self, has_own_consumers: bool) -> bool {
         self.entries.iter().all(|entry| {
-            // A consumer whose connection is closing still returns its messages.
-            let is_in_use = entry.consumers > 0 && !has_own_consumers;
+            // A consumer whose connection is closing still returns its messages. Warren keeps those of a lost sidecar
+            // unacknowledged until the claim timeout.
+            let is_in_use = (entry.consumers > 0 || entry.unacked > 0) && !has_own_consumers;
             entry.job.is_set_aside() || !entry.had_messages && entry.failure.is_none() && !is_in_use
         })
     }
@@ -292,7 +296,7 @@ impl Run<'_> {
         {
             // A mover deletes such a queue when it has emptied it.
             if job.is_set_aside() && job.is_done() && *listed == 0 && failure.is_none() {
-                self.state.warn(format!("the queue '{} in {}' is empty; its messages have probably expired or were purged, and are lost", job.queue, job.vhost));
+                self.state.report_loss(format!("the queue '{} in {}' is empty; its messages have probably expired or were purged, and are lost", job.queue, job.vhost));
             }
         }
         Ok(Backlog { entries })

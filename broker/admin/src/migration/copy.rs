@@ -33,6 +33,24 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// Deletes the virtual hosts that the migration has created, and that `snapshot` lacks. An empty one would accept the messages
+    /// of clients that still have the address of this broker.
+    pub(super) async fn delete_former_vhosts(&mut self, snapshot: &Snapshot) -> Result<()> {
+        for vhost in self.state.created_vhosts.difference(&snapshot.vhosts) {
+            if self.topology().vhost(vhost).is_some() {
+                // The copy has the protection of the source.
+                self.administer(vhost, Administration::ProtectVhost { protected: false })
+                    .await?;
+                self.administer(vhost, Administration::DeleteVhost { if_empty: false })
+                    .await?;
+            }
+        }
+        self.state
+            .created_vhosts
+            .retain(|it| snapshot.vhosts.contains(it));
+        Ok(())
+    }
+
     /// Declares these queues of the source with their bindings. Each one is a virtual host and a name.
     pub(super) async fn copy_queues(
         &self,

@@ -9,7 +9,7 @@ use warren_amqp::{Table, ToServer, exchange, queue};
 use warren_core::topology::{ExchangeRecord, Policy, QueueRecord};
 
 use super::difference::{Binding, Difference};
-use super::movers::{Side, in_time};
+use super::movers::{Side, UNDO_EXCHANGE_PREFIX, in_time};
 use super::run::Run;
 use super::snapshot::Snapshot;
 use super::source::{has_status, path};
@@ -25,6 +25,9 @@ impl Run<'_> {
             let mut removed = Difference::default();
             if self.state.switch.has_served {
                 removed = Difference::of(&snapshot.topology, &topology, &vhost);
+                removed
+                    .bindings
+                    .retain(|it| !it.bind.source.starts_with(UNDO_EXCHANGE_PREFIX));
                 self.copy_policies_back(&added, &removed).await?;
             }
             let mut methods: Vec<_> = added

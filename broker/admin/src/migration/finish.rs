@@ -35,9 +35,12 @@ impl Run<'_> {
             Phase::Finished => Ok(()),
             Phase::Switched => {
                 self.check_source_is_empty().await?;
+                if self.state.settings.message_queue.is_some() {
+                    return self.finish_teams().await;
+                }
                 self.remove_movers().await?;
                 self.forget_source().await?;
-                // Before the last change, this limit would keep the movers out of a migration that continues.
+                // The limit comes last, because it would keep the movers out if a restart continued the migration.
                 if let Err(error) = self.close_source_for_good().await {
                     self.state.warn(format!(
                         "the source may admit new users to the virtual hosts: {error:#}"
@@ -46,6 +49,19 @@ impl Run<'_> {
                 self.store().await
             }
         }
+    }
+
+    async fn finish_teams(&mut self) -> Result<()> {
+        let mover = self.state.mover();
+        let lockout = self.state.switch.lockout.clone();
+        self.forget_source().await?;
+        // The deletion comes last, because a migration that continued after a restart would miss its source.
+        if let Err(error) = self.delete_teams_at_source(&mover, &lockout).await {
+            self.state.warn(format!(
+                "the source may still have the virtual hosts, their users and the user '{mover}'; delete them there: {error:#}"
+            ));
+        }
+        self.store().await
     }
 
     /// Opens the virtual hosts of this broker as they are, whatever the source has.
@@ -141,13 +157,16 @@ impl Run<'_> {
             settings,
             managed_by,
             vhosts,
-            warnings,
+            mut warnings,
+            switch,
             ..
         } = std::mem::take(&mut self.state);
+        warnings.extend(switch.losses);
         self.state = State {
             settings: Settings {
                 management_uri: settings.management_uri,
                 vhosts: settings.vhosts,
+                message_queue: settings.message_queue,
                 ..Settings::default()
             },
             managed_by,
@@ -167,6 +186,7 @@ impl Run<'_> {
         let empty = Snapshot::empty()?;
         self.copy_objects(&empty).await?;
         self.copy_users(&empty).await?;
+        self.delete_former_vhosts(&empty).await?;
         self.administer("/", Administration::SetMigration(None))
             .await
     }

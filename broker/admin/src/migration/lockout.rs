@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use axum::http::StatusCode;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
@@ -109,11 +109,7 @@ impl Run<'_> {
     /// Creates the user of the movers, unless it exists, and the policy for messages that they set aside.
     pub(super) async fn admit_movers(&self) -> Result<()> {
         let mover = self.state.mover();
-        let all: Vec<Permissions> = self.source.list("/api/permissions").await?;
-        let mut missing = self.state.vhosts.clone();
-        for permissions in all.iter().filter(|it| it.user == mover) {
-            missing.remove(&permissions.vhost);
-        }
+        let missing = self.vhosts_without_movers().await?;
         if missing.is_empty() {
             return Ok(());
         }
@@ -132,6 +128,32 @@ impl Run<'_> {
                 .await?;
         }
         Ok(())
+    }
+
+    /// Lets the movers into the source again during a switch. RabbitMQ can lose their user when it loads its definitions at a restart.
+    ///
+    /// # Errors
+    /// An administrator has deleted the user to give the teams back to the source, or the source was restored.
+    pub(super) async fn readmit_movers(&self) -> Result<()> {
+        if self.state.settings.message_queue.is_none() {
+            return self.admit_movers().await;
+        }
+        ensure!(
+            self.vhosts_without_movers().await?.is_empty(),
+            "the source no longer admits the user '{}', so it may serve the teams again; undo the migration to return the messages that have moved",
+            self.state.mover()
+        );
+        Ok(())
+    }
+
+    async fn vhosts_without_movers(&self) -> Result<BTreeSet<String>> {
+        let mover = self.state.mover();
+        let all: Vec<Permissions> = self.source.list("/api/permissions").await?;
+        let mut missing = self.state.vhosts.clone();
+        for permissions in all.iter().filter(|it| it.user == mover) {
+            missing.remove(&permissions.vhost);
+        }
+        Ok(missing)
     }
 
     pub(super) async fn remove_movers(&self) -> Result<()> {
@@ -193,9 +215,7 @@ impl Run<'_> {
     /// Gives the users of the source their earlier limits and permissions.
     pub(super) async fn end_lockout(&mut self) -> Result<()> {
         let before = &self.state.switch.lockout;
-        for (user, limit) in &before.limits {
-            self.set_connection_limit(user, *limit).await?;
-        }
+        self.restore_connection_limits(before).await?;
         for permissions in &before.permissions {
             unless_unknown(
                 self.source
@@ -205,6 +225,13 @@ impl Run<'_> {
         }
         self.state.switch.lockout = Lockout::default();
         self.store().await
+    }
+
+    pub(super) async fn restore_connection_limits(&self, before: &Lockout) -> Result<()> {
+        for (user, limit) in &before.limits {
+            self.set_connection_limit(user, *limit).await?;
+        }
+        Ok(())
     }
 
     async fn set_connection_limit(&self, user: &str, limit: Option<i64>) -> Result<()> {

@@ -10,6 +10,7 @@
 //! | [`snapshot`], [`difference`], [`copy`], [`copy_back`] | the definitions |
 //! | [`lockout`] | the clients of the source |
 //! | [`backlog`], [`movers`] | the messages |
+//! | [`teams`] | the virtual hosts that the operator manages |
 //! | [`run`], [`source`] | the access to this broker, and to the management API of the source |
 //! | [`settings`], [`state`], [`status`] | the input, the stored progress, and the output |
 
@@ -29,6 +30,7 @@ mod source;
 mod state;
 mod status;
 mod switch;
+mod teams;
 mod undo;
 
 use std::sync::Arc;
@@ -62,6 +64,7 @@ use state::{Phase, State, Step};
 use status::{QueueState, Report, Status};
 
 pub(crate) use settings::Settings;
+pub(crate) use teams::Role;
 
 /// Pause between two passes while messages move or clients wait.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
@@ -261,7 +264,15 @@ impl Migration {
     }
 
     fn state(&self) -> Option<State> {
-        State::load(&self.handles.topology.load())
+        let topology = self.handles.topology.load();
+        let mut state = State::load(&topology)?;
+        // A virtual host that has moved on since then can return with a new migration.
+        if state.phase == Phase::Finished {
+            let exists = |name: &String| topology.vhost(name).is_some();
+            state.vhosts.retain(exists);
+            state.settings.vhosts.retain(exists);
+        }
+        Some(state)
     }
 
     fn begin_run<'a>(&'a self, state: State, memory: &'a mut Memory) -> Run<'a> {

@@ -44,6 +44,9 @@ pub(crate) struct Plan {
     pub(super) queues: Vec<SourceQueue>,
     #[serde(skip)]
     pub(super) amqp_uri: String,
+    /// The source has the user of this migration's movers.
+    #[serde(skip)]
+    pub(super) has_movers: bool,
 }
 
 /// The numbers of objects in a virtual host of the source.
@@ -93,6 +96,10 @@ impl Run<'_> {
         self.check_resources(snapshot, &mut plan).await?;
         self.check_own_users(snapshot, &mut plan);
         plan.check_connections(snapshot, &connections);
+        plan.check_locked_users(snapshot);
+        if !connections.is_empty() && self.source.has_alarm().await? {
+            plan.blockers.push("the source has a memory or disk alarm, so messages without confirms may wait in blocked connections, and the switch would lose them; end the alarm, or stop the clients".to_owned());
+        }
         for vhost in snapshot
             .vhosts
             .iter()
@@ -167,20 +174,26 @@ impl Run<'_> {
             );
         }
         let all: Vec<Permissions> = self.source.list("/api/permissions").await?;
+        let mover = self.state.mover();
+        plan.has_movers = all.iter().any(|it| it.user == mover);
+        if snapshot.is_of_warren {
+            plan.blockers
+                .extend(self.blockers_of_warren(snapshot, &all).await?);
+        }
         let of_others = users_of_other_vhosts(&all, &snapshot.vhosts);
         let mut shared = BTreeSet::new();
         for Permissions { user, vhost, .. } in
             all.iter().filter(|it| snapshot.vhosts.contains(&it.vhost))
         {
-            if user.starts_with(MOVER_PREFIX) && *user != self.state.mover() {
+            if user.starts_with(MOVER_PREFIX) && *user != mover {
                 plan.blockers.push(format!(
-                    "another migration moves virtual host '{vhost}'; if it has ended, delete the user '{user}' at the source"
+                    "another migration moves virtual host '{vhost}'; if its broker is lost, delete the user and the policy '{user}' at the source, and give the other users their earlier connection limits and permissions"
                 ));
             } else if of_others.contains(user.as_str()) {
                 shared.insert(user);
             }
         }
-        if !shared.is_empty() {
+        if !shared.is_empty() && self.state.settings.message_queue.is_none() {
             plan.warnings.push(format!(
                 "the users {} also have virtual hosts that stay, so the switch removes their permissions instead of limiting their \
                  connections. Spring's listeners with these users may need a restart",
@@ -241,6 +254,14 @@ impl Run<'_> {
             .filter_map(|it| it.message_bytes)
             .sum();
         plan.seconds = plan.seconds.max(bytes.div_ceil(MESSAGES_PER_SECOND << 10));
+        for vhost in snapshot.topology.vhosts() {
+            // The copy has the same limit, and it applies to the movers.
+            if let Some(rate @ 1..) = vhost.record().limits.max_published_bytes_per_second {
+                let own = sizes.iter().filter(|it| *it.vhost == **vhost.name());
+                let bytes: u64 = own.filter_map(|it| it.message_bytes).sum();
+                plan.seconds = plan.seconds.max(bytes.div_ceil(rate));
+            }
+        }
         let free = alarms.volume().free;
         // The free space is 0 before the first measurement.
         if free > 0 && bytes > free {
@@ -259,7 +280,9 @@ impl Run<'_> {
         {
             let name = &*user.name;
             let own = topology.user(name);
-            if own.is_none() && node_user.as_deref() != Some(name) {
+            if own.is_some_and(|it| it.limits.max_connections == Some(0)) {
+                plan.blockers.push(format!("this broker has its own user '{name}' with max-connections 0, as after an interrupted migration; clear that limit, or delete the user"));
+            } else if own.is_none() && node_user.as_deref() != Some(name) {
                 plan.warnings.push(format!("the user '{name}' is not copied; if applications use it, create it in this broker"));
             } else if own.is_none_or(|own| own.password != user.password) {
                 plan.warnings.push(format!(
@@ -316,16 +339,22 @@ impl Plan {
         }
     }
 
+    fn check_locked_users(&mut self, snapshot: &Snapshot) {
+        let users = snapshot.topology.users();
+        let locked: BTreeSet<_> = users
+            .filter(|it| it.limits.max_connections == Some(0))
+            .map(|it| &it.name)
+            .collect();
+        if !locked.is_empty() {
+            self.warnings.push(format!("the users {} have max-connections 0, so this broker will refuse them too. If an earlier migration has left this limit, clear it at the source", names(locked)));
+        }
+    }
+
     fn check_vhost(&mut self, vhost: &Vhost) {
         let name = vhost.name();
         if vhost.record().limits.max_connections == Some(0) {
             self.blockers.push(format!(
                 "virtual host '{name}' has max-connections 0 at the source, as after a finished migration; select other virtual hosts, or remove the limit"
-            ));
-        }
-        if vhost.belongs_to_team() {
-            self.blockers.push(format!(
-                "virtual host '{name}' belongs to a team, whose Queues the operator would keep at the source; select other virtual hosts"
             ));
         }
     }
@@ -354,7 +383,7 @@ impl Plan {
         self.warn_about(
             vhost,
             |queue| topology.settings(queue).message_ttl.is_some(),
-            "have a message TTL, which starts again when a message moves",
+            "have a message TTL, which starts again when a message moves, and then also applies to messages from before its policy",
         );
         self.warn_about(vhost, |queue| topology.settings(queue).expires.is_some(), "expire when they are unused; if the switch is interrupted for that long, the source deletes them with their messages");
         self.warn_about(vhost, |queue| LengthLimit::of(&topology.settings(queue)).is_some(), "drop their oldest messages at a length limit; if they are nearly full, unacknowledged messages that return at the switch, and repetitions after a failure, push some out");

@@ -25,6 +25,10 @@ impl Run<'_> {
         self.source.check_is_other_broker(self.instance).await?;
         let snapshot = Snapshot::read(&self.source, &self.state.settings.vhosts).await?;
         let plan = self.plan(&snapshot, tries_amqp).await?;
+        // A switch that has failed at its start can leave them behind.
+        if plan.has_movers {
+            self.remove_movers().await?;
+        }
         ensure!(plan.blockers.is_empty(), plan.blockers.join(". Also, "));
         ensure!(
             !snapshot.vhosts.is_empty(),
@@ -34,10 +38,17 @@ impl Run<'_> {
         self.state.warnings = plan.warnings;
         // New virtual hosts are closed before they get content, and former ones stay closed until they are empty.
         self.state.vhosts.extend(snapshot.vhosts.iter().cloned());
+        let topology = self.topology();
+        let new = snapshot
+            .vhosts
+            .iter()
+            .filter(|it| topology.vhost(it).is_none());
+        self.state.created_vhosts.extend(new.cloned());
         self.store().await?;
         self.close_own_clients();
         self.copy_objects(&snapshot).await?;
         self.copy_users(&snapshot).await?;
+        self.delete_former_vhosts(&snapshot).await?;
         self.state.vhosts = snapshot.vhosts;
         self.store().await?;
         self.report.queues = plan

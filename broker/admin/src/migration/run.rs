@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use tokio::time::Instant;
 use tracing::info;
-use warren_core::queue::{DeleteConditions, QueueFilter};
+use warren_core::queue::{Contents, DeleteConditions, QueueFilter};
 use warren_core::session::MetadataRequest;
 use warren_core::topology::{Action, Administration, Identity, QueueRecord, Request, Topology};
 use warren_core::{ConnectionId, Exception, QueueId};
@@ -133,7 +133,7 @@ impl<'a> Run<'a> {
     }
 
     /// Returns the numbers of messages in those queues of this broker that have some.
-    pub(super) async fn message_counts(&self, topology: &Topology) -> BTreeMap<QueueId, u64> {
+    pub(super) async fn message_counts(&self, topology: &Topology) -> BTreeMap<QueueId, Contents> {
         let filter = QueueFilter {
             in_use: true,
             ..QueueFilter::default()
@@ -141,8 +141,8 @@ impl<'a> Run<'a> {
         let reports = self.handles.statistics.queues(topology, &filter).await;
         reports
             .iter()
-            .map(|it| (it.record.id, it.statistics.messages.total()))
-            .filter(|(_, messages)| *messages > 0)
+            .map(|it| (it.record.id, it.statistics.messages))
+            .filter(|(_, messages)| messages.total() > 0)
             .collect()
     }
 

@@ -23,12 +23,19 @@ pub(crate) struct Settings {
     /// The virtual hosts that move. Empty: all.
     #[serde(default)]
     pub(super) vhosts: BTreeSet<String>,
+    /// The name of the source's MessageQueue, if the operator moves [teams](super::teams).
+    pub(super) message_queue: Option<String>,
 }
 
 impl Settings {
-    /// Returns whether both name the same virtual hosts at the same address.
+    /// Returns whether both name the same virtual hosts of the same source.
     pub(super) fn names_same_vhosts(&self, other: &Self) -> bool {
-        self.management_uri == other.management_uri && self.vhosts == other.vhosts
+        self.source_name() == other.source_name() && self.vhosts == other.vhosts
+    }
+
+    /// The address of a MessageQueue is that of its leader, which changes.
+    fn source_name(&self) -> &str {
+        self.message_queue.as_ref().unwrap_or(&self.management_uri)
     }
 
     pub(super) fn authorities(&self) -> Authorities {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
 use serde_json::{Value as Json, json};
-use warren_core::topology::{SET_ASIDE_PREFIX, Topology};
+use warren_core::topology::{SET_ASIDE_PREFIX, SOURCE_VHOST, SUBSCRIBERS, Topology};
 use warren_platform::blocking;
 
 use super::source::{DELAYED_PREFIX, Source, parse};
@@ -48,6 +48,10 @@ pub(crate) struct Snapshot {
     pub(super) outside_shovels: Vec<String>,
     /// The virtual hosts and names of exchanges that are bound to other exchanges.
     pub(super) forwarding_exchanges: BTreeSet<(String, String)>,
+    /// The virtual hosts of a publisher and its subscriber, if only one of them is in `vhosts`.
+    pub(super) separated_subscriptions: BTreeSet<(String, String)>,
+    /// The source is a Warren.
+    pub(super) is_of_warren: bool,
 }
 
 /// A runtime parameter without its value.
@@ -101,6 +105,7 @@ impl Snapshot {
             .filter(|it| !vhosts.contains(text(it, "vhost")) && names_vhost(&it["value"], &vhosts))
             .map(|it| format!("{} in {}", text(it, "name"), text(it, "vhost")))
             .collect();
+        let separated_subscriptions = separated_subscriptions(&export, &vhosts);
         for list in IN_VHOST {
             retain(&mut export, list, |it| vhosts.contains(text(it, "vhost")));
         }
@@ -110,7 +115,8 @@ impl Snapshot {
         retain(&mut export, "policies", |it| {
             !text(it, "name").starts_with(MOVER_PREFIX)
         });
-        if export["product_name"] != PRODUCT {
+        let is_of_warren = export["product_name"] == PRODUCT;
+        if !is_of_warren {
             restore_void_arguments(&mut export);
         }
         let parameters = take_plugin_parameters(&mut export);
@@ -130,6 +136,8 @@ impl Snapshot {
             parameters,
             outside_shovels,
             forwarding_exchanges,
+            separated_subscriptions,
+            is_of_warren,
         })
     }
 
@@ -186,6 +194,28 @@ fn restore_void_arguments(export: &mut Json) {
             *value = Json::Null;
         }
     }
+}
+
+/// Returns the virtual hosts of each publisher and its subscriber, if only one of them is in `moving`. Both must have agreed,
+/// so that no team can hold back another.
+pub(super) fn separated_subscriptions(
+    export: &Json,
+    moving: &BTreeSet<String>,
+) -> BTreeSet<(String, String)> {
+    let mut permitted = BTreeSet::new();
+    for policy in entries(export, "policies") {
+        for subscriber in entries(&policy["definition"], SUBSCRIBERS).filter_map(Json::as_str) {
+            permitted.insert((text(policy, "vhost"), subscriber));
+        }
+    }
+    entries(export, "exchanges")
+        .map(|it| (text(&it["arguments"], SOURCE_VHOST), text(it, "vhost")))
+        .filter(|it| permitted.contains(it))
+        .filter(|(publisher, subscriber)| {
+            moving.contains(*publisher) != moving.contains(*subscriber)
+        })
+        .map(|(publisher, subscriber)| (publisher.to_owned(), subscriber.to_owned()))
+        .collect()
 }
 
 /// Returns whether a URI of a shovel names one of these virtual hosts, at any broker.

@@ -67,6 +67,7 @@ pub(super) struct SourceQueue {
     pub(super) kind: String,
     /// All messages, including unacknowledged ones. It can be five seconds old. `None`: the source has not counted them yet.
     pub(super) messages: Option<u64>,
+    pub(super) messages_unacknowledged: Option<u64>,
     pub(super) auto_delete: bool,
     pub(super) exclusive: Option<bool>,
 }
@@ -142,12 +143,14 @@ impl Source {
         }
     }
 
-    pub(super) async fn check_has_no_alarm(&self) -> Result<()> {
+    /// Returns whether the source has a memory or disk alarm.
+    pub(super) async fn has_alarm(&self) -> Result<bool> {
         match self.get("/api/health/checks/alarms").await {
-            Err(error) if has_status(&error, StatusCode::SERVICE_UNAVAILABLE) => bail!(
-                "the source has a memory or disk alarm, and would accept no message; end the alarm first"
-            ),
-            result => result.map(drop),
+            Ok(_) => Ok(false),
+            Err(error) if has_status(&error, StatusCode::SERVICE_UNAVAILABLE) => Ok(true),
+            // Early releases of RabbitMQ 3.8 lack this check.
+            Err(error) if has_status(&error, StatusCode::NOT_FOUND) => Ok(false),
+            Err(error) => Err(error),
         }
     }
 
@@ -156,11 +159,21 @@ impl Source {
     }
 
     /// Returns all queues but the exclusive ones, which end with their connections.
+    ///
+    /// The count wakes each classic queue, and RabbitMQ 4 stores the dead letters in a queue only when it is idle. A crash would
+    /// lose them, so do not repeat this call each second while they cannot move.
     pub(super) async fn queues(&self) -> Result<Vec<SourceQueue>> {
-        let path = "/api/queues?disable_stats=true&enable_queue_totals=true&columns=vhost,name,type,messages,exclusive,auto_delete";
+        let path = "/api/queues?disable_stats=true&enable_queue_totals=true&columns=vhost,name,type,messages,messages_unacknowledged,exclusive,auto_delete";
         let mut queues: Vec<SourceQueue> = self.list(path).await?;
         queues.retain(|queue| queue.exclusive != Some(true));
         Ok(queues)
+    }
+
+    /// Returns whether the name of a queue begins with `prefix`. It wakes no queue.
+    pub(super) async fn has_queue_with_prefix(&self, prefix: &str) -> Result<bool> {
+        let path = "/api/queues?disable_stats=true&columns=name";
+        let queues: Vec<SourceQueue> = self.list(path).await?;
+        Ok(queues.iter().any(|it| it.name.starts_with(prefix)))
     }
 
     /// Returns the address of the source's AMQP port. It has TLS exactly if the management API has.

@@ -110,6 +110,8 @@ pub(super) struct State {
     pub(super) paused_at_ms: u64,
     /// The users that the migration has created in this broker. It changes no others.
     pub(super) copied_users: BTreeSet<String>,
+    /// The virtual hosts that the migration has created in this broker. It deletes no others.
+    pub(super) created_vhosts: BTreeSet<String>,
     pub(super) warnings: Vec<String>,
     pub(super) switch: SwitchState,
 }
@@ -126,6 +128,8 @@ pub(super) struct SwitchState {
     pub(super) unmoved: BTreeSet<(String, String)>,
     /// Clients could connect to this broker.
     pub(super) has_served: bool,
+    /// Descriptions of messages that are known to be lost.
+    pub(super) losses: Vec<String>,
 }
 
 /// The progress of a stream.
@@ -227,8 +231,17 @@ impl State {
 
     /// Adds a warning to those of the plan.
     pub(super) fn warn(&mut self, warning: String) {
-        if !self.warnings.contains(&warning) && self.warnings.len() < 2 * MIGRATION_NOTES {
-            self.warnings.push(warning);
-        }
+        add_note(&mut self.warnings, warning);
+    }
+
+    /// Records lost messages. The commands then fail until the finish, so that a script does not continue.
+    pub(super) fn report_loss(&mut self, loss: String) {
+        add_note(&mut self.switch.losses, loss);
+    }
+}
+
+fn add_note(notes: &mut Vec<String>, note: String) {
+    if !notes.contains(&note) && notes.len() < 2 * MIGRATION_NOTES {
+        notes.push(note);
     }
 }

@@ -99,6 +99,7 @@ enum Serving {
 #[derive(Debug, Serialize)]
 pub(crate) struct Status {
     source: String,
+    message_queue: Option<String>,
     vhosts: BTreeSet<String>,
     managed_by: Option<String>,
     step: Step,
@@ -108,6 +109,8 @@ pub(crate) struct Status {
     complete: bool,
     problem: Option<String>,
     warnings: Vec<String>,
+    /// Messages that are known to be lost.
+    losses: Vec<String>,
     queues: Vec<QueueStatus>,
 }
 
@@ -126,6 +129,7 @@ impl Status {
                 Phase::Draining | Phase::Switched | Phase::Finished => Serving::Destination,
             },
             source: state.settings.management_uri,
+            message_queue: state.settings.message_queue,
             vhosts: state.vhosts,
             managed_by: state.managed_by,
             step,
@@ -134,6 +138,7 @@ impl Status {
                 || matches!(state.phase, Phase::Undone | Phase::Finished),
             problem: report.problem,
             warnings: state.warnings,
+            losses: state.switch.losses,
             queues: report.queues,
         }
     }

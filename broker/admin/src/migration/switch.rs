@@ -49,18 +49,26 @@ impl Run<'_> {
     pub(super) async fn try_movers(&self) -> Result<()> {
         self.source.check_is_other_broker(self.instance).await?;
         self.admit_movers().await?;
-        let brokers = self.brokers()?;
         for vhost in &self.state.vhosts {
-            let mut link = brokers.link(Side::Source, vhost);
-            link.client().await.context("the movers cannot connect to the source; check its AMQP URI and its connection limits")?;
-            link.close().await;
+            self.try_link(vhost).await?;
         }
+        Ok(())
+    }
+
+    async fn try_link(&self, vhost: &str) -> Result<()> {
+        let brokers = self.brokers()?;
+        let mut link = brokers.link(Side::Source, vhost);
+        link.client().await.context(
+            "the movers cannot connect to the source; check its AMQP URI and its connection limits",
+        )?;
+        link.close().await;
         Ok(())
     }
 
     /// Locks the clients out of the source, and copies its final definitions.
     pub(super) async fn close_source(&mut self) -> Result<()> {
         self.source.check_is_other_broker(self.instance).await?;
+        self.readmit_movers().await?;
         self.lock_out().await?;
         self.close_all_clients().await?;
         // The users were copied before the lockout changed them.
@@ -102,13 +110,17 @@ impl Run<'_> {
     /// Moves messages for a few seconds. Returns true if there were none that clients wait for.
     async fn move_to_this_broker(&mut self) -> Result<bool> {
         self.source.check_is_other_broker(self.instance).await?;
-        self.admit_movers().await?;
+        self.readmit_movers().await?;
         self.lock_out().await?;
         let clients = self.close_clients(&BTreeSet::new()).await?;
         if !clients.closed.is_empty() {
             self.report.problem = Some(clients.complaint());
         }
         let snapshot = self.snapshot().await?;
+        // Without movers, the count below would only put dead letters at risk.
+        if let Some(vhost) = self.state.vhosts.first() {
+            self.try_link(vhost).await?;
+        }
         // A message that becomes due between the two counts is then part of both.
         let mut delayed = self.delayed_at_source(&snapshot).await?;
         let mut queues = self.source.queues().await?;
@@ -118,7 +130,11 @@ impl Run<'_> {
             self.delete_ended_queues(&queues).await?;
         }
         let mut entries = self.set_aside_here().await;
-        for queue in queues {
+        for mut queue in queues {
+            // RabbitMQ's number would keep the clients waiting for five more seconds, and only its consumers hold messages.
+            if !snapshot.is_of_warren {
+                queue.messages_unacknowledged = None;
+            }
             match (queue.name.strip_prefix(DELAYED_PREFIX), queue.messages) {
                 (None, _) => entries.push(Entry::new(queue, Side::Source, Side::Here, &self.state)),
                 (Some(exchange), Some(messages @ 1..)) => delayed.push(
@@ -159,14 +175,32 @@ impl Run<'_> {
         entries
     }
 
-    /// Adds a warning for queues that the source has deleted before their messages could move.
+    /// Reports the queues that the source has deleted before their messages could move.
     fn report_vanished_queues(&mut self, at_source: &[SourceQueue]) {
         let mut vanished = self.state.switch.unmoved.clone();
         for queue in at_source {
             vanished.remove(&(queue.vhost.clone(), queue.name.clone()));
         }
-        if !vanished.is_empty() {
-            self.state.warn(format!("the source has deleted the queues {} before they had moved, so their remaining messages are lost", names(vanished.iter().map(|(vhost, name)| format!("{name} in {vhost}")))));
+        // An auto-delete queue ends with its consumers, as in each restart.
+        let topology = self.topology();
+        let (ended, lost): (Vec<_>, Vec<_>) = vanished
+            .iter()
+            .partition(|(vhost, name)| topology.queue(vhost, name).is_none_or(|it| it.auto_delete));
+        let describe = |queues: &[&(String, String)]| {
+            let queues = names(
+                queues
+                    .iter()
+                    .map(|(vhost, name)| format!("{name} in {vhost}")),
+            );
+            format!(
+                "the source has deleted the queues {queues} before they had moved, so their remaining messages are lost"
+            )
+        };
+        if !ended.is_empty() {
+            self.state.warn(describe(&ended));
+        }
+        if !lost.is_empty() {
+            self.state.report_loss(describe(&lost));
         }
     }
 

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use warren_amqp::{ToServer, queue};
+use warren_core::queue::Contents;
 use warren_core::topology::{QueueRecord, Topology, Vhost};
 use warren_node::connections::ConnectionCommand;
 
@@ -23,11 +24,14 @@ impl Run<'_> {
             Phase::Prepared => self.state.phase = Phase::Undone,
             Phase::Closing => self.state.phase = Phase::Reopening,
             Phase::Moving | Phase::Draining | Phase::Switched => {
+                self.check_undo_separates_none()?;
                 self.try_movers()
                     .await
                     .context("the source cannot take the virtual hosts back")?;
-                if self.state.phase != Phase::Moving {
-                    self.source.check_has_no_alarm().await?;
+                if self.state.phase != Phase::Moving && self.source.has_alarm().await? {
+                    bail!(
+                        "the source has a memory or disk alarm, and would accept no message; end the alarm first"
+                    );
                 }
                 self.state.begin_pause(Phase::Returning);
             }
@@ -118,9 +122,9 @@ impl Run<'_> {
         for queue in self.own_queues(&topology) {
             let messages = messages.get(&queue.id).copied();
             if let Some(exchange) = queue.delayed_exchange() {
-                delayed.extend(
-                    messages.map(|it| QueueStatus::of_delayed_exchange(&queue.vhost, exchange, it)),
-                );
+                delayed.extend(messages.map(|it| {
+                    QueueStatus::of_delayed_exchange(&queue.vhost, exchange, it.total())
+                }));
             } else {
                 entries.push(self.own_entry(queue, messages, Side::Source));
             }
@@ -145,12 +149,18 @@ impl Run<'_> {
     }
 
     /// Returns the entry for a queue of this broker.
-    pub(super) fn own_entry(&self, queue: &QueueRecord, messages: Option<u64>, to: Side) -> Entry {
+    pub(super) fn own_entry(
+        &self,
+        queue: &QueueRecord,
+        messages: Option<Contents>,
+        to: Side,
+    ) -> Entry {
         let listed = SourceQueue {
             vhost: queue.vhost.to_string(),
             name: queue.name.to_string(),
             kind: queue.queue_type().to_owned(),
-            messages,
+            messages: messages.map(|it| it.total()),
+            messages_unacknowledged: messages.map(|it| it.unacked),
             auto_delete: queue.auto_delete,
             exclusive: None,
         };
@@ -172,9 +182,12 @@ impl Run<'_> {
 
     /// Returns the queues of the source whose messages go back to their own queues there.
     async fn set_aside_at_source(&mut self) -> Result<Vec<Entry>> {
+        let prefix = self.state.set_aside_prefix();
+        if !self.source.has_queue_with_prefix(&prefix).await? {
+            return Ok(Vec::new());
+        }
         let mut queues = self.source.queues().await?;
         queues.retain(|it| self.state.vhosts.contains(&it.vhost));
-        let prefix = self.state.set_aside_prefix();
         let mut entries = Vec::new();
         for queue in &queues {
             let Some(name) = queue.name.strip_prefix(&prefix) else {

@@ -308,6 +308,10 @@ impl Node {
 
     fn print_and_check(&self, status: &Value) -> Result<()> {
         self.print(status)?;
+        if let Some(loss) = list(&status["losses"]).first() {
+            let hint = "restore or resend these messages; the step finish accepts the loss";
+            return Err(CommandError::new("messages are lost", 1, text(loss), hint).into());
+        }
         if status["complete"] == true {
             return Ok(());
         }
@@ -338,7 +342,7 @@ fn status_text(status: &Value) -> String {
         lines += "\n";
         lines += &table(&["vhost", "name", "state", "messages", "reason"], &queues);
     }
-    lines + &section("Warnings", &status["warnings"])
+    lines + &section("Warnings", &status["warnings"]) + &section("Losses", &status["losses"])
 }
 
 fn phase_text(status: &Value) -> &'static str {
@@ -356,6 +360,7 @@ fn phase_text(status: &Value) -> &'static str {
             "The source serves, and remaining messages move back."
         }
         "reopening" => "The source is about to admit its clients again.",
+        "undone" if !list(&status["losses"]).is_empty() => "The source serves.",
         "undone" => "The source serves, and has all messages.",
         "finished" => "This broker serves, and has forgotten the login for the source.",
         _ => "",

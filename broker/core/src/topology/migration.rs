@@ -9,9 +9,9 @@ use alloc::sync::Arc;
 
 use warren_amqp::ReplyCode;
 
-use super::Topology;
 use super::access_control::Identity;
 use super::shovel::SecretJson;
+use super::{Topology, Vhost, VhostLimits};
 use crate::Exception;
 use crate::queue_settings::{QueueKind, QueueSettings};
 
@@ -32,7 +32,8 @@ pub struct MigrationRecord {
 /// The rules for the virtual hosts of a migration. Their queues expire in no stage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MigrationStage {
-    /// Only the migration may connect. Queues have neither length limits nor delivery limits, and are not paused.
+    /// Only the migration may connect. Queues have neither length limits nor delivery limits, and are not paused. The stored bytes
+    /// have no limit.
     Closed = 0,
     /// Clients may connect while the backlog still arrives. Queues have no length limits.
     Filling = 1,
@@ -76,9 +77,18 @@ impl Topology {
     }
 
     /// Returns the stage of a virtual host. `None`: it is not part of a migration.
-    pub(super) fn migration_stage(&self, vhost: &str) -> Option<MigrationStage> {
+    pub fn migration_stage(&self, vhost: &str) -> Option<MigrationStage> {
         let migration = self.migration()?;
         migration.vhosts.contains(vhost).then_some(migration.stage)
+    }
+
+    /// Returns the limits that apply to a virtual host now. A full one must fit into its copy, with its reserve.
+    pub fn vhost_limits(&self, vhost: &Vhost) -> VhostLimits {
+        let mut limits = vhost.record().limits;
+        if self.migration_stage(vhost.name()) == Some(MigrationStage::Closed) {
+            limits.max_stored_bytes = None;
+        }
+        limits
     }
 
     /// Refuses a client of a closed virtual host. The reply code is that of a broker that restarts, so clients try again.

@@ -100,6 +100,7 @@ pub use request::{
 pub use routes::{Envelope, Logging, Route, RouteError, Routes, SubscriberCopies};
 pub use scope_pattern::ScopePattern;
 pub use shovel::{SecretJson, Shovel};
+pub use subscriptions::{SOURCE_VHOST, SUBSCRIBERS};
 pub use token::{TokenIdentity, TooManyScopes};
 pub use users::{HashingAlgorithm, PasswordHash, PreviousPassword, UserLimits, UserRecord};
 pub use vhost::Vhost;

@@ -18,10 +18,10 @@ use super::routes::{Envelope, RouteError, Routes};
 use super::vhost::Vhost;
 
 /// Policy key with the virtual hosts that may subscribe to an exchange.
-pub(super) const SUBSCRIBERS: &str = "subscribers";
+pub const SUBSCRIBERS: &str = "subscribers";
 
 /// Argument of a subscription exchange. The name alone is ambiguous, because names of virtual hosts can contain `/`.
-pub(super) const SOURCE_VHOST: &str = "x-source-vhost";
+pub const SOURCE_VHOST: &str = "x-source-vhost";
 
 impl Topology {
     /// Like [`Vhost::route`], and adds the queues of subscribers.

@@ -98,7 +98,7 @@ struct Batch {
     audited: Vec<PendingChange>,
     /// A shovel, the permissions of a user, a global parameter or the migration were created, changed or deleted.
     changes_shovels: bool,
-    /// A virtual host was created, changed or deleted.
+    /// A virtual host was created, changed or deleted, or a migration may have changed its limits.
     changes_vhosts: bool,
     /// Answers to send when the queues have the settings of changed policies.
     after_policies: Answers,
@@ -489,9 +489,12 @@ impl MetadataTask {
                     | AdministrationChange::PutPermissions(_)
                     | AdministrationChange::DeletePermissions { .. }
                     | AdministrationChange::PutGlobalParameter { .. }
-                    | AdministrationChange::DeleteGlobalParameter { .. }
-                    | AdministrationChange::SetMigration(_),
+                    | AdministrationChange::DeleteGlobalParameter { .. },
                 ) => batch.changes_shovels = true,
+                Change::Administration(AdministrationChange::SetMigration(_)) => {
+                    batch.changes_shovels = true;
+                    batch.changes_vhosts = true;
+                }
                 Change::CreateQueue(queue) => {
                     self.metrics.add(&Traffic {
                         queues_created: 1,

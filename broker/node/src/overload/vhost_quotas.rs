@@ -16,7 +16,7 @@ use tracing::{info, warn};
 use warren_core::QueueId;
 use warren_core::queue::QueueFilter;
 use warren_core::session::Counts;
-use warren_core::topology::{Route, SubscriberCopies, Topology, Vhost, VhostLimits};
+use warren_core::topology::{Route, SubscriberCopies, Topology, VhostLimits};
 use warren_platform::sync::{Mutex, RwLock};
 
 use super::dropped_messages::DroppedMessages;
@@ -132,22 +132,23 @@ impl VhostQuotas {
         let mut before = self.all();
         let mut quotas = BTreeMap::new();
         let mut changed = Vec::new();
-        for record in topology.vhosts().map(Vhost::record) {
-            if !record.limits.limits_bytes() {
+        for vhost in topology.vhosts() {
+            let limits = topology.vhost_limits(vhost);
+            if !limits.limits_bytes() {
                 continue;
             }
-            let quota = match before.remove(&record.name) {
-                Some(quota) if quota.limits == record.limits => quota,
+            let quota = match before.remove(vhost.name()) {
+                Some(quota) if quota.limits == limits => quota,
                 other => {
-                    changed.push(Arc::clone(&record.name));
+                    changed.push(Arc::clone(vhost.name()));
                     Arc::new(VhostQuota::new(
-                        record.limits,
+                        limits,
                         other.as_deref(),
                         Arc::clone(&self.due),
                     ))
                 }
             };
-            quotas.insert(Arc::clone(&record.name), quota);
+            quotas.insert(Arc::clone(vhost.name()), quota);
         }
         *self.by_vhost.write() = quotas;
         self.dropped.retain_existing(topology);

@@ -25,7 +25,7 @@ const BACKLOG: u64 = 5_000;
 const BODY_BYTES: usize = 100;
 
 /// A running job is delivered again, as after a restart. After an undo, RabbitMQ marks that only by a header, which the shop
-/// does not read. The stock clients and the backlogs check the marks.
+/// does not read. A retry that expires while its mover fails has no mark. The stock clients and the backlogs check the marks.
 const EXPECTED_PROBLEMS: [&str; 2] = ["started_twice", "repeated_without_flag"];
 
 #[test]
@@ -166,21 +166,25 @@ impl BothBrokers {
         self.kill_both()
     }
 
-    /// Kills RabbitMQ when it has no message in a retry delay. Even without a migration, a kill loses the dead letters that its
-    /// classic queues have just passed on.
+    /// Kills RabbitMQ when it has stored the retried payments. Even without a migration, RabbitMQ 4 loses the dead letters of a
+    /// classic queue that has not become idle since.
     fn kill_both(&mut self) -> Result<()> {
         self.movers.lead_to(&[]);
-        let old = addresses(&self.old)?;
-        let queues = "queues/%2F?columns=name,messages&disable_stats=true&enable_queue_totals=true";
-        let empty = json!({"name": "payments.retry", "messages": 0});
-        wait_until(HANG, || {
-            Ok(old
-                .get(queues)?
-                .as_array()
-                .is_some_and(|all| all.contains(&empty)))
-        })?;
         self.kill_leader()?;
         self.new.wait_until_repaired()?;
+        let old = addresses(&self.old)?;
+        let counts = "queues/%2F?columns=name,messages&disable_stats=true&enable_queue_totals=true";
+        let empty = json!({"name": "payments.retry", "messages": 0});
+        // The counts wake both queues, so that no earlier `idle_since` remains.
+        wait_until(HANG, || {
+            let is_empty = old
+                .get(counts)?
+                .as_array()
+                .is_some_and(|all| all.contains(&empty));
+            Ok(is_empty && idle_payment_queues(old)? == 0)
+        })?;
+        wait_until(HANG, || Ok(idle_payment_queues(old)? == 2))
+            .context("the migration keeps the queues awake")?;
         self.old.kill_and_restart()?;
         self.movers.lead_to(&[self.old.address]);
         Ok(())
@@ -214,4 +218,19 @@ impl BothBrokers {
         }
         Ok(())
     }
+}
+
+/// Returns how many of `payments` and `payments.retry` are idle.
+fn idle_payment_queues(rabbitmq: Addresses) -> Result<usize> {
+    let queues = rabbitmq.get("queues/%2F?columns=name,idle_since")?;
+    let is_idle = |queue: &&Value| {
+        (queue["name"] == "payments" || queue["name"] == "payments.retry")
+            && queue["idle_since"].is_string()
+    };
+    Ok(queues
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(is_idle)
+        .count())
 }

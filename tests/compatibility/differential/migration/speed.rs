@@ -9,7 +9,7 @@ use warren_testkit::services::rabbitmq::{Chroot, Server};
 use warren_testkit::{Broker, Connection, DataDirectory, HANG, wait_until};
 
 use super::steps::{Addresses, MIGRATION, fill_queue, step};
-use super::with_each_source;
+use super::{with_each_rabbitmq, with_each_source};
 
 const MESSAGES: u64 = 500_000;
 
@@ -26,6 +26,12 @@ fn measure_one_shovel() -> Result<()> {
 #[test]
 #[ignore = "a measurement; set WARREN_BROKER to an optimised binary"]
 fn measure_switch() -> Result<()> {
+    with_each_rabbitmq(|mut server| {
+        let begin = Instant::now();
+        server.kill_and_restart()?;
+        eprintln!("an empty RabbitMQ restarts in {:.1?}", begin.elapsed());
+        Ok(())
+    })?;
     for (kind, messages) in [
         ("quorum", 1_000),
         ("classic", 1_000_000),

@@ -20,6 +20,7 @@ use crate::management::route_types::Handler::{Async, Sync};
 use crate::management::route_types::{Access, ResponseSize, Route, delete, get, post, put};
 use crate::management::statistics_json::{Count, Fields};
 use crate::management::vhost_warnings::warnings;
+use crate::migration::Role;
 
 pub(super) const ROUTES: &[Route] = &[
     get(
@@ -148,6 +149,7 @@ fn to_json(request: &ApiRequest, vhost: &Vhost, undeliverable: &QueueNames) -> F
         "topology_memory": vhost.memory_bytes(),
         "publishers_blocked": quota.is_some_and(|quota| quota.alarm().is_some()),
         "dropped_copies": request.handles.quotas.dropped.of(vhost.name()).copies.count,
+        "migration": Role::of(&request.topology, vhost),
         "warnings": warnings(vhost, &request.handles, undeliverable),
     });
     object.as_object().cloned().unwrap_or_default()

@@ -65,7 +65,7 @@ const SHAPES: [Shape; 9] = [
                    messages_ready_details messages_unacknowledged messages_unacknowledged_details metadata name \
                    protected_from_deletion recv_oct recv_oct_details send_oct send_oct_details tags tracing",
         absent: "recv_oct recv_oct_details send_oct send_oct_details",
-        ours: "dropped_copies publishers_blocked topology_memory warnings",
+        ours: "dropped_copies migration publishers_blocked topology_memory warnings",
     },
     Shape {
         path: "/overview",

@@ -16,6 +16,16 @@ pub(super) enum Address {
     BlindCopy,
     /// The default exchange and the name of the queue.
     QueueName,
+    /// The [exchange of the queue](undo_exchange), and the original routing key.
+    UndoExchange,
+}
+
+/// The start of the name of a fanout exchange that leads to one queue.
+pub(crate) const UNDO_EXCHANGE_PREFIX: &str = "warren-undo.";
+
+/// Returns the name of that exchange for a queue. It stays, because applications publish retries to the exchange of a message.
+pub(super) fn undo_exchange(queue: &str) -> String {
+    format!("{UNDO_EXCHANGE_PREFIX}{queue}")
 }
 
 /// The routes of the source.
@@ -45,11 +55,24 @@ impl Addresses<'_> {
         };
         if !self.has_clients && self.only_queue_of(vhost, &envelope) == Some(queue) {
             Address::Original
-        } else if routing_key == queue || self.source.topology.queue(vhost, routing_key).is_some() {
+        } else if routing_key == queue {
             Address::QueueName
-        } else {
+        } else if self.source.topology.queue(vhost, routing_key).is_none() {
             Address::BlindCopy
+        } else if self.needs_routing_keys(vhost, queue) {
+            Address::UndoExchange
+        } else {
+            Address::QueueName
         }
+    }
+
+    /// Returns whether a queue routes each dead letter by the key of its message.
+    pub(super) fn needs_routing_keys(&self, vhost: &str, queue: &str) -> bool {
+        let topology = &self.source.topology;
+        let dead_letter = topology
+            .queue(vhost, queue)
+            .and_then(|it| topology.dead_letter(it));
+        matches!(dead_letter, Some((_, None)))
     }
 
     /// Returns the queue for a message, if the source is certain to choose it and no other.

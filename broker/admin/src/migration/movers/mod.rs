@@ -20,6 +20,7 @@ use crate::amqp_client::AmqpClient;
 use crate::limits::{MIGRATION_TIMEOUT, SHOVEL_READ_BYTES};
 use crate::shovel::{CloseGuard, Server, Stream, full_access, open_here, open_remote};
 
+pub(super) use addresses::UNDO_EXCHANGE_PREFIX;
 pub(super) use length_limit::LengthLimit;
 pub(super) use mover::{Job, Mover, Outcome, StreamCopy};
 pub(super) use reader::{count, last_message};

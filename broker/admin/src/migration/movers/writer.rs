@@ -1,15 +1,16 @@
 //! Publishes messages to one queue, and finds those that the broker refuses.
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use tokio::time::timeout;
 use warren_amqp::{
-    BasicProperties, Header, Table, TableBuilder, ToClient, ToServer, Value, basic, content, queue,
+    BasicProperties, Header, Table, TableBuilder, ToClient, ToServer, Value, basic, content,
+    exchange, queue,
 };
 use warren_core::limits::NAME_BYTES;
 use warren_core::session::{KEEP_ADDRESSES, REDELIVERED_HEADER};
 use warren_core::topology::SET_ASIDE_PREFIX;
 
-use super::addresses::{Address, Addresses};
+use super::addresses::{Address, Addresses, undo_exchange};
 use super::reader::{Message, Round, STREAM_OFFSET};
 use super::{Link, Side, in_time, no_answer};
 use crate::amqp_client::{CHANNEL, ClientError, ReceivedFrame, durable_queue};
@@ -146,6 +147,8 @@ impl<'a> Writer<'a> {
         round: &mut Round<'_>,
     ) -> Result<Answer> {
         self.open().await?;
+        self.declare_undo_exchange(std::slice::from_ref(message))
+            .await?;
         self.send_head(message).await?;
         while let Some(part) = round.body_part().await? {
             self.send_body(&part).await?;
@@ -158,6 +161,7 @@ impl<'a> Writer<'a> {
 
     async fn publish(&mut self, messages: &[Message], answers: &mut [Answer]) -> Result<()> {
         self.open().await?;
+        self.declare_undo_exchange(messages).await?;
         for message in messages {
             self.send_head(message).await?;
             for part in &message.body {
@@ -180,24 +184,75 @@ impl<'a> Writer<'a> {
         }
     }
 
+    /// Declares and binds the exchange for [`Address::UndoExchange`], if one of the messages needs it.
+    async fn declare_undo_exchange(&mut self, messages: &[Message]) -> Result<()> {
+        if !self
+            .addresses
+            .needs_routing_keys(&self.link.vhost, &self.queue)
+        {
+            return Ok(());
+        }
+        let mut is_needed = false;
+        for message in messages {
+            is_needed |= self.address(message).await? == Address::UndoExchange;
+        }
+        if !is_needed {
+            return Ok(());
+        }
+        let name = undo_exchange(&self.queue);
+        ensure!(
+            name.len() <= NAME_BYTES,
+            "the name of the queue is too long for an exchange that keeps its routing keys"
+        );
+        let declare = ToServer::ExchangeDeclare(exchange::Declare {
+            exchange: &name,
+            kind: "fanout",
+            passive: false,
+            durable: true,
+            auto_delete: true,
+            internal: false,
+            no_wait: false,
+            arguments: Table::EMPTY,
+        });
+        let bind = ToServer::QueueBind(queue::Bind {
+            queue: &self.queue,
+            exchange: &name,
+            routing_key: "",
+            no_wait: false,
+            arguments: Table::EMPTY,
+        });
+        for method in [declare, bind] {
+            in_time(self.link.client().await?.request(CHANNEL, method, |_| true)).await?;
+        }
+        Ok(())
+    }
+
+    async fn address(&mut self, message: &Message) -> Result<Address> {
+        if self.link.client().await?.is_warren() {
+            return Ok(Address::Original);
+        }
+        Ok(self.addresses.find(
+            &self.link.vhost,
+            &self.queue,
+            &message.exchange,
+            &message.routing_key,
+            Header::decode(&message.header)?.properties,
+        ))
+    }
+
     async fn send_head(&mut self, message: &Message) -> Result<()> {
         let header = Header::decode(&message.header)?;
         let is_warren = self.link.client().await?.is_warren();
-        let address = if is_warren {
-            Address::Original
-        } else {
-            self.addresses.find(
-                &self.link.vhost,
-                &self.queue,
-                &message.exchange,
-                &message.routing_key,
-                header.properties,
-            )
-        };
+        let address = self.address(message).await?;
+        let own_exchange;
         let (exchange, routing_key) = match address {
             Address::Original => (message.exchange.as_str(), message.routing_key.as_slice()),
             Address::BlindCopy => ("", message.routing_key.as_slice()),
             Address::QueueName => ("", self.queue.as_bytes()),
+            Address::UndoExchange => {
+                own_exchange = undo_exchange(&self.queue);
+                (own_exchange.as_str(), message.routing_key.as_slice())
+            }
         };
         let publish = basic::Publish {
             exchange,

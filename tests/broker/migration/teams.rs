@@ -1,0 +1,277 @@
+//! The virtual hosts of teams move between two Warrens, with the requests that the operator sends.
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, request_as, to_queue, wait_until};
+
+use super::steps::{Addresses, MIGRATION, refusal, step, wait_for};
+
+/// Starts a broker whose administrator `guest` is its default user, as that of a MessageQueue is.
+fn broker() -> Result<(DataDirectory, Broker)> {
+    let directory = DataDirectory::new()?;
+    let broker = start(&directory)?;
+    Ok((directory, broker))
+}
+
+fn start(directory: &DataDirectory) -> Result<Broker> {
+    let file = directory.path().join("guest");
+    std::fs::write(&file, "guest")?;
+    let config = format!("[default_user]\nname_file = {file:?}\npassword_file = {file:?}");
+    Broker::start_with_config(directory, &config)
+}
+
+/// Declares the virtual host of a team with the queue `jobs` and a user.
+fn add_team(broker: &Broker, team: &str) -> Result<()> {
+    let vhost = json!({"tags": ["predeclared"]});
+    broker.put(&format!("/api/vhosts/{team}"), &vhost)?;
+    let user = json!({"password": "secret", "tags": ""});
+    broker.put(&format!("/api/users/{team}"), &user)?;
+    permit(broker, team, team)?;
+    broker.put(
+        &format!("/api/queues/{team}/jobs"),
+        &json!({"durable": true}),
+    )
+}
+
+fn permit(broker: &Broker, team: &str, user: &str) -> Result<()> {
+    let all = json!({"configure": ".*", "write": ".*", "read": ".*"});
+    broker.put(&format!("/api/permissions/{team}/{user}"), &all)
+}
+
+/// Declares the half of `billing` for a subscription to the exchange `orders` of `shop`.
+fn subscribe(broker: &Broker) -> Result<()> {
+    let subscription =
+        json!({"type": "topic", "internal": true, "arguments": {"x-source-vhost": "shop"}});
+    broker.put("/api/exchanges/billing/shop%2Forders", &subscription)
+}
+
+/// Declares the half of `shop`.
+fn permit_subscription(broker: &Broker) -> Result<()> {
+    broker.put("/api/exchanges/shop/orders", &json!({"type": "topic"}))?;
+    let policy = json!({"pattern": "^orders$", "apply-to": "exchanges", "definition": {"subscribers": ["billing"]}});
+    broker.put("/api/policies/shop/subscribers", &policy)
+}
+
+fn source(old: &Broker, teams: &[&str]) -> Value {
+    let mut source = Addresses::of(old).as_source();
+    source["message_queue"] = "old".into();
+    source["vhosts"] = json!(teams);
+    source
+}
+
+fn prepare(old: &Broker, new: &Broker, teams: &[&str]) -> Result<()> {
+    let request = json!({"step": "prepare", "source": source(old, teams)});
+    new.put(MIGRATION, &request)
+}
+
+fn blockers(new: &Broker, source: &Value) -> Result<String> {
+    let path = format!("{MIGRATION}/plan");
+    let (status, plan) = request_as("guest:guest", new.management, "POST", &path, Some(source))?;
+    ensure!(status == 200, "{plan}");
+    Ok(plan["blockers"].to_string())
+}
+
+fn role(broker: &Broker) -> Result<Value> {
+    Ok(broker.api("/api/vhosts/shop")?["migration"].take())
+}
+
+fn publish_jobs(broker: &Broker, count: u64, size: usize) -> Result<()> {
+    let mut client = Connection::open_as(broker.address, "shop", "secret", "shop")?;
+    client.confirm_select()?;
+    client.publish_all((0..count).map(|_| (to_queue("jobs"), true, vec![0; size])))?;
+    client.wait_for_confirms(count)?;
+    client.close()
+}
+
+fn jobs(broker: &Broker) -> Result<Value> {
+    Ok(broker.api("/api/queues/shop/jobs")?["messages"].take())
+}
+
+#[test]
+fn both_brokers_report_their_role_until_the_finish_deletes_the_team_at_the_source() -> Result<()> {
+    let (_old_directory, old) = broker()?;
+    let (_directory, new) = broker()?;
+    add_team(&old, "shop")?;
+    add_team(&old, "billing")?;
+    publish_jobs(&old, 3, 10)?;
+    prepare(&old, &new, &["shop"])?;
+    for (name, at_source, here) in [
+        ("prepare", Value::Null, "copy"),
+        ("switch", json!("source"), "destination"),
+        ("undo", Value::Null, "copy"),
+        ("switch", json!("source"), "destination"),
+    ] {
+        step(&new, name)?;
+        ensure!(role(&old)? == at_source && role(&new)? == here, "{name}");
+    }
+    let onward = blockers(&old, &source(&new, &["shop"]))?;
+    ensure!(onward.contains("has not finished its own"), "{onward}");
+    step(&new, "finish")?;
+    ensure!(role(&new)?.is_null() && jobs(&new)? == 3);
+    let vhosts = old.api("/api/vhosts?columns=name")?;
+    ensure!(
+        vhosts == json!([{"name": "/"}, {"name": "billing"}]),
+        "{vhosts}"
+    );
+    Connection::open_as(old.address, "billing", "secret", "billing").map(drop)
+}
+
+#[test]
+fn team_moves_back_and_then_again_from_the_same_source() -> Result<()> {
+    let (_old_directory, old) = broker()?;
+    let (_directory, new) = broker()?;
+    add_team(&old, "shop")?;
+    publish_jobs(&old, 3, 10)?;
+    for (from, to) in [(&old, &new), (&new, &old), (&old, &new)] {
+        for name in ["prepare", "switch", "finish"] {
+            let request =
+                json!({"step": name, "source": source(from, &["shop"]), "managed_by": "operator"});
+            to.put(MIGRATION, &request)?;
+            wait_for(to, |status| status["complete"] == true)?;
+        }
+        ensure!(jobs(to)? == 3);
+        Connection::open_as(to.address, "shop", "secret", "shop")?.close()?;
+    }
+    let request =
+        json!({"step": "prepare", "source": source(&old, &["shop"]), "managed_by": "operator"});
+    let reason = refusal(&new, &request)?;
+    ensure!(reason.contains("is finished"), "{reason}");
+    Ok(())
+}
+
+#[test]
+fn plan_refuses_to_separate_a_subscriber_from_its_publisher() -> Result<()> {
+    let (_old_directory, old) = broker()?;
+    let (_directory, new) = broker()?;
+    add_team(&old, "shop")?;
+    add_team(&old, "billing")?;
+    subscribe(&old)?;
+    // The publisher has not agreed.
+    let found = blockers(&new, &source(&old, &["shop"]))?;
+    ensure!(found == "[]", "{found}");
+    permit_subscription(&old)?;
+    for team in ["shop", "billing"] {
+        let found = blockers(&new, &source(&old, &[team]))?;
+        ensure!(found.contains("'billing' subscribes to 'shop'"), "{found}");
+    }
+    ensure!(blockers(&new, &source(&old, &["shop", "billing"]))? == "[]");
+    Ok(())
+}
+
+#[test]
+fn plan_names_senders_paused_queues_and_virtual_hosts_of_the_wrong_kind() -> Result<()> {
+    let (_old_directory, old) = broker()?;
+    let (_directory, new) = broker()?;
+    add_team(&old, "shop")?;
+    add_team(&old, "billing")?;
+    permit(&old, "shop", "billing")?;
+    old.put("/api/queues/shop/jobs/pause", &json!({}))?;
+    let without_operator = Addresses::of(&old).as_source();
+    for (source, expected) in [
+        (source(&old, &["shop"]), "the user 'billing' has"),
+        (source(&old, &["billing"]), "the user 'billing' has"),
+        (source(&old, &["shop"]), "'jobs in shop' are paused"),
+        (source(&old, &["/"]), "belongs to no team"),
+        (without_operator, "'shop' belongs to a team"),
+    ] {
+        let found = blockers(&new, &source)?;
+        ensure!(found.contains(expected), "{found}");
+    }
+    Ok(())
+}
+
+#[test]
+fn team_above_its_limit_of_stored_bytes_moves_completely_and_keeps_the_limit() -> Result<()> {
+    let (_old_directory, old) = broker()?;
+    let (_directory, new) = broker()?;
+    add_team(&old, "shop")?;
+    publish_jobs(&old, 300, 100_000)?;
+    let limit = json!({"value": 1_000_000});
+    old.put("/api/vhost-limits/shop/max-stored-bytes", &limit)?;
+    prepare(&old, &new, &["shop"])?;
+    step(&new, "switch")?;
+    ensure!(jobs(&new)? == 300);
+    wait_until(HANG, || {
+        Ok(new.api("/api/vhosts/shop")?["publishers_blocked"] == true)
+    })
+}
+
+#[test]
+fn policy_of_a_team_does_not_make_its_virtual_host_a_source() -> Result<()> {
+    let (_directory, old) = broker()?;
+    add_team(&old, "shop")?;
+    let policy = json!({"pattern": "^jobs$", "definition": {"max-length": 1}});
+    old.put("/api/policies/shop/warren-migration-0", &policy)?;
+    ensure!(role(&old)?.is_null());
+    Ok(())
+}
+
+#[test]
+fn undo_refuses_to_cut_a_subscription_that_has_begun_since_the_switch() -> Result<()> {
+    let (_old_directory, old) = broker()?;
+    let (_directory, new) = broker()?;
+    add_team(&old, "shop")?;
+    add_team(&new, "billing")?;
+    prepare(&old, &new, &["shop"])?;
+    step(&new, "switch")?;
+    subscribe(&new)?;
+    permit_subscription(&new)?;
+    let reason = refusal(&new, &json!({"step": "undo"}))?;
+    ensure!(
+        reason.contains("'billing' subscribes to 'shop'"),
+        "{reason}"
+    );
+    Ok(())
+}
+
+#[test]
+fn source_whose_lockout_an_administrator_has_ended_is_not_locked_again() -> Result<()> {
+    let (_old_directory, old) = broker()?;
+    let (directory, new) = broker()?;
+    add_team(&old, "shop")?;
+    publish_jobs(&old, 3, 10)?;
+    prepare(&old, &new, &["shop"])?;
+    step(&new, "switch")?;
+    new.kill()?;
+    let users = old.api("/api/users")?;
+    let mut names = users
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|it| it["name"].as_str());
+    let mover = names
+        .find(|it| it.starts_with("warren-migration-"))
+        .context("no mover")?;
+    for path in [
+        &format!("users/{mover}"),
+        "user-limits/shop/max-connections",
+    ] {
+        Addresses::of(&old).call("DELETE", path, Value::Null)?;
+    }
+    let new = start(&directory)?;
+    wait_for(&new, |status| {
+        status["problem"].to_string().contains("no longer admits")
+    })?;
+    publish_jobs(&old, 1, 10)?;
+    step(&new, "undo")?;
+    ensure!(jobs(&old)? == 4);
+    Ok(())
+}
+
+#[test]
+fn plan_refuses_a_destination_that_still_locks_out_a_user_of_the_team() -> Result<()> {
+    let (_old_directory, old) = broker()?;
+    let (_directory, new) = broker()?;
+    add_team(&old, "shop")?;
+    new.put(
+        "/api/users/shop",
+        &json!({"password": "secret", "tags": ""}),
+    )?;
+    new.put(
+        "/api/user-limits/shop/max-connections",
+        &json!({"value": 0}),
+    )?;
+    let found = blockers(&new, &source(&old, &["shop"]))?;
+    ensure!(found.contains("'shop' with max-connections 0"), "{found}");
+    Ok(())
+}
