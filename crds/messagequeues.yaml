@@ -2203,6 +2203,7 @@ spec:
                       Secret in the same namespace with the login for the source: uri (the management API, such as
                       http://old-rabbitmq:15672), username and password of an administrator, and optionally ca.crt with
                       the CA certificates of the source. The uri must not use a Service in service.aliases.
+                    nullable: true
                     properties:
                       name:
                         description: Name of the Secret.
@@ -2220,6 +2221,14 @@ spec:
                     minimum: 0.0
                     nullable: true
                     type: integer
+                  messageQueue:
+                    description: |-
+                      MessageQueue in the same namespace from which teams move, instead of managementSecretRef. vhosts names their
+                      namespaces. The switch waits until their Queues, QueueAccesses and pods name this MessageQueue.
+                    maxLength: 52
+                    nullable: true
+                    pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                    type: string
                   step:
                     default: Plan
                     description: |-
@@ -2241,9 +2250,14 @@ spec:
                       type: string
                     maxItems: 256
                     type: array
-                required:
-                - managementSecretRef
                 type: object
+                x-kubernetes-validations:
+                - message: >-
+                    migrateFrom needs either managementSecretRef, or messageQueue for a move of
+                    teams
+                  rule: has(self.managementSecretRef) != has(self.messageQueue)
+                - message: migrateFrom.messageQueue needs the namespaces of the teams in migrateFrom.vhosts
+                  rule: "!has(self.messageQueue) || has(self.vhosts) && self.vhosts.size() > 0"
               monitoring:
                 default:
                   alerts: true
@@ -4212,6 +4226,22 @@ spec:
                       - vhost
                       type: object
                     type: array
+                  teams:
+                    description: Teams that move, with `spec.migrateFrom.messageQueue`.
+                    nullable: true
+                    properties:
+                      from:
+                        description: Name of the MessageQueue that is the source.
+                        type: string
+                      namespaces:
+                        description: Namespaces of the teams.
+                        items:
+                          type: string
+                        type: array
+                    required:
+                    - from
+                    - namespaces
+                    type: object
                   warnings:
                     description: Differences that applications can notice.
                     items:

@@ -80,9 +80,9 @@ spec:
                   all queues of this namespace, and can change what the other fields permit. Default: false.
                 type: boolean
               messageQueue:
-                description: >-
-                  MessageQueue that the pods use. Its `spec.allowedNamespaces` must select this
-                  namespace.
+                description: |-
+                  MessageQueue that the pods use. Its `spec.allowedNamespaces` must select this namespace. A change takes effect
+                  when `spec.migrateFrom` of the new MessageQueue moves the namespace.
                 properties:
                   name:
                     description: Name of the MessageQueue.
@@ -98,9 +98,6 @@ spec:
                 - name
                 - namespace
                 type: object
-                x-kubernetes-validations:
-                - message: "messageQueue cannot be changed: create another object"
-                  rule: self == oldSelf
               publish:
                 description: |-
                   Exchanges and queues that the pods can publish to. A queue permits the default exchange,
@@ -207,6 +204,44 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              messageQueue:
+                description: >-
+                  MessageQueue that has accepted this object. It changes when a migration is
+                  finished.
+                nullable: true
+                properties:
+                  name:
+                    description: Name of the MessageQueue.
+                    maxLength: 52
+                    pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                  namespace:
+                    description: Namespace of the MessageQueue.
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                required:
+                - name
+                - namespace
+                type: object
+              movingTo:
+                description: Destination of the unfinished migration that moves this object.
+                nullable: true
+                properties:
+                  name:
+                    description: Name of the MessageQueue.
+                    maxLength: 52
+                    pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                  namespace:
+                    description: Namespace of the MessageQueue.
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                required:
+                - name
+                - namespace
+                type: object
               observedGeneration:
                 description: >-
                   Generation of the specification that this status describes, or -1 before the

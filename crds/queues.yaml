@@ -295,9 +295,9 @@ spec:
                 - name
                 x-kubernetes-list-type: map
               messageQueue:
-                description: >-
-                  MessageQueue that stores the queue. Its `spec.allowedNamespaces` must select
-                  this namespace.
+                description: |-
+                  MessageQueue that stores the queue. Its `spec.allowedNamespaces` must select this namespace. After a change, the
+                  queue stays where it is until `spec.migrateFrom` of the new MessageQueue moves the namespace.
                 properties:
                   name:
                     description: Name of the MessageQueue.
@@ -313,9 +313,6 @@ spec:
                 - name
                 - namespace
                 type: object
-                x-kubernetes-validations:
-                - message: "messageQueue cannot be changed: create another object"
-                  rule: self == oldSelf
               name:
                 description: "Name of the queue in the broker. It cannot be changed. Default: the name of this object."
                 maxLength: 200
@@ -511,6 +508,44 @@ spec:
                 - currentReplicas
                 - reason
                 - wantedReplicas
+                type: object
+              messageQueue:
+                description: >-
+                  MessageQueue that has accepted this object. It changes when a migration is
+                  finished.
+                nullable: true
+                properties:
+                  name:
+                    description: Name of the MessageQueue.
+                    maxLength: 52
+                    pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                  namespace:
+                    description: Namespace of the MessageQueue.
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                required:
+                - name
+                - namespace
+                type: object
+              movingTo:
+                description: Destination of the unfinished migration that moves this object.
+                nullable: true
+                properties:
+                  name:
+                    description: Name of the MessageQueue.
+                    maxLength: 52
+                    pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                  namespace:
+                    description: Namespace of the MessageQueue.
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                required:
+                - name
+                - namespace
                 type: object
               observedGeneration:
                 description: >-

@@ -154,6 +154,7 @@ spec:
   namespaceLimits: {storedBytes: 10Gi, publishedBytesPerSecond: 20Mi, queues: 200, connections: 500}
   migrateFrom:                 # a running RabbitMQ whose virtual hosts move to this broker
     managementSecretRef: {name: old-rabbitmq}          # uri, username, password and, for a private CA, ca.crt
+    # messageQueue: shared                             # instead: teams move from this MessageQueue
     amqpUri: amqp://old-rabbitmq:5672                  # default: the port that the management API reports
     step: Prepare              # Plan, Prepare, Switch, Undo or Finish
     vhosts: [legacy]           # default: all

@@ -118,6 +118,8 @@ fn spec(managed: &ManagedBroker, auth: Value) -> Result<DeclarationSpec> {
         auth: serde_json::from_value::<Auth>(auth)?,
         topology: Topology::default(),
         migrate_from: None,
+        allowed_namespaces: None,
+        login_problem: None,
         service_aliases: Vec::new(),
         alias_problem: None,
         backup: BackupSpec::default(),

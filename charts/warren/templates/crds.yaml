@@ -2204,6 +2204,7 @@ spec:
                       Secret in the same namespace with the login for the source: uri (the management API, such as
                       http://old-rabbitmq:15672), username and password of an administrator, and optionally ca.crt with
                       the CA certificates of the source. The uri must not use a Service in service.aliases.
+                    nullable: true
                     properties:
                       name:
                         description: Name of the Secret.
@@ -2221,6 +2222,14 @@ spec:
                     minimum: 0.0
                     nullable: true
                     type: integer
+                  messageQueue:
+                    description: |-
+                      MessageQueue in the same namespace from which teams move, instead of managementSecretRef. vhosts names their
+                      namespaces. The switch waits until their Queues, QueueAccesses and pods name this MessageQueue.
+                    maxLength: 52
+                    nullable: true
+                    pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                    type: string
                   step:
                     default: Plan
                     description: |-
@@ -2242,9 +2251,14 @@ spec:
                       type: string
                     maxItems: 256
                     type: array
-                required:
-                - managementSecretRef
                 type: object
+                x-kubernetes-validations:
+                - message: >-
+                    migrateFrom needs either managementSecretRef, or messageQueue for a move of
+                    teams
+                  rule: has(self.managementSecretRef) != has(self.messageQueue)
+                - message: migrateFrom.messageQueue needs the namespaces of the teams in migrateFrom.vhosts
+                  rule: "!has(self.messageQueue) || has(self.vhosts) && self.vhosts.size() > 0"
               monitoring:
                 default:
                   alerts: true
@@ -4213,6 +4227,22 @@ spec:
                       - vhost
                       type: object
                     type: array
+                  teams:
+                    description: Teams that move, with `spec.migrateFrom.messageQueue`.
+                    nullable: true
+                    properties:
+                      from:
+                        description: Name of the MessageQueue that is the source.
+                        type: string
+                      namespaces:
+                        description: Namespaces of the teams.
+                        items:
+                          type: string
+                        type: array
+                    required:
+                    - from
+                    - namespaces
+                    type: object
                   warnings:
                     description: Differences that applications can notice.
                     items:
@@ -4621,9 +4651,9 @@ spec:
                 - name
                 x-kubernetes-list-type: map
               messageQueue:
-                description: >-
-                  MessageQueue that stores the queue. Its `spec.allowedNamespaces` must select
-                  this namespace.
+                description: |-
+                  MessageQueue that stores the queue. Its `spec.allowedNamespaces` must select this namespace. After a change, the
+                  queue stays where it is until `spec.migrateFrom` of the new MessageQueue moves the namespace.
                 properties:
                   name:
                     description: Name of the MessageQueue.
@@ -4639,9 +4669,6 @@ spec:
                 - name
                 - namespace
                 type: object
-                x-kubernetes-validations:
-                - message: "messageQueue cannot be changed: create another object"
-                  rule: self == oldSelf
               name:
                 description: "Name of the queue in the broker. It cannot be changed. Default: the name of this object."
                 maxLength: 200
@@ -4838,6 +4865,44 @@ spec:
                 - reason
                 - wantedReplicas
                 type: object
+              messageQueue:
+                description: >-
+                  MessageQueue that has accepted this object. It changes when a migration is
+                  finished.
+                nullable: true
+                properties:
+                  name:
+                    description: Name of the MessageQueue.
+                    maxLength: 52
+                    pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                  namespace:
+                    description: Namespace of the MessageQueue.
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                required:
+                - name
+                - namespace
+                type: object
+              movingTo:
+                description: Destination of the unfinished migration that moves this object.
+                nullable: true
+                properties:
+                  name:
+                    description: Name of the MessageQueue.
+                    maxLength: 52
+                    pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                  namespace:
+                    description: Namespace of the MessageQueue.
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                required:
+                - name
+                - namespace
+                type: object
               observedGeneration:
                 description: >-
                   Generation of the specification that this status describes, or -1 before the
@@ -4954,9 +5019,9 @@ spec:
                   all queues of this namespace, and can change what the other fields permit. Default: false.
                 type: boolean
               messageQueue:
-                description: >-
-                  MessageQueue that the pods use. Its `spec.allowedNamespaces` must select this
-                  namespace.
+                description: |-
+                  MessageQueue that the pods use. Its `spec.allowedNamespaces` must select this namespace. A change takes effect
+                  when `spec.migrateFrom` of the new MessageQueue moves the namespace.
                 properties:
                   name:
                     description: Name of the MessageQueue.
@@ -4972,9 +5037,6 @@ spec:
                 - name
                 - namespace
                 type: object
-                x-kubernetes-validations:
-                - message: "messageQueue cannot be changed: create another object"
-                  rule: self == oldSelf
               publish:
                 description: |-
                   Exchanges and queues that the pods can publish to. A queue permits the default exchange,
@@ -5081,6 +5143,44 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              messageQueue:
+                description: >-
+                  MessageQueue that has accepted this object. It changes when a migration is
+                  finished.
+                nullable: true
+                properties:
+                  name:
+                    description: Name of the MessageQueue.
+                    maxLength: 52
+                    pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                  namespace:
+                    description: Namespace of the MessageQueue.
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                required:
+                - name
+                - namespace
+                type: object
+              movingTo:
+                description: Destination of the unfinished migration that moves this object.
+                nullable: true
+                properties:
+                  name:
+                    description: Name of the MessageQueue.
+                    maxLength: 52
+                    pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                  namespace:
+                    description: Namespace of the MessageQueue.
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                required:
+                - name
+                - namespace
+                type: object
               observedGeneration:
                 description: >-
                   Generation of the specification that this status describes, or -1 before the

@@ -13,11 +13,26 @@ use serde::{Deserialize, Serialize};
 /// bindings and messages. A virtual host is never in use on both brokers.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(
+    validation = Rule::new("has(self.managementSecretRef) != has(self.messageQueue)").message(
+        "migrateFrom needs either managementSecretRef, or messageQueue for a move of teams"
+    ),
+    validation = Rule::new("!has(self.messageQueue) || has(self.vhosts) && self.vhosts.size() > 0").message(
+        "migrateFrom.messageQueue needs the namespaces of the teams in migrateFrom.vhosts"
+    )
+)]
 pub struct MigrateFrom {
     /// Secret in the same namespace with the login for the source: uri (the management API, such as
     /// http://old-rabbitmq:15672), username and password of an administrator, and optionally ca.crt with
     /// the CA certificates of the source. The uri must not use a Service in service.aliases.
-    pub management_secret_ref: SecretRef,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub management_secret_ref: Option<SecretRef>,
+
+    /// MessageQueue in the same namespace from which teams move, instead of managementSecretRef. vhosts names their
+    /// namespaces. The switch waits until their Queues, QueueAccesses and pods name this MessageQueue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 52), pattern("^[a-z]([-a-z0-9]*[a-z0-9])?$"))]
+    pub message_queue: Option<String>,
 
     /// AMQP port of the source, such as amqps://old-rabbitmq:5671. Default: the port that the management
     /// API reports.
@@ -112,6 +127,10 @@ pub struct MigrationStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<MigrationPhase>,
 
+    /// Teams that move, with `spec.migrateFrom.messageQueue`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub teams: Option<MovingTeams>,
+
     /// Differences that applications can notice.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -123,6 +142,16 @@ pub struct MigrationStatus {
     /// Queues of the source, unfinished ones first. At most 256.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queues: Vec<MigratedQueue>,
+}
+
+/// Teams that move between two MessageQueues.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct MovingTeams {
+    /// Name of the MessageQueue that is the source.
+    pub from: String,
+
+    /// Namespaces of the teams.
+    pub namespaces: Vec<String>,
 }
 
 /// Progress of a queue.

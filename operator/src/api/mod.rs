@@ -23,6 +23,7 @@ pub(crate) mod quantity;
 mod queue;
 mod queue_access;
 mod queue_settings;
+mod team_object;
 mod tls;
 mod topology;
 mod vhost_limits;
@@ -42,7 +43,7 @@ pub use message_queue::{
 
 pub use migration::{
     MigrateFrom, MigratedQueue, MigrationPhase, MigrationState, MigrationStatus, MigrationStep,
-    SecretRef,
+    MovingTeams, SecretRef,
 };
 pub use monitoring::Monitoring;
 pub use network_policy::NetworkAccess;
@@ -52,6 +53,7 @@ pub use queue::{ConsumerPods, MessageQueueRef, NamespaceExchange, NamespaceQueue
 pub use queue_access::{ForeignExchange, QueueAccess, QueueAccessSpec, QueueAccessStatus};
 pub(crate) use queue_settings::DEAD_LETTERS_SUFFIX;
 pub use queue_settings::{ExchangeBinding, QueueSettings, QueueType};
+pub(crate) use team_object::{Location, TeamObject};
 pub use tls::{IssuerRef, Lifetimes, Tls, TlsMode};
 pub use topology::{
     Arguments, Binding as QueueBinding, DestinationType, Exchange, Policy, Queue, Topology, Vhost,

@@ -110,12 +110,12 @@ impl QueueRef {
 
     /// Host name of the pod with `ordinal`. It resolves also while the pod is not ready.
     pub(crate) fn node_host(&self, ordinal: i32) -> String {
-        format!(
-            "{}.{}.{}.svc",
-            self.pod(ordinal),
-            self.nodes_service(),
-            self.namespace
-        )
+        self.pod_host(&self.pod(ordinal))
+    }
+
+    /// Like [`Self::node_host`], for the pod with this name.
+    pub(crate) fn pod_host(&self, pod: &str) -> String {
+        format!("{pod}.{}.{}.svc", self.nodes_service(), self.namespace)
     }
 
     /// Names under which the brokers of a cluster reach each other.

@@ -118,7 +118,8 @@ use super::topology::Arguments;
     )
 )]
 pub struct QueueSpec {
-    /// MessageQueue that stores the queue. Its `spec.allowedNamespaces` must select this namespace.
+    /// MessageQueue that stores the queue. Its `spec.allowedNamespaces` must select this namespace. After a change, the
+    /// queue stays where it is until `spec.migrateFrom` of the new MessageQueue moves the namespace.
     pub message_queue: MessageQueueRef,
 
     /// Name of the queue in the broker. It cannot be changed. Default: the name of this object.
@@ -168,10 +169,7 @@ impl NamespaceQueue {
 }
 
 /// Reference to a MessageQueue.
-#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-#[x_kube(validation = Rule::new("self == oldSelf").message(
-    "messageQueue cannot be changed: create another object"
-))]
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct MessageQueueRef {
     /// Name of the MessageQueue.
     #[schemars(length(max = 52), pattern("^[a-z]([-a-z0-9]*[a-z0-9])?$"))]
@@ -254,6 +252,14 @@ pub struct QueueStatus {
     /// Virtual host of the namespace. Absent until the MessageQueue has accepted this object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub virtual_host: Option<String>,
+
+    /// MessageQueue that has accepted this object. It changes when a migration is finished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message_queue: Option<MessageQueueRef>,
+
+    /// Destination of the unfinished migration that moves this object.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moving_to: Option<MessageQueueRef>,
 
     /// Pods of `spec.consumers`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -70,7 +70,8 @@ use super::queue::{MessageQueueRef, QueueStatus};
 )]
 #[serde(rename_all = "camelCase")]
 pub struct QueueAccessSpec {
-    /// MessageQueue that the pods use. Its `spec.allowedNamespaces` must select this namespace.
+    /// MessageQueue that the pods use. Its `spec.allowedNamespaces` must select this namespace. A change takes effect
+    /// when `spec.migrateFrom` of the new MessageQueue moves the namespace.
     pub message_queue: MessageQueueRef,
 
     /// Name of a ServiceAccount in this namespace. It has the permissions of all its QueueAccesses.
@@ -137,6 +138,14 @@ pub struct QueueAccessStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub virtual_host: Option<String>,
 
+    /// MessageQueue that has accepted this object. It changes when a migration is finished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message_queue: Option<MessageQueueRef>,
+
+    /// Destination of the unfinished migration that moves this object.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moving_to: Option<MessageQueueRef>,
+
     /// Conditions of the object. Ready: the broker matches the specification. Reconciling: the
     /// operator waits for the broker or for another object. Stalled: a user must solve a problem.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -151,6 +160,8 @@ impl From<QueueAccessStatus> for QueueStatus {
         Self {
             observed_generation: status.observed_generation,
             virtual_host: status.virtual_host,
+            message_queue: status.message_queue,
+            moving_to: status.moving_to,
             consumers: None,
             conditions: status.conditions,
         }

@@ -31,6 +31,12 @@ use credentials::Credentials;
 pub use queue_selector::QueueSelector;
 use statistics::Statistics;
 
+/// Port of the broker's management API over TLS.
+pub(crate) const MANAGEMENT_TLS_PORT: i32 = 15671;
+
+/// Port of the broker's management API without TLS.
+pub(crate) const MANAGEMENT_PORT: i32 = 15672;
+
 /// Port of the broker's health checks and Prometheus metrics.
 pub(crate) const METRICS_PORT: i32 = 15692;
 
@@ -65,6 +71,16 @@ pub struct Endpoint {
     pub ca_certificates: Option<String>,
     /// User for the calls.
     pub credentials: Credentials,
+}
+
+impl Endpoint {
+    /// Returns the URI of the management API, without the credentials.
+    pub(crate) fn uri(&self) -> String {
+        match self.ca_certificates {
+            Some(_) => format!("https://{}", self.address),
+            None => format!("http://{}", self.address),
+        }
+    }
 }
 
 /// Error of a call to a broker.
@@ -220,12 +236,8 @@ impl BrokerApi {
     /// # Errors
     /// The endpoint is invalid.
     pub fn new(endpoint: &Endpoint) -> Result<Self, BrokerError> {
-        let scheme = if endpoint.ca_certificates.is_some() {
-            "https"
-        } else {
-            "http"
-        };
-        let uri: Uri = format!("{scheme}://{}", endpoint.address)
+        let uri: Uri = endpoint
+            .uri()
             .parse()
             .map_err(BrokerError::invalid_endpoint)?;
         let mut config = Config::new(uri);

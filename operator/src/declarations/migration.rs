@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use http::{Method, StatusCode, Uri};
 use k8s_openapi::api::core::v1::Secret;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::api::{MigrateFrom, MigrationPhase, MigrationState, MigrationStatus, MigrationStep};
+use super::team_migration::TeamMigration;
+use crate::api::{
+    MigrateFrom, MigrationPhase, MigrationState, MigrationStatus, MigrationStep, MovingTeams,
+};
 use crate::broker_api::{Answer, BrokerApi, BrokerError};
 
 const PATH: &str = "/api/warren/migration";
@@ -33,14 +36,30 @@ pub(crate) struct MigrationReport {
     pub(crate) is_complete: bool,
     /// Reason why the wanted step is refused or does not advance.
     pub(crate) problem: Option<String>,
+    /// Change of a team that the wanted step waits for.
+    pub(crate) awaited: Option<String>,
 }
 
-/// Returns the source in the format of the management API.
+/// A step in the management API.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Step {
+    #[default]
+    Prepare,
+    Switch,
+    Undo,
+    Finish,
+}
+
+/// Returns the source in the format of the management API. `name`: that of the Secret.
 ///
 /// # Errors
 /// The Secret does not exist or lacks an entry.
-pub(super) fn settings(from: &MigrateFrom, secret: Option<&Secret>) -> Result<Value, String> {
-    let name = &from.management_secret_ref.name;
+pub(super) fn settings(
+    from: &MigrateFrom,
+    name: &str,
+    secret: Option<&Secret>,
+) -> Result<Value, String> {
     let secret = secret.ok_or_else(|| format!("Secret {name} does not exist"))?;
     Ok(json!({
         "management_uri": required_entry(secret, name, "uri")?,
@@ -53,13 +72,18 @@ pub(super) fn settings(from: &MigrateFrom, secret: Option<&Secret>) -> Result<Va
 }
 
 /// Returns an entry without trailing newlines, or `None` if the entry is missing or not UTF-8.
-fn secret_entry(secret: &Secret, key: &str) -> Option<String> {
+pub(super) fn secret_entry(secret: &Secret, key: &str) -> Option<String> {
     let bytes = secret.data.as_ref()?.get(key)?;
     let text = String::from_utf8(bytes.0.clone()).ok()?;
     Some(text.trim_end_matches('\n').to_owned())
 }
 
-fn required_entry(secret: &Secret, secret_name: &str, key: &str) -> Result<String, String> {
+/// Like [`secret_entry`], with a message for a missing or empty entry.
+pub(super) fn required_entry(
+    secret: &Secret,
+    secret_name: &str,
+    key: &str,
+) -> Result<String, String> {
     match secret_entry(secret, key) {
         Some(text) if !text.is_empty() => Ok(text),
         _ => Err(format!("Secret {secret_name} has no entry {key}")),
@@ -97,14 +121,19 @@ pub(super) async fn continue_migration(
     from: &MigrateFrom,
     source: Result<Value, String>,
     alias_problem: Option<&str>,
+    teams: Option<&TeamMigration<'_>>,
 ) -> Result<MigrationReport, BrokerError> {
     let mut current = read(api).await?;
     if current.status.phase == Some(MigrationPhase::Finished) {
-        if !source
-            .as_ref()
-            .is_ok_and(|source| current.differs_from(from, source))
-        {
-            return Ok(report(current));
+        if !current.differs_from(from, source.as_ref().ok()) {
+            if from.step == MigrationStep::Finish {
+                return Ok(report(current));
+            }
+            let problem = format!(
+                "the migration of these virtual hosts is finished, so the step {:?} has no effect; remove spec.migrateFrom",
+                from.step
+            );
+            return Ok(refused(current, problem));
         }
         current = Migration::default();
     }
@@ -126,6 +155,13 @@ pub(super) async fn continue_migration(
         Ok(step) => step,
         Err(problem) => return Ok(refused(current, problem.to_owned())),
     };
+    let (step, awaited) = match teams {
+        Some(teams) => match step_with_teams(api, teams, step, &current).await {
+            Ok(decision) => decision,
+            Err(problem) => return Ok(refused(current, problem)),
+        },
+        None => (step, None),
+    };
     let max_pause = from.max_pause_seconds.unwrap_or(MAX_PAUSE_SECONDS);
     let body = json!({"step": step, "source": source, "max_pause_seconds": max_pause, "managed_by": MANAGER});
     let answer = api
@@ -134,7 +170,40 @@ pub(super) async fn continue_migration(
     if !answer.status.is_success() {
         return Ok(refused(current, answer.reason()));
     }
-    parse(answer).map(report)
+    Ok(MigrationReport {
+        awaited,
+        ..report(parse(answer)?)
+    })
+}
+
+/// Returns `step` if the teams are ready for it. Otherwise returns the step before it, and the change that it waits for.
+async fn step_with_teams(
+    api: &BrokerApi,
+    teams: &TeamMigration<'_>,
+    step: Step,
+    current: &Migration,
+) -> Result<(Step, Option<String>), String> {
+    use MigrationPhase::{Draining, Prepared, Switched, Undone};
+    let (awaited, step_before) = match (step, current.status.phase) {
+        // The teams get the CA certificates of this broker meanwhile.
+        (Step::Switch, None | Some(Undone)) => return Ok((Step::Prepare, None)),
+        (Step::Switch, Some(Prepared)) => (teams.awaited_at_source().await?, Step::Prepare),
+        (Step::Switch | Step::Finish, Some(Switched)) => {
+            (teams.awaited_at_source().await?, Step::Switch)
+        }
+        (Step::Undo, Some(Draining | Switched)) => {
+            (teams.awaited_at_destination().await?, Step::Switch)
+        }
+        _ => return Ok((step, None)),
+    };
+    if awaited.is_some() {
+        return Ok((step_before, awaited));
+    }
+    // The next request makes the other broker serve.
+    if step != current.step && step != Step::Finish {
+        teams.copy_inventories(api, step == Step::Undo).await?;
+    }
+    Ok((step, None))
 }
 
 /// Returns the step to request from the broker, or the reason for requesting none.
@@ -142,25 +211,25 @@ fn next_step<'a>(
     wanted: MigrationStep,
     current: &Migration,
     alias_problem: Option<&'a str>,
-) -> Result<&'static str, &'a str> {
+) -> Result<Step, &'a str> {
     match (wanted, alias_problem) {
         (MigrationStep::Plan, _) => Err("the migration has begun; choose another step than Plan"),
-        (MigrationStep::Prepare, _) => Ok("prepare"),
-        (MigrationStep::Undo, _) => Ok("undo"),
-        (MigrationStep::Finish, _) if current.step == "undo" => {
+        (MigrationStep::Prepare, _) => Ok(Step::Prepare),
+        (MigrationStep::Undo, _) => Ok(Step::Undo),
+        (MigrationStep::Finish, _) if current.step == Step::Undo => {
             Err("the migration was undone; to end it, remove spec.migrateFrom and its alias")
         }
         // An undo that the source cannot complete has to be abandoned.
         (MigrationStep::Switch, _) if current.status.phase == Some(MigrationPhase::Returning) => {
-            Ok("switch")
+            Ok(Step::Switch)
         }
         // The clients would have no broker.
         (_, Some(problem)) => Err(problem),
-        (MigrationStep::Switch, None) => Ok("switch"),
-        (MigrationStep::Finish, None) if current.step == "switch" && !current.complete => {
-            Ok("switch")
+        (MigrationStep::Switch, None) => Ok(Step::Switch),
+        (MigrationStep::Finish, None) if current.step == Step::Switch && !current.complete => {
+            Ok(Step::Switch)
         }
-        (MigrationStep::Finish, None) => Ok("finish"),
+        (MigrationStep::Finish, None) => Ok(Step::Finish),
     }
 }
 
@@ -188,9 +257,9 @@ pub(super) async fn end_migration(api: &BrokerApi) -> Result<Option<MigrationRep
     if current.managed_by.as_deref() != Some(MANAGER) {
         return Ok(None);
     }
-    let steps: &[&str] = match current.status.phase {
-        Some(MigrationPhase::Prepared) => &["undo", "finish"],
-        Some(MigrationPhase::Undone) => &["finish"],
+    let steps: &[Step] = match current.status.phase {
+        Some(MigrationPhase::Prepared) => &[Step::Undo, Step::Finish],
+        Some(MigrationPhase::Undone) => &[Step::Finish],
         Some(MigrationPhase::Finished) => &[],
         Some(MigrationPhase::Returning | MigrationPhase::Reopening) => {
             return Ok(Some(report(current)));
@@ -240,20 +309,27 @@ fn succeeded(answer: Answer) -> Result<Answer, BrokerError> {
 #[serde(default)]
 struct Migration {
     source: String,
+    /// The source of a move of teams.
+    message_queue: Option<String>,
     /// A list of names in a state, and of objects in a plan.
     vhosts: Vec<Value>,
-    step: String,
+    step: Step,
     complete: bool,
     problem: Option<String>,
+    losses: Vec<String>,
     managed_by: Option<String>,
     #[serde(flatten)]
     status: MigrationStatus,
 }
 
 impl Migration {
-    /// Returns whether a specification names another source, or further virtual hosts.
-    fn differs_from(&self, from: &MigrateFrom, source: &Value) -> bool {
-        source["management_uri"] != self.source
+    /// Returns whether a specification names another source, or further virtual hosts. `source`: `None` if it is unusable, as
+    /// after the deletion of its Secret.
+    fn differs_from(&self, from: &MigrateFrom, source: Option<&Value>) -> bool {
+        let is_other_source = from.message_queue != self.message_queue
+            || from.message_queue.is_none()
+                && source.is_some_and(|it| it["management_uri"] != self.source);
+        is_other_source
             || from
                 .vhosts
                 .iter()
@@ -263,6 +339,11 @@ impl Migration {
 
 fn report(migration: Migration) -> MigrationReport {
     let mut status = migration.status;
+    let vhosts = migration.vhosts.iter().filter_map(Value::as_str);
+    status.teams = migration.message_queue.map(|from| MovingTeams {
+        from,
+        namespaces: vhosts.map(ToOwned::to_owned).collect(),
+    });
     // The sort is stable.
     status.queues.sort_by_key(|queue| match queue.state {
         MigrationState::Failed | MigrationState::SetAside => 0,
@@ -273,7 +354,10 @@ fn report(migration: Migration) -> MigrationReport {
     MigrationReport {
         status,
         is_complete: migration.complete,
-        problem: migration.problem,
+        problem: migration
+            .problem
+            .or_else(|| migration.losses.first().cloned()),
+        awaited: None,
     }
 }
 
@@ -306,19 +390,38 @@ mod tests {
 
     #[test]
     fn settings_name_what_is_missing() {
-        let error = settings(&from(), None).unwrap_err();
+        let error = settings(&from(), "old", None).unwrap_err();
         assert_eq!(error, "Secret old does not exist");
         let partial = secret(&[("uri", "http://old:15672"), ("username", "admin")]);
-        let error = settings(&from(), Some(&partial)).unwrap_err();
+        let error = settings(&from(), "old", Some(&partial)).unwrap_err();
         assert_eq!(error, "Secret old has no entry password");
         let whole = secret(&[
             ("uri", "http://old:15672\n"),
             ("username", "admin"),
             ("password", "secret"),
         ]);
-        let settings = settings(&from(), Some(&whole)).unwrap();
+        let settings = settings(&from(), "old", Some(&whole)).unwrap();
         assert_eq!(settings["management_uri"], "http://old:15672");
         assert_eq!(settings["ca_certificates"], Value::Null);
+    }
+
+    #[test]
+    fn finished_migration_does_not_stand_for_other_teams_whose_source_is_unusable() {
+        let finished = json!({"phase": "finished", "message_queue": "old", "vhosts": ["shop"]});
+        let finished: Migration = serde_json::from_value(finished).unwrap();
+        for (source, team, differs) in [
+            ("old", "shop", false),
+            ("old", "billing", true),
+            ("other", "shop", true),
+        ] {
+            let from = json!({"messageQueue": source, "vhosts": [team]});
+            let from = serde_json::from_value(from).unwrap();
+            assert_eq!(
+                finished.differs_from(&from, None),
+                differs,
+                "{source} {team}"
+            );
+        }
     }
 
     #[test]
@@ -353,10 +456,10 @@ mod tests {
     #[test]
     fn unusable_alias_stops_switch_and_finish_but_no_undo() {
         for (wanted, expected) in [
-            (MigrationStep::Prepare, Ok("prepare")),
+            (MigrationStep::Prepare, Ok(Step::Prepare)),
             (MigrationStep::Switch, Err("no port")),
             (MigrationStep::Finish, Err("no port")),
-            (MigrationStep::Undo, Ok("undo")),
+            (MigrationStep::Undo, Ok(Step::Undo)),
         ] {
             assert_eq!(
                 next_step(wanted, &Migration::default(), Some("no port")),

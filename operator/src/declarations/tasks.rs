@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::Client;
 use kube::runtime::reflector::ObjectRef;
 use tokio::sync::mpsc::UnboundedSender;
@@ -42,6 +43,10 @@ pub struct DeclarationSpec {
     pub topology: Topology,
     /// Another broker whose queues move to this one.
     pub migrate_from: Option<MigrateFrom>,
+    /// Namespaces whose teams a migration may bring.
+    pub allowed_namespaces: Option<LabelSelector>,
+    /// Reason why the broker cannot use the TokenReview API, which these teams need.
+    pub login_problem: Option<String>,
     /// Services that the switch of the migration redirects.
     pub service_aliases: Vec<String>,
     /// Reason why the clients of one of them would not reach the brokers.
@@ -288,6 +293,8 @@ mod tests {
             auth: serde_json::from_value(auth).unwrap(),
             topology: Topology::default(),
             migrate_from: None,
+            allowed_namespaces: None,
+            login_problem: None,
             service_aliases: Vec::new(),
             alias_problem: None,
             backup: BackupSpec::default(),

@@ -23,7 +23,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, ServiceAccount};
 use kube::api::{Patch, PatchParams};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, Client, Resource, ResourceExt};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
@@ -37,9 +37,11 @@ use super::password::Password;
 use super::read_limiter::ReadQuota;
 use super::sync::{SyncCache, SyncReport, synchronize};
 use super::tasks::{DeclarationSpec, DeclarationStatus, SharedOutput, lock};
+use super::team_migration::TeamMigration;
 use crate::api::names::{FIELD_MANAGER, QueueRef};
 use crate::api::{
-    Auth, MigrationStep, ObjectProblem, ObjectReason, QueueMeta, SecretKey, Topology,
+    Auth, MigrateFrom, MigrationStep, ObjectProblem, ObjectReason, QueueMeta, SecretKey, SecretRef,
+    Topology,
 };
 use crate::broker_api::credentials::Credentials;
 use crate::broker_api::{Alarm, BrokerApi, BrokerError, BrokerProblem, Endpoint};
@@ -481,20 +483,38 @@ impl Worker {
             self.has_no_migration = report.is_none();
             return Ok(report);
         };
-        let name = &from.management_secret_ref.name;
-        let settings = match self.read_secret(name).await {
-            Ok(secret) => migration::settings(from, secret.as_ref()),
-            Err(error) => {
-                let reason = error_message(&error);
-                Err(format!("Secret {name} cannot be read: {reason}"))
-            }
-        };
-        let source = settings.and_then(|it| {
-            migration::check_addresses(it, &spec.service_aliases, &self.queue.namespace)
+        let teams = from.message_queue.as_ref().map(|name| TeamMigration {
+            client: &self.client,
+            source: QueueRef::new(&self.queue.namespace, name),
+            destination: &self.queue,
+            spec,
+            from,
         });
-        continue_migration(&api, from, source, spec.alias_problem.as_deref())
+        let source = match &teams {
+            Some(teams) => teams.settings().await,
+            None => self.source_in_secret(from, &spec.service_aliases).await,
+        };
+        let alias_problem = spec.alias_problem.as_deref();
+        continue_migration(&api, from, source, alias_problem, teams.as_ref())
             .await
             .map(Some)
+    }
+
+    /// Returns the source that `managementSecretRef` names, or the reason why it is unusable.
+    async fn source_in_secret(
+        &self,
+        from: &MigrateFrom,
+        aliases: &[String],
+    ) -> Result<Value, String> {
+        let Some(SecretRef { name }) = &from.management_secret_ref else {
+            return Err("spec.migrateFrom needs managementSecretRef or messageQueue".to_owned());
+        };
+        let secret = self
+            .read_secret(name)
+            .await
+            .map_err(|error| format!("Secret {name} cannot be read: {}", error_message(&error)))?;
+        let source = migration::settings(from, name, secret.as_ref())?;
+        migration::check_addresses(source, aliases, &self.queue.namespace)
     }
 
     /// Writes the state of the migration to the output. Requests a reconcile if it has changed.

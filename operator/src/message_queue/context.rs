@@ -8,7 +8,7 @@ use kube::runtime::events::Recorder;
 
 use crate::api::ConsumerStatus;
 use crate::api::names::QueueRef;
-use crate::broker_api::Endpoint;
+use crate::broker_api::{Endpoint, MANAGEMENT_PORT, MANAGEMENT_TLS_PORT};
 use crate::declarations::backup::BackupSpec;
 use crate::declarations::tasks::{DeclarationSpec, DeclarationTasks};
 use crate::message_queue::apply::applied_objects::AppliedObjects;
@@ -17,9 +17,9 @@ use crate::message_queue::auth::token_reviews::TokenReviews;
 use crate::message_queue::managing_operator::Requests;
 use crate::message_queue::observe::Observed;
 use crate::message_queue::replication::restart::ordinal;
-use crate::message_queue::resources::{MANAGEMENT_PORT, MANAGEMENT_TLS_PORT};
 use crate::message_queue::settings::Settings;
 use crate::message_queue::shared_brokers::SharedBrokers;
+use crate::message_queue::status::migration_status;
 use crate::message_queue::status::pods::is_ready;
 use crate::message_queue::validate::{Plan, PlannedTls};
 use crate::message_queue::watch::Watches;
@@ -67,23 +67,36 @@ impl Context {
 
     /// Starts or updates the task that keeps users and topology in the broker.
     pub(crate) fn declare(&self, plan: &Plan, observed: &Observed) {
-        self.declarations
-            .set(&plan.queue, declaration_spec(plan, observed));
+        self.declarations.set(
+            &plan.queue,
+            declaration_spec(plan, observed, self.login_problem(observed)),
+        );
         self.share_broker(plan, observed);
     }
 
     /// Updates how that task reaches the broker. Users and topology stay those of the last valid
     /// specification.
     pub(crate) fn update_declaration_endpoint(&self, plan: &Plan, observed: &Observed) {
-        self.declarations
-            .update_endpoint(&plan.queue, declaration_spec(plan, observed));
+        self.declarations.update_endpoint(
+            &plan.queue,
+            declaration_spec(plan, observed, self.login_problem(observed)),
+        );
         self.share_broker(plan, observed);
     }
 
     fn share_broker(&self, plan: &Plan, observed: &Observed) {
-        let permission = self.token_reviews.permission_of(&observed.queue);
-        self.shared_brokers
-            .set(plan, observed, permission.and_then(Result::err));
+        let report = self.declarations.migration(&observed.queue);
+        self.shared_brokers.set(
+            plan,
+            observed,
+            self.login_problem(observed),
+            migration_status(&observed.queue, report.as_ref()),
+        );
+    }
+
+    /// Returns the reason why the broker cannot use the TokenReview API.
+    fn login_problem(&self, observed: &Observed) -> Option<String> {
+        self.token_reviews.permission_of(&observed.queue)?.err()
     }
 
     /// Stops both tasks of a MessageQueue.
@@ -102,7 +115,11 @@ pub(crate) fn consumer_statuses(observed: &Observed) -> &[ConsumerStatus] {
     }
 }
 
-fn declaration_spec(plan: &Plan, observed: &Observed) -> DeclarationSpec {
+fn declaration_spec(
+    plan: &Plan,
+    observed: &Observed,
+    login_problem: Option<String>,
+) -> DeclarationSpec {
     let objects = &observed.objects;
     let mounted = [
         objects.default_user.as_ref().map(|secret| &secret.metadata),
@@ -133,6 +150,8 @@ fn declaration_spec(plan: &Plan, observed: &Observed) -> DeclarationSpec {
         topology: plan.spec.topology.clone(),
         migrate_from: plan.spec.migrate_from.clone(),
         alias_problem: plan.alias_problem.clone(),
+        allowed_namespaces: plan.spec.allowed_namespaces.clone(),
+        login_problem,
         service_aliases: plan.spec.service.aliases.clone(),
         backup: BackupSpec::of(&plan.spec),
     }

@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use tokio::sync::watch;
 
-use crate::api::VhostLimits;
 use crate::api::names::QueueRef;
+use crate::api::{MigrationPhase, MigrationStatus, MovingTeams, VhostLimits};
 use crate::broker_api::{BrokerApi, BrokerError, Endpoint};
 use crate::message_queue::context::{endpoint, has_ready_broker};
 use crate::message_queue::observe::Observed;
@@ -71,7 +71,13 @@ impl SharedBrokers {
 
     /// Adds or updates the broker of a MessageQueue. `login_problem` is the reason why it cannot
     /// verify tokens.
-    pub(crate) fn set(&self, plan: &Plan, observed: &Observed, login_problem: Option<String>) {
+    pub(crate) fn set(
+        &self,
+        plan: &Plan,
+        observed: &Observed,
+        login_problem: Option<String>,
+        migration: Option<MigrationStatus>,
+    ) {
         let spec = &plan.spec;
         let accounts = spec.auth.service_accounts.iter();
         let broker = SharedBroker::new(BrokerSettings {
@@ -89,6 +95,7 @@ impl SharedBrokers {
                 .map(|it| it.name.clone())
                 .collect(),
             login_problem,
+            migration: migration.and_then(|it| it.phase.zip(it.teams)),
         });
         self.brokers.send_if_modified(|brokers| {
             let is_new = brokers
@@ -141,6 +148,8 @@ pub(crate) struct BrokerSettings {
     pub(crate) own_vhosts: BTreeSet<String>,
     /// Reason why the broker cannot use the TokenReview API.
     pub(crate) login_problem: Option<String>,
+    /// Teams that a migration brings from another MessageQueue, and its phase.
+    pub(crate) migration: Option<(MigrationPhase, MovingTeams)>,
 }
 
 impl SharedBroker {

@@ -19,12 +19,13 @@ use tokio::task::JoinSet;
 use tracing::{debug, warn};
 
 use super::cache::{shrink_access, shrink_metadata, shrink_queue};
+use super::placement::{Migrations, Placement};
 use super::retained::RetainedQueues;
 use super::status::{Reason, has_own_vhost, has_reason, is_declared};
 use super::worker::Worker;
 use super::{Offer, Team, TeamInput, TeamsOptions};
 use crate::api::names::QueueRef;
-use crate::api::{ForeignExchange, NamespaceExchange, NamespaceQueue, QueueAccess};
+use crate::api::{ForeignExchange, NamespaceExchange, NamespaceQueue, QueueAccess, TeamObject};
 use crate::declarations::sync::namespace::namespaces;
 use crate::message_queue::shared_brokers::Brokers;
 use crate::platform::scope::Scope;
@@ -132,20 +133,33 @@ impl Stores {
     }
 
     /// The objects of all teams.
-    fn teams(&self) -> HashMap<Team, TeamInput> {
+    fn teams(&self, migrations: &Migrations) -> HashMap<Team, TeamInput> {
         let mut teams: HashMap<Team, TeamInput> = HashMap::new();
-        let queues = sorted(&self.queues);
-        for queue in &queues {
-            let team = Team::new(&queue.spec.message_queue, queue.namespace());
-            teams.entry(team).or_default().queues.push(queue.clone());
+        let mut placed = Vec::new();
+        for queue in sorted(&self.queues) {
+            let (team, others) = place(&*queue, migrations);
+            for other in others {
+                teams
+                    .entry(other)
+                    .or_default()
+                    .elsewhere
+                    .push(queue.location());
+            }
+            placed.push((queue.clone(), team.queue.clone()));
+            teams.entry(team).or_default().queues.push(queue);
         }
         for access in sorted(&self.accesses) {
-            let team = Team::new(&access.spec.message_queue, access.namespace());
+            let (team, others) = place(&*access, migrations);
+            for other in others {
+                let input = teams.entry(other).or_default();
+                input.elsewhere.push(access.location());
+                input.accesses_elsewhere.push(access.clone());
+            }
             teams.entry(team).or_default().accesses.push(access);
         }
-        for queue in &queues {
-            open_exchanges(queue, &mut teams);
-            offer_exchanges(queue, &mut teams);
+        for (queue, broker) in &placed {
+            open_exchanges(queue, broker, &mut teams);
+            offer_exchanges(queue, broker, &mut teams);
         }
         teams
     }
@@ -162,14 +176,22 @@ fn sorted<K: Resource<DynamicType = ()> + Clone>(stores: &[Store<K>]) -> Vec<Arc
     objects
 }
 
-/// Adds the exchanges of `queue` to the teams that it names.
-fn open_exchanges(queue: &NamespaceQueue, teams: &mut HashMap<Team, TeamInput>) {
+/// Returns the team that declares an object, and those that it moves to or from.
+fn place(object: &impl TeamObject, migrations: &Migrations) -> (Team, Vec<Team>) {
+    let namespace = object.namespace().unwrap_or_default();
+    let Placement { active, others } = migrations.place(&namespace, &object.location());
+    let team = |queue| Team::new(queue, object.namespace());
+    (team(active), others.into_iter().map(team).collect())
+}
+
+/// Adds the exchanges of `queue` to the teams of its `broker` that it names.
+fn open_exchanges(queue: &NamespaceQueue, broker: &QueueRef, teams: &mut HashMap<Team, TeamInput>) {
     if !queue.status.as_ref().is_some_and(has_own_vhost) {
         return;
     }
     for exchange in &queue.spec.exchanges {
         for namespace in &exchange.open_to {
-            let team = Team::new(&queue.spec.message_queue, Some(namespace.clone()));
+            let team = Team::new(broker.clone(), Some(namespace.clone()));
             if let Some(input) = teams.get_mut(&team) {
                 add_offer(&mut input.opened, queue, exchange);
             }
@@ -177,11 +199,15 @@ fn open_exchanges(queue: &NamespaceQueue, teams: &mut HashMap<Team, TeamInput>) 
     }
 }
 
-/// Adds the exchanges of `queue` to their subscribers.
-fn offer_exchanges(queue: &NamespaceQueue, teams: &mut HashMap<Team, TeamInput>) {
+/// Adds the exchanges of `queue` to their subscribers in its `broker`.
+fn offer_exchanges(
+    queue: &NamespaceQueue,
+    broker: &QueueRef,
+    teams: &mut HashMap<Team, TeamInput>,
+) {
     for exchange in &queue.spec.exchanges {
         for namespace in &exchange.subscribers {
-            let team = Team::new(&queue.spec.message_queue, Some(namespace.clone()));
+            let team = Team::new(broker.clone(), Some(namespace.clone()));
             if let Some(input) = teams.get_mut(&team) {
                 add_offer(&mut input.offered, queue, exchange);
             }
@@ -271,7 +297,8 @@ impl Dispatcher {
     /// Updates the inputs of all workers, and starts missing workers.
     fn dispatch(&mut self, brokers: &Brokers, found: Vec<Team>) {
         self.inputs.retain(|_, input| !input.is_closed());
-        let mut teams = self.stores.teams();
+        let migrations = Migrations::of(brokers);
+        let mut teams = self.stores.teams(&migrations);
         for reason in WITHOUT_BROKER {
             let count = teams.values().filter(|it| reports(it, reason)).count();
             let gauges = &self.options.metrics.teams_without_broker;
@@ -285,6 +312,15 @@ impl Dispatcher {
         let found = found.into_iter().filter(is_watched);
         for team in found.chain(self.inputs.keys().cloned()) {
             teams.entry(team).or_default();
+        }
+        for (namespace, migration) in migrations.unfinished() {
+            for queue in [&migration.source, &migration.destination] {
+                let team = Team::new(queue.clone(), Some(namespace.clone()));
+                if is_watched(&team) {
+                    let input = teams.entry(team).or_default();
+                    input.migration.get_or_insert_with(|| migration.clone());
+                }
+            }
         }
         for (team, mut input) in teams {
             input.broker = brokers.get(&team.queue).cloned();

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use http::{Method, StatusCode};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::status::{Reason, Verdict};
@@ -18,7 +19,19 @@ use crate::declarations::sync::namespace::{OWNER_TAG, tag_value};
 /// Tag of a virtual host while a Queue or QueueAccess of its namespace is not ready.
 const NOT_READY_TAG: &str = "declarations-not-ready";
 
-const COLUMNS: &str = "description,tags,default_queue_type,publishers_blocked,warnings";
+const COLUMNS: &str = "description,tags,default_queue_type,publishers_blocked,warnings,migration";
+
+/// The part of a virtual host in an unfinished migration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum MigrationRole {
+    /// Another broker has begun its switch.
+    Source,
+    /// The virtual host is a copy that refuses clients.
+    Copy,
+    /// The virtual host admits clients, and an undo is still possible.
+    Destination,
+}
 
 /// A virtual host as the broker reports it.
 pub(super) struct VhostHealth {
@@ -40,10 +53,22 @@ impl VhostHealth {
             status if status.is_success() => answer.body,
             _ => return Err(BrokerError::Unavailable(answer.reason())),
         };
-        Ok(Self {
+        Ok(Self::new(namespace, found))
+    }
+
+    pub(super) fn new(namespace: &str, found: Value) -> Self {
+        Self {
             name: namespace.to_owned(),
             found,
-        })
+        }
+    }
+
+    pub(super) fn exists(&self) -> bool {
+        !self.found.is_null()
+    }
+
+    pub(super) fn migration_role(&self) -> Option<MigrationRole> {
+        MigrationRole::deserialize(&self.found["migration"]).ok()
     }
 
     /// Returns the verdict for a Queue without a problem of its own, if a limit affects it, or if its messages do not arrive.
@@ -147,6 +172,10 @@ impl VhostHealth {
     fn changed_tags(&self, is_ready: bool) -> Option<Vec<Value>> {
         // The virtual host of an administrator can have the name of a namespace.
         tag_value(&self.found, OWNER_TAG)?;
+        // A migration gives a copy the tags of its source.
+        if self.migration_role() == Some(MigrationRole::Copy) {
+            return None;
+        }
         let mut tags = self.found["tags"].as_array()?.clone();
         let was_ready = tags.iter().all(|tag| tag != NOT_READY_TAG);
         if is_ready == was_ready {
@@ -175,10 +204,7 @@ mod tests {
     use super::*;
 
     fn health(found: Value) -> VhostHealth {
-        VhostHealth {
-            name: "shop".into(),
-            found,
-        }
+        VhostHealth::new("shop", found)
     }
 
     #[test]

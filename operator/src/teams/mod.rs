@@ -9,6 +9,9 @@
 //! A *team* is a namespace in one MessageQueue, where it has a virtual host. `plan` turns the objects
 //! of a team into the declarations of [`crate::declarations`], and `worker` applies them.
 //!
+//! A migration can move a team to another MessageQueue. `placement` then decides which worker gets its objects, and `hold`
+//! whether that worker changes its broker.
+//!
 //! The objects have no finalizers, so a stopped broker never blocks the deletion of a namespace. The
 //! broker stores what each team has declared, and the worker deletes it later. That applies only to
 //! declarations for the same MessageQueue: see [`crate::declarations::inventory`].
@@ -17,6 +20,8 @@ mod ca;
 mod cache;
 mod dispatcher;
 mod health;
+mod hold;
+mod placement;
 mod plan;
 mod retained;
 mod status;
@@ -30,12 +35,13 @@ use kube::Client;
 use kube::runtime::events::Recorder;
 
 use crate::api::names::QueueRef;
-use crate::api::{ForeignExchange, MessageQueueRef, NamespaceQueue, QueueAccess};
+use crate::api::{ForeignExchange, Location, NamespaceQueue, QueueAccess, TeamObject};
 use crate::message_queue::shared_brokers::{SharedBroker, SharedBrokers};
 use crate::metrics::Metrics;
 use crate::platform::scope::Scope;
 use crate::scaling::{Claims, StatisticsStreams};
 pub(crate) use dispatcher::run;
+use placement::Migration;
 
 /// Clients and settings of all teams.
 #[derive(Clone)]
@@ -65,9 +71,9 @@ struct Team {
 }
 
 impl Team {
-    fn new(queue: &MessageQueueRef, namespace: Option<String>) -> Self {
+    fn new(queue: QueueRef, namespace: Option<String>) -> Self {
         Self {
-            queue: QueueRef::new(&queue.namespace, &queue.name),
+            queue,
             namespace: namespace.unwrap_or_default(),
         }
     }
@@ -90,6 +96,12 @@ struct TeamInput {
     queues: Vec<Arc<NamespaceQueue>>,
     /// QueueAccesses, in the order of their names.
     accesses: Vec<Arc<QueueAccess>>,
+    /// Objects that another MessageQueue declares now, and that move to or from this one.
+    elsewhere: Vec<Location>,
+    /// The QueueAccesses among them.
+    accesses_elsewhere: Vec<Arc<QueueAccess>>,
+    /// The unfinished migration of the namespace to or from this MessageQueue.
+    migration: Option<Migration>,
     /// Exchanges that other teams have opened to this one.
     opened: BTreeMap<ForeignExchange, Offer>,
     /// Exchanges of other teams that have this one among their subscribers.
@@ -110,13 +122,25 @@ impl TeamInput {
         self.queues.is_empty() && self.accesses.is_empty()
     }
 
+    /// Returns whether the team has no objects, and none that may return or arrive.
+    fn has_left(&self) -> bool {
+        self.is_empty() && self.elsewhere.is_empty()
+    }
+
+    fn locations(&self) -> impl Iterator<Item = Location> {
+        let queues = self.queues.iter().map(|it| it.location());
+        queues.chain(self.accesses.iter().map(|it| it.location()))
+    }
+
     /// Returns whether both inputs differ at most in the statuses of their objects.
     fn has_same_specs(&self, other: &Self) -> bool {
         self.broker == other.broker
             && self.namespace_version == other.namespace_version
             && self.opened == other.opened
             && self.offered == other.offered
+            && self.migration == other.migration
             && self.generations().eq(other.generations())
+            && self.elsewhere == other.elsewhere
     }
 
     fn generations(&self) -> impl Iterator<Item = (Option<&str>, Option<i64>)> {

@@ -10,7 +10,7 @@ use kube::ResourceExt;
 
 use super::plan::message_stores;
 use super::{Team, TeamInput};
-use crate::api::{DeletionPolicy, NamespaceQueue};
+use crate::api::{DeletionPolicy, NamespaceQueue, TeamObject};
 use crate::declarations::sync::namespace::MessageStore;
 
 /// Limit for the Queues of all teams. Beyond it, the oldest one is forgotten.
@@ -40,7 +40,7 @@ impl RetainedQueues {
         queues.retain(|known| known.uid != queue.metadata.uid);
         if queue.spec.deletion_policy == DeletionPolicy::Retain {
             queues.push_back(Arc::new(RetainedQueue {
-                team: Team::new(&queue.spec.message_queue, queue.namespace()),
+                team: Team::new(queue.location().current().clone(), queue.namespace()),
                 uid: queue.uid(),
                 stores: message_stores(queue).collect(),
             }));
@@ -103,7 +103,7 @@ mod tests {
     fn last_policy_is_remembered_until_the_broker_knows_it() {
         let retained = RetainedQueues::default();
         let deleting = edited("Delete");
-        let team = Team::new(&deleting.spec.message_queue, deleting.namespace());
+        let team = Team::new(deleting.location().named, deleting.namespace());
         let is_retained = || {
             retained
                 .snapshot(&team)

@@ -24,6 +24,8 @@ pub(super) enum Reason {
     NotOpened,
     ServiceAccountMissing,
     CaNotCopied,
+    AwaitingMigration,
+    Migrating,
     NotAllowed,
     VirtualHostTaken,
     TakenBy,
@@ -50,7 +52,9 @@ impl Reason {
             | Self::QueueMissing
             | Self::NotOpened
             | Self::ServiceAccountMissing
-            | Self::CaNotCopied => Some(RECONCILING),
+            | Self::CaNotCopied
+            | Self::AwaitingMigration
+            | Self::Migrating => Some(RECONCILING),
             Self::NotAllowed
             | Self::VirtualHostTaken
             | Self::TakenBy
@@ -139,6 +143,8 @@ impl StatusInput<'_> {
         QueueStatus {
             observed_generation: self.generation,
             virtual_host: verdict.is_accepted.then(|| self.namespace.to_owned()),
+            message_queue: self.previous.message_queue.clone(),
+            moving_to: self.previous.moving_to.clone(),
             consumers: None,
             conditions,
         }
@@ -157,8 +163,13 @@ impl StatusInput<'_> {
         if is_current && !is_lasting {
             return self.previous.clone();
         }
+        self.unchecked(Reason::BrokerUnavailable, message)
+    }
+
+    /// The status while the operator cannot compare the broker with the specification.
+    pub(super) fn unchecked(&self, reason: Reason, message: &str) -> QueueStatus {
         self.status(&Verdict {
-            reason: Reason::BrokerUnavailable,
+            reason,
             message: message.to_owned(),
             // The status loses the reason TooLong, from which senders know that the virtual host belongs to the team.
             is_accepted: self.previous.virtual_host.is_some()

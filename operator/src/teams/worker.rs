@@ -1,35 +1,34 @@
 //! The worker of one team: keeps its objects in the broker, and writes their statuses.
 //!
 //! It synchronizes at once when a specification changes, and otherwise at least once a minute. That
-//! check costs two calls to the broker while the broker's topology is unchanged.
+//! check costs three calls to the broker while the broker's topology is unchanged.
 
 use std::collections::{BTreeSet, HashMap};
-use std::fmt::Debug;
 use std::hash::{BuildHasher, RandomState};
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{Namespace, ServiceAccount};
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{ObjectMeta, Patch, PatchParams};
 use kube::core::PartialObjectMeta;
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, Resource, ResourceExt};
-use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
 
-use super::health::VhostHealth;
+use super::health::{MigrationRole, VhostHealth};
+use super::hold::{Hold, has_departing_object};
 use super::plan::{TeamPlan, admit};
 use super::retained::RetainedQueues;
 use super::status::{Reason, StatusInput, Verdict, is_same};
 use super::{Team, TeamInput, TeamsOptions, ca};
 use crate::api::names::{FIELD_MANAGER, QueueRef};
-use crate::api::{MessageQueue, QueueMeta, QueueStatus};
+use crate::api::{Location, MessageQueue, MessageQueueRef, QueueMeta, QueueStatus, TeamObject};
 use crate::broker_api::BrokerError;
 use crate::declarations::object::BrokerObject;
 use crate::declarations::sync::namespace::{
@@ -60,6 +59,8 @@ enum Outcome {
     Refused(Verdict),
     /// The state of the broker is unknown.
     Unavailable { message: String, is_lasting: bool },
+    /// The worker has left the queues as they are.
+    Held(Hold),
     /// The team has no objects, and the broker has none of it.
     Finished,
 }
@@ -205,19 +206,39 @@ impl Worker {
         };
         if input.is_empty() {
             self.scaling.remove(&self.scaling_key());
-            return self.release(broker, input).await;
+        }
+        if input.has_left() {
+            return match self.check_migration(broker, input).await? {
+                Break(hold) => Ok(Outcome::Held(hold)),
+                Continue(_) => self.release(broker, input).await,
+            };
         }
         // A cached namespace could have the UID of its predecessor.
         let namespaces: Api<Namespace> = Api::all(self.options.client.clone());
         let namespace = namespaces.get_metadata(&self.team.namespace);
         let namespace = with_timeout(REQUEST_TIMEOUT, namespace).await?;
         let uid = namespace.uid().unwrap_or_default();
-        if let Err(verdict) = admit(&self.team, &broker.settings, namespace.labels()) {
+        let admission = admit(&self.team, &broker.settings, namespace.labels());
+        // The kubelet adds a ConfigMap to a running pod only after a minute, so it comes first.
+        let ca_problem = match admission {
+            Ok(()) => self.copy_ca(broker, input).await,
+            Err(_) => None,
+        };
+        let role = match self.check_migration(broker, input).await? {
+            Break(hold) => return Ok(Outcome::Held(hold)),
+            Continue(role) => role,
+        };
+        if input.is_empty() {
+            return self.release(broker, input).await;
+        }
+        if let Err(verdict) = admission {
             return self.refuse(broker, uid, verdict).await;
         }
-        // The kubelet adds a ConfigMap to a running pod only after a minute, so it comes first.
-        let ca_problem = self.copy_ca(broker, input).await;
         let mut plan = TeamPlan::new(&self.team, &broker.settings, input);
+        if role.is_some() {
+            // The other broker does not learn of a change from Delete to Retain, and may get the messages again.
+            plan.desired.disposable.clear();
+        }
         let retained = self.retained.snapshot(&self.team);
         plan.desired.protected.extend(retained.stores());
         plan.desired.home = home_uid(&self.options, &self.team).await?;
@@ -234,6 +255,60 @@ impl Worker {
         }
         self.check_service_accounts(input, &mut verdicts).await?;
         Ok(Outcome::Applied(verdicts))
+    }
+
+    /// Returns the reason for leaving the queues as they are, or else the role of the virtual host in a migration.
+    async fn check_migration(
+        &mut self,
+        broker: &SharedBroker,
+        input: &TeamInput,
+    ) -> Result<ControlFlow<Hold, Option<MigrationRole>>, BrokerError> {
+        // Without a ready broker, the worker only writes statuses.
+        if broker.settings.endpoint.is_none() {
+            return Ok(Continue(None));
+        }
+        let api = broker.api()?;
+        let vhost = VhostHealth::read(&api, &self.team.namespace).await?;
+        let Some(hold) = Hold::of(&self.team, input, &vhost) else {
+            return Ok(Continue(vhost.migration_role()));
+        };
+        self.scaling.remove(&self.scaling_key());
+        self.synced = None;
+        if !input.is_empty() {
+            self.retry_soon();
+        }
+        let mut sync = NamespaceSync::new(
+            &api,
+            &broker.settings.uid,
+            &self.team.namespace,
+            &mut self.cache,
+        );
+        sync.forget_disposable().await?;
+        if hold == Hold::Abandoned {
+            sync.revoke().await?;
+        }
+        log_changes(&self.team, &sync.into_report());
+        Ok(Break(hold))
+    }
+
+    /// Reports the objects that name another MessageQueue.
+    fn report_awaited_migration(&self, input: &TeamInput, verdicts: &mut HashMap<String, Verdict>) {
+        let Team { queue, namespace } = &self.team;
+        for Location { uid, named, .. } in input.locations() {
+            if named != *queue
+                && let Some(verdict) = verdicts.get_mut(&uid)
+                && verdict.is_ready()
+            {
+                let mut message = format!(
+                    "the queues of namespace {namespace} are in MessageQueue {queue}, and only pods with its label reach them. They move \
+                     to {named} with the step Switch or Undo of a migration, after the last of these pods has ended. Otherwise name {queue} again"
+                );
+                if verdict.reason != Reason::Declared {
+                    message += &format!(". Also, {}", verdict.message);
+                }
+                *verdict = Verdict::accepted(Reason::AwaitingMigration, message);
+            }
+        }
     }
 
     /// Reports QueueAccesses whose ServiceAccount does not exist.
@@ -300,6 +375,7 @@ impl Worker {
         if let Some(verdict) = health.of_access(&input.queues) {
             replace_ready(verdicts, &input.accesses, &verdict);
         }
+        self.report_awaited_migration(input, verdicts);
         let is_ready = verdicts.values().all(Verdict::is_ready);
         health.record_readiness(&api, is_ready).await
     }
@@ -307,7 +383,7 @@ impl Worker {
     /// Handles a MessageQueue that is missing, paused, or not reconciled yet.
     async fn without_broker(&self, input: &TeamInput) -> Result<Outcome, SyncError> {
         if input.is_empty() {
-            return Ok(Outcome::Finished);
+            return Ok(finished_if(true, input));
         }
         let queue = &self.team.queue;
         let missing =
@@ -325,6 +401,7 @@ impl Worker {
         let api: Api<MessageQueue> = Api::namespaced(self.options.client.clone(), &queue.namespace);
         let found = with_timeout(REQUEST_TIMEOUT, api.get_metadata_opt(&queue.name)).await?;
         match found {
+            None if has_departing_object(&self.team, input) => Ok(Outcome::Held(Hold::Departed)),
             None => Ok(missing(format!("MessageQueue {queue} does not exist"))),
             Some(_) => Err(SyncError::Unmanaged),
         }
@@ -373,10 +450,7 @@ impl Worker {
         let report = sync.into_report();
         log_changes(&self.team, &report);
         self.report_inherited(broker, &report.inherited).await;
-        Ok(match is_finished {
-            true => Outcome::Finished,
-            false => Outcome::Applied(HashMap::new()),
-        })
+        Ok(finished_if(is_finished, input))
     }
 
     /// Logs the inherited objects and publishes an Event of the MessageQueue, if they have changed.
@@ -497,14 +571,16 @@ impl Worker {
 
     /// Copies the CA certificates if the team has a QueueAccess. Returns the problem.
     async fn copy_ca(&mut self, broker: &SharedBroker, input: &TeamInput) -> Option<String> {
-        if input.accesses.is_empty() {
+        // The pods of a team that moves start before the switch.
+        let accesses = [&input.accesses[..], &input.accesses_elsewhere].concat();
+        if accesses.is_empty() {
             return None;
         }
         let certificates = broker.settings.ca_certificates.as_ref()?;
         let copied = ca::copy(
             &self.options,
             &self.team,
-            &input.accesses,
+            &accesses,
             certificates,
             &broker.settings.image,
         )
@@ -540,14 +616,15 @@ impl Worker {
         let uids: Vec<_> = input.generations().filter_map(|(uid, _)| uid).collect();
         self.replaced.retain(|uid, _| uids.contains(&uid.as_str()));
         for queue in &input.queues {
+            let previous = queue.status.clone().unwrap_or_default();
             let has_consumers = queue.spec.consumers.is_some();
-            self.write_status(&**queue, queue.status.as_ref(), outcome, has_consumers)
-                .await;
+            let status = self.status(&**queue, &previous, input, outcome, has_consumers);
+            self.write_status(&**queue, &previous, status).await;
         }
         for access in &input.accesses {
-            let previous = access.status.clone().map(QueueStatus::from);
-            self.write_status(&**access, previous.as_ref(), outcome, false)
-                .await;
+            let previous = QueueStatus::from(access.status.clone().unwrap_or_default());
+            let status = self.status(&**access, &previous, input, outcome, false);
+            self.write_status(&**access, &previous, status).await;
         }
         for change in self.scaling.take_changes_of(&self.scaling_key()) {
             if let Some(queue) = input
@@ -561,23 +638,15 @@ impl Worker {
         }
     }
 
-    async fn write_status<K>(
+    async fn write_status<K: TeamObject>(
         &mut self,
         object: &K,
-        previous: Option<&QueueStatus>,
-        outcome: &Outcome,
-        has_consumers: bool,
-    ) where
-        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
-            + Clone
-            + Debug
-            + DeserializeOwned,
-    {
+        previous: &QueueStatus,
+        status: QueueStatus,
+    ) {
         let uid = object.uid().unwrap_or_default();
         let version = object.resource_version();
-        let previous = previous.cloned().unwrap_or_default();
-        let status = self.status(object, &previous, outcome, has_consumers);
-        if is_same(&status, &previous) || self.replaced.get(&uid) == Some(&version) {
+        if is_same(&status, previous) || self.replaced.get(&uid) == Some(&version) {
             return;
         }
         let kind = K::kind(&());
@@ -613,8 +682,9 @@ impl Worker {
 
     fn status(
         &self,
-        object: &impl Resource,
+        object: &impl TeamObject,
         previous: &QueueStatus,
+        team: &TeamInput,
         outcome: &Outcome,
         has_consumers: bool,
     ) -> QueueStatus {
@@ -634,17 +704,60 @@ impl Worker {
             } => {
                 return input.unavailable(message, *is_lasting);
             }
+            Outcome::Held(hold) => return self.held_status(*hold, &object.location(), &input),
             Outcome::Finished => None,
         };
         let Some(verdict) = verdict else {
             return previous.clone();
         };
         let mut status = input.status(verdict);
+        // An object that a later edit has made invalid moves with the others.
+        let is_in_broker = verdict.is_accepted || previous.message_queue.is_some();
+        if is_in_broker && matches!(outcome, Outcome::Applied(_)) {
+            self.record_location(&mut status, &object.location(), team);
+        }
         if has_consumers && verdict.is_accepted {
             let state = self.scaling.status(&self.scaling_key(), &object.name_any());
             input.add_consumers(&mut status, state);
         }
         status
+    }
+
+    fn held_status(&self, hold: Hold, object: &Location, input: &StatusInput<'_>) -> QueueStatus {
+        let Team { queue, namespace } = &self.team;
+        let message = format!(
+            "a migration is moving namespace {namespace}, so the operator changes no queue and scales no consumer in MessageQueue \
+             {queue}: check the MessageQueue that has spec.migrateFrom"
+        );
+        let mut status = input.unchecked(Reason::Migrating, &message);
+        if hold == Hold::Departed && object.named != *queue {
+            status.message_queue = None;
+            status.moving_to = None;
+        }
+        status
+    }
+
+    /// Records the MessageQueue of a declared object. Until a migration is finished, that is its source.
+    fn record_location(&self, status: &mut QueueStatus, object: &Location, team: &TeamInput) {
+        let mut accepted_by = &self.team.queue;
+        status.moving_to = None;
+        if let Some(migration) = &team.migration
+            && migration.moves(object)
+        {
+            accepted_by = &migration.source;
+            status.moving_to = Some(MessageQueueRef::from(&migration.destination));
+        }
+        status.message_queue = Some(MessageQueueRef::from(accepted_by));
+    }
+}
+
+/// Returns the outcome for a team without objects. `is_gone`: the broker has nothing of it.
+fn finished_if(is_gone: bool, input: &TeamInput) -> Outcome {
+    // The dispatcher would start the worker again at once for objects elsewhere, and for a migration.
+    if is_gone && input.has_left() && input.migration.is_none() {
+        Outcome::Finished
+    } else {
+        Outcome::Applied(HashMap::new())
     }
 }
 

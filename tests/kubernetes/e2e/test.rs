@@ -94,6 +94,7 @@ fn no_confirmed_message_is_lost_end_to_end() -> Result<()> {
                 }),
                 scope.spawn(|| step("programs use localhost", || sidecar::check(kubernetes))),
                 scope.spawn(|| teams::check(kubernetes)),
+                scope.spawn(|| teams::check_migration(kubernetes)),
                 scope.spawn(|| {
                     step("a broker is migrated", || {
                         migration::check(kubernetes, release)
@@ -159,6 +160,12 @@ fn shops_of_two_teams_subscribe_to_each_other() -> Result<()> {
 
 /// Needs Debian with Java and Maven.
 #[test]
+fn working_shop_moves_to_another_message_queue() -> Result<()> {
+    with_kubernetes(|kubernetes, _| teams::check_moving_shop(kubernetes))
+}
+
+/// Needs Debian with Java and Maven.
+#[test]
 fn shop_survives_a_purge_a_lost_cluster_and_two_swaps() -> Result<()> {
     with_kubernetes(|kubernetes, _| teams::check_disasters(kubernetes))
 }
@@ -177,6 +184,12 @@ fn plugin_of_kubectl() -> Result<()> {
 #[ignore = "is a part of the test above"]
 fn teams_share_a_broker() -> Result<()> {
     with_kubernetes(|kubernetes, _| teams::check(kubernetes))
+}
+
+#[test]
+#[ignore = "is a part of the test above"]
+fn teams_move_to_another_message_queue() -> Result<()> {
+    with_kubernetes(|kubernetes, _| teams::check_migration(kubernetes))
 }
 
 /// Needs Chromium, and a Kubernetes whose pods this machine can reach, which rules out kind.

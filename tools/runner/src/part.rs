@@ -336,7 +336,7 @@ pub(crate) const ALL: &[Part] = &[
     },
     Part {
         name: "e2e-shop",
-        purpose: "the example shop on Kubernetes, while workers scale and brokers fail, and as two teams",
+        purpose: "the example shop on Kubernetes, while workers scale and brokers fail, as two teams, and during a move",
         group: Group::All,
         needs: &[Need::Root, Need::Kubernetes],
         work: Work::Tests(Tests::Named(
@@ -344,6 +344,7 @@ pub(crate) const ALL: &[Part] = &[
             &[
                 "shop_runs_each_job_once",
                 "shops_of_two_teams_subscribe_to_each_other",
+                "working_shop_moves_to_another_message_queue",
             ],
         )),
     },

@@ -142,7 +142,7 @@ impl<'a> NamespaceSync<'a> {
                 report: SyncReport::default(),
             },
             namespace,
-            declared: Inventory::named(format!("warren_namespace_{namespace}"), owner),
+            declared: declared_objects(namespace, owner),
             disposable: Inventory::named(format!("warren_disposable_{namespace}"), owner),
             paused: Inventory::named(format!("warren_paused_{namespace}"), owner),
             message_queue: Inventory::of_message_queue(owner),
@@ -417,6 +417,16 @@ impl<'a> NamespaceSync<'a> {
         Ok(true)
     }
 
+    /// Forgets which objects are deleted with their messages. The next declaration records that again.
+    ///
+    /// # Errors
+    /// The broker does not respond.
+    pub(crate) async fn forget_disposable(&self) -> Result<(), BrokerError> {
+        self.disposable
+            .write(self.sync.api, &Records::default())
+            .await
+    }
+
     /// Deletes the users and subscribers of the namespace, also inherited ones. All other objects stay.
     ///
     /// # Errors
@@ -630,6 +640,33 @@ impl<'a> NamespaceSync<'a> {
             MessageStore::Exchange(name) => BrokerObject::Exchange(vhost, name.clone()),
         }
     }
+}
+
+/// The inventory of a namespace in the MessageQueue with the UID `owner`.
+fn declared_objects(namespace: &str, owner: &str) -> Inventory {
+    Inventory::named(format!("warren_namespace_{namespace}"), owner)
+}
+
+/// Adds the inventory of a namespace in one broker to that in another. Each has the UID of its MessageQueue.
+///
+/// The operator would otherwise take the copied objects for those of applications, and never delete them.
+///
+/// # Errors
+/// A broker does not respond.
+pub(crate) async fn copy_inventory(
+    namespace: &str,
+    (source, source_uid): (&BrokerApi, &str),
+    (destination, destination_uid): (&BrokerApi, &str),
+) -> Result<(), BrokerError> {
+    let copied = declared_objects(namespace, source_uid).read(source).await?;
+    let inventory = declared_objects(namespace, destination_uid);
+    let mut records = inventory.extend(destination, copied.own).await?;
+    let known: HashSet<String> = records.all().map(key).collect();
+    let inherited = copied.inherited.into_iter();
+    records
+        .inherited
+        .extend(inherited.filter(|it| !known.contains(&key(it))));
+    inventory.write(destination, &records).await
 }
 
 /// Names of the virtual hosts that belong to namespaces.

@@ -24,6 +24,7 @@ pub(crate) mod stateful_set;
 use futures::try_join;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use crate::broker_api::{MANAGEMENT_PORT, MANAGEMENT_TLS_PORT};
 use crate::message_queue::observe::{ObserveError, Reader};
 use crate::message_queue::validate::Plan;
 use certificate::TlsCertificate;
@@ -131,12 +132,6 @@ pub(crate) const AMQP_PORT: i32 = 5672;
 
 /// Port of AMQP 0-9-1 over TLS (IANA `amqps`).
 pub(crate) const AMQPS_PORT: i32 = 5671;
-
-/// Port of the broker's management API over TLS.
-pub(crate) const MANAGEMENT_TLS_PORT: i32 = 15671;
-
-/// Port of the broker's management API without TLS.
-pub(crate) const MANAGEMENT_PORT: i32 = 15672;
 
 /// Port for connections between the brokers of a cluster.
 pub(crate) const NODES_PORT: i32 = 5680;

@@ -60,6 +60,9 @@ pub(super) fn condition(input: &StatusInput<'_>) -> Option<Condition> {
     if let Some(problem) = &report.problem {
         return Some(input.condition(CUT_OVER, false, Reason::SourceUnusable, problem));
     }
+    if let Some(awaited) = &report.awaited {
+        return Some(input.condition(CUT_OVER, false, Reason::AwaitingTeams, awaited));
+    }
     let message = match report.status.phase {
         Some(MigrationPhase::Switched) if report.is_complete => {
             let message =
@@ -126,7 +129,7 @@ mod tests {
                 ..MigrationStatus::default()
             },
             is_complete: true,
-            problem: None,
+            ..MigrationReport::default()
         };
         let failed = MigrationReport {
             problem: Some("it does not respond".into()),

@@ -158,6 +158,8 @@ pub(crate) enum Reason {
     PromotedWithLoss,
     /// The broker refuses clients, so that a standby can take over.
     Demoted,
+    /// A step of a migration waits until teams have changed their objects and pods.
+    AwaitingTeams,
     /// The switch of a migration is not complete.
     Migrating,
     /// The source of a migration has neither messages nor clients.

@@ -3,6 +3,7 @@
 
 mod disasters;
 mod isolation;
+mod migration;
 mod scale;
 mod shops;
 mod subscriptions;
@@ -13,6 +14,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 pub(crate) use disasters::check_disasters;
+pub(crate) use migration::{check_migration, check_moving_shop};
 pub(crate) use scale::measure;
 use serde_json::{Value, json};
 pub(crate) use shops::check_shops;
@@ -165,15 +167,17 @@ fn wait_for_rows(
             kubernetes,
             &[&["rabbitmqctl", "--silent"], command].concat(),
         )?;
-        let rows = table.lines().filter(|row| row.starts_with(prefix));
-        let mut rows: Vec<String> = rows.map(|row| row.trim_end().replace('\t', " ")).collect();
-        rows.sort();
-        ensure!(
-            rows == expected,
-            "{command:?} has {rows:?}, not {expected:?}"
-        );
-        Ok(())
+        check_rows(&table, prefix, expected)
     })
+    .with_context(|| format!("{command:?}"))
+}
+
+fn check_rows(table: &str, prefix: &str, expected: &[&str]) -> Result<()> {
+    let rows = table.lines().filter(|row| row.starts_with(prefix));
+    let mut rows: Vec<String> = rows.map(|row| row.trim_end().replace('\t', " ")).collect();
+    rows.sort();
+    ensure!(rows == expected, "{rows:?} instead of {expected:?}");
+    Ok(())
 }
 
 impl Team<'_> {

@@ -82,7 +82,6 @@ pub(crate) fn check_shops(kubernetes: &Kubernetes) -> Result<()> {
     Ok(())
 }
 
-/// Applies the manifests of the shop without its MessageQueue, with the rights of the team.
 fn deploy(team: Team<'_>, other: Team<'_>) -> Result<()> {
     team.create()?;
     let consumers = json!({"target": {"kind": "Deployment", "name": "worker"}, "maxReplicas": 3, "drainWithin": "30s"});
@@ -106,10 +105,15 @@ fn deploy(team: Team<'_>, other: Team<'_>) -> Result<()> {
         ),
     ];
     team.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}))?;
+    apply_shop(team, "shared.platform")
+}
+
+/// Applies the manifests of the shop without its MessageQueue, with the rights of the team. `label`: the broker of its pods.
+pub(super) fn apply_shop(team: Team<'_>, label: &str) -> Result<()> {
     let manifests = std::fs::read_to_string(workspace().join("deploy/shop/kubernetes.yaml"))?;
     let manifests = manifests.replace(
         "warrenmq.dev/connect: shop",
-        "warrenmq.dev/connect: shared.platform",
+        &format!("warrenmq.dev/connect: {label}"),
     );
     let documents: Vec<&str> = manifests
         .split("\n---\n")
@@ -158,7 +162,7 @@ pub(super) fn wait_for_shipments(team: Team<'_>) -> Result<()> {
         .with_context(|| format!("{} ships no orders", team.name))
 }
 
-fn verdict(team: Team<'_>) -> Result<()> {
+pub(super) fn verdict(team: Team<'_>) -> Result<()> {
     let timeout = format!("--timeout={}", JOBS_HANG.as_secs());
     let verdict = team.kubectl(&[
         "exec",

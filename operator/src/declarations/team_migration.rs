@@ -1,0 +1,279 @@
+//! `spec.migrateFrom.messageQueue`: the source and the conditions for a move of teams between two MessageQueues.
+//!
+//! A sidecar keeps the publishes and acknowledgements of its application while its broker refuses it, and loses them when the pod
+//! ends. So a broker closes only after the last pod with a sidecar for it has ended.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+
+use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
+use kube::api::ListParams;
+use kube::core::{PartialObjectMeta, Selector, SelectorExt};
+use kube::{Api, Client, ResourceExt};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::migration::{required_entry, secret_entry};
+use super::sync::namespace::copy_inventory;
+use super::tasks::DeclarationSpec;
+use crate::api::names::{CONNECT_LABEL, CONNECT_NAMESPACE_LABEL, QueueRef};
+use crate::api::{MessageQueue, MigrateFrom, NamespaceQueue, QueueAccess, Role, TeamObject};
+use crate::broker_api::credentials::Credentials;
+use crate::broker_api::{BrokerApi, Endpoint, MANAGEMENT_PORT, MANAGEMENT_TLS_PORT};
+use crate::platform::api_server::{REQUEST_TIMEOUT, error_message, with_timeout};
+
+/// Objects in one page of a list. A team chooses their number and size.
+const PAGE_SIZE: u32 = 50;
+
+/// A move of namespaces to the MessageQueue `destination`. Its errors are messages for the user.
+pub(super) struct TeamMigration<'a> {
+    pub(super) client: &'a Client,
+    pub(super) source: QueueRef,
+    pub(super) destination: &'a QueueRef,
+    /// The declarations of the destination.
+    pub(super) spec: &'a DeclarationSpec,
+    pub(super) from: &'a MigrateFrom,
+}
+
+/// The access to the source with its default user.
+struct SourceAccess {
+    /// UID of its MessageQueue.
+    uid: String,
+    endpoint: Endpoint,
+    amqp_uri: String,
+}
+
+impl TeamMigration<'_> {
+    /// Returns the source in the format of the management API, if the destination admits the teams.
+    pub(super) async fn settings(&self) -> Result<Value, String> {
+        self.check_admission().await?;
+        let SourceAccess {
+            endpoint, amqp_uri, ..
+        } = self.read_source().await?;
+        let own = self.spec.endpoint.as_ref();
+        if endpoint.ca_certificates.is_some() && own.is_some_and(|it| it.ca_certificates.is_none())
+        {
+            return Err("the sidecars of the teams need TLS; remove tls.mode Disabled".to_owned());
+        }
+        Ok(json!({
+            "management_uri": endpoint.uri(),
+            "username": endpoint.credentials.username,
+            "password": endpoint.credentials.password,
+            "ca_certificates": endpoint.ca_certificates,
+            "amqp_uri": self.from.amqp_uri.as_ref().unwrap_or(&amqp_uri),
+            "vhosts": self.from.vhosts,
+            "message_queue": self.source.name,
+        }))
+    }
+
+    async fn read_source(&self) -> Result<SourceAccess, String> {
+        let source = &self.source;
+        if source == self.destination {
+            return Err("spec.migrateFrom.messageQueue must name another MessageQueue".to_owned());
+        }
+        let queues: Api<MessageQueue> = Api::namespaced(self.client.clone(), &source.namespace);
+        let queue = read(queues.get(&source.name)).await?;
+        let status = queue.status.clone().unwrap_or_default();
+        let Some(binding) = status.binding else {
+            return Err(format!("MessageQueue {source} has no broker yet"));
+        };
+        let secrets: Api<Secret> = Api::namespaced(self.client.clone(), &source.namespace);
+        let secret = read(secrets.get(&binding.name)).await?;
+        let entry = |key| required_entry(&secret, &binding.name, key);
+        // No Service leads to the management API of only the pods that run.
+        let host = match status
+            .members
+            .iter()
+            .find(|it| it.role == Some(Role::Leader))
+        {
+            Some(leader) => source.pod_host(&leader.name),
+            None => source.node_host(0),
+        };
+        let (scheme, port, ca_certificates) = if entry("uri")?.starts_with("amqps:") {
+            // Without a CA, each connection fails instead of sending the password to any server.
+            let certificates = secret_entry(&secret, "ca.crt").unwrap_or_default();
+            ("amqps", MANAGEMENT_TLS_PORT, Some(certificates))
+        } else {
+            ("amqp", MANAGEMENT_PORT, None)
+        };
+        Ok(SourceAccess {
+            uid: queue.uid().unwrap_or_default(),
+            amqp_uri: format!("{scheme}://{}:{}", entry("host")?, entry("port")?),
+            endpoint: Endpoint {
+                address: format!("{host}:{port}"),
+                ca_certificates,
+                credentials: Credentials {
+                    username: entry("username")?,
+                    password: entry("password")?,
+                },
+            },
+        })
+    }
+
+    /// Checks that the destination will give each namespace its virtual host.
+    async fn check_admission(&self) -> Result<(), String> {
+        if let Some(problem) = &self.spec.login_problem {
+            return Err(format!(
+                "this broker cannot use the TokenReview API, so no team could log in: {problem}"
+            ));
+        }
+        let namespaces: Api<Namespace> = Api::all(self.client.clone());
+        let allowed = self.spec.allowed_namespaces.clone();
+        let selector = allowed.and_then(|it| Selector::try_from(it).ok());
+        for name in &self.from.vhosts {
+            let namespace = read(namespaces.get_metadata(name)).await?;
+            if !selector
+                .as_ref()
+                .is_some_and(|it| it.matches(namespace.labels()))
+            {
+                return Err(format!(
+                    "spec.allowedNamespaces does not select namespace {name}, so its applications could not connect after the switch"
+                ));
+            }
+            if self.spec.topology.vhosts.iter().any(|it| it.name == *name) {
+                return Err(format!(
+                    "spec.topology.vhosts has the virtual host of namespace {name}; remove it there"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Describes an object or a pod that still names the source. `None`: all teams are ready for the destination.
+    pub(super) async fn awaited_at_source(&self) -> Result<Option<String>, String> {
+        for namespace in &self.from.vhosts {
+            if let Some(name) = self.find_object::<NamespaceQueue>(namespace).await? {
+                return Ok(Some(self.awaited_object("Queue", namespace, &name)));
+            }
+            if let Some(name) = self.find_object::<QueueAccess>(namespace).await? {
+                return Ok(Some(self.awaited_object("QueueAccess", namespace, &name)));
+            }
+        }
+        self.awaited_pod(&self.source, self.destination).await
+    }
+
+    /// Describes a pod that still uses the destination. `None`: an undo interrupts no sidecar.
+    pub(super) async fn awaited_at_destination(&self) -> Result<Option<String>, String> {
+        self.awaited_pod(self.destination, &self.source).await
+    }
+
+    /// Returns the name of an object that is in the source, and does not name the destination.
+    async fn find_object<K: TeamObject>(&self, namespace: &str) -> Result<Option<String>, String> {
+        let api: Api<K> = Api::namespaced(self.client.clone(), namespace);
+        find(&api, ListParams::default(), |object| {
+            let object = object.location();
+            *object.current() == self.source && object.named != *self.destination
+        })
+        .await
+    }
+
+    fn awaited_object(&self, kind: &str, namespace: &str, name: &str) -> String {
+        format!(
+            "{kind} {namespace}/{name} does not name this MessageQueue yet; change spec.messageQueue of all Queues and QueueAccesses of \
+             the namespace to {}",
+            self.destination.name
+        )
+    }
+
+    async fn awaited_pod(&self, old: &QueueRef, new: &QueueRef) -> Result<Option<String>, String> {
+        let running = ListParams::default()
+            .labels(CONNECT_LABEL)
+            .fields("status.phase!=Succeeded,status.phase!=Failed");
+        for namespace in &self.from.vhosts {
+            let api: Api<PartialObjectMeta<Pod>> = Api::namespaced(self.client.clone(), namespace);
+            let found = find(&api, running.clone(), |pod| connects_to(pod.labels(), old));
+            if let Some(name) = found.await? {
+                return Ok(Some(format!(
+                    "pod {namespace}/{name} still uses MessageQueue {}; change the label {CONNECT_LABEL} of all pod templates to {}, \
+                     and let the old pods end",
+                    old.name,
+                    new.qualified_name()
+                )));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Copies the lists of the objects that the operator has declared for the teams, to the broker that serves next.
+    /// `destination`: the client for the broker of this MessageQueue.
+    pub(super) async fn copy_inventories(
+        &self,
+        destination: &BrokerApi,
+        is_undo: bool,
+    ) -> Result<(), String> {
+        let access = self.read_source().await?;
+        let failed = |error| format!("cannot copy the list of declared objects: {error}");
+        let source = BrokerApi::new(&access.endpoint).map_err(failed)?;
+        let mut from = (&source, access.uid.as_str());
+        let mut to = (destination, self.spec.uid.as_str());
+        if is_undo {
+            std::mem::swap(&mut from, &mut to);
+        }
+        for namespace in &self.from.vhosts {
+            copy_inventory(namespace, from, to).await.map_err(failed)?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether a pod with these labels has a sidecar for the virtual host of its namespace in `queue`.
+fn connects_to(labels: &BTreeMap<String, String>, queue: &QueueRef) -> bool {
+    match (
+        labels.get(CONNECT_LABEL),
+        labels.get(CONNECT_NAMESPACE_LABEL),
+    ) {
+        (Some(name), Some(namespace)) => *name == queue.name && *namespace == queue.namespace,
+        (Some(name), None) => *name == queue.qualified_name(),
+        (None, _) => false,
+    }
+}
+
+/// Returns the name of the first listed object for which `is_wanted` is true.
+async fn find<K: ResourceExt + Clone + Debug + DeserializeOwned>(
+    api: &Api<K>,
+    parameters: ListParams,
+    is_wanted: impl Fn(&K) -> bool,
+) -> Result<Option<String>, String> {
+    let mut parameters = parameters.limit(PAGE_SIZE);
+    loop {
+        let page = match with_timeout(REQUEST_TIMEOUT, api.list(&parameters)).await {
+            // With `watchNamespaces`, the Role that permits this request is deleted with its namespace.
+            Err(kube::Error::Api(error)) if error.code == 403 => return Ok(None),
+            page => page.map_err(|error| error_message(&error))?,
+        };
+        if let Some(found) = page.items.iter().find(|it| is_wanted(it)) {
+            return Ok(Some(found.name_any()));
+        }
+        match page.metadata.continue_ {
+            Some(token) if !token.is_empty() => parameters = parameters.continue_token(&token),
+            _ => return Ok(None),
+        }
+    }
+}
+
+async fn read<T>(request: impl Future<Output = Result<T, kube::Error>>) -> Result<T, String> {
+    with_timeout(REQUEST_TIMEOUT, request)
+        .await
+        .map_err(|error| error_message(&error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pod_names_a_shared_message_queue_with_one_label_or_with_two() {
+        for (name, namespace, expected) in [
+            ("old.platform", None, true),
+            ("old", Some("platform"), true),
+            ("old", None, false),
+            ("old", Some("other"), false),
+            ("new.platform", None, false),
+        ] {
+            let mut labels = BTreeMap::from([(CONNECT_LABEL.to_owned(), name.to_owned())]);
+            labels.extend(namespace.map(|it| (CONNECT_NAMESPACE_LABEL.to_owned(), it.to_owned())));
+            let found = connects_to(&labels, &QueueRef::new("platform", "old"));
+            assert_eq!(found, expected, "{labels:?}");
+        }
+    }
+}
