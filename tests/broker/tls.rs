@@ -4,7 +4,7 @@ use std::io::{ErrorKind, Read, Write};
 
 use anyhow::{Context, Result, ensure};
 use rcgen::{DnType, DnValue, SanType};
-use serde_json::json;
+use serde_json::{Value, json};
 use warren_amqp::frame::PROTOCOL_HEADER;
 use warren_testkit::pki::{self, Authority, Identity, TlsStream, Volume, client_config};
 use warren_testkit::{Broker, Connection, DataDirectory, HANG, http_request, wait_until};
@@ -279,6 +279,39 @@ fn external_login_uses_the_configured_name_of_the_certificate() -> Result<()> {
     Ok(())
 }
 
+/// Starts a shovel to `site` with a client certificate, and returns its broker and its status when it runs or has failed.
+fn start_shovel(
+    site: &Broker,
+    authorities: &str,
+    client: &Identity,
+    parameters: &str,
+) -> Result<((DataDirectory, Broker), Value)> {
+    let files = Volume::new(&[
+        ("ca.crt", authorities),
+        ("tls.crt", &client.certificate),
+        ("tls.key", &client.key),
+    ])?;
+    let [ca, certificate, key] =
+        ["ca.crt", "tls.crt", "tls.key"].map(|name| files.path(name).display().to_string());
+    let port = site
+        .tls_address
+        .context("the broker has no TLS port")?
+        .port();
+    let uri = format!(
+        "amqps://localhost:{port}?cacertfile={ca}&certfile={certificate}&keyfile={key}{parameters}"
+    );
+    let shovel =
+        json!({"src-uri": "amqp://", "src-queue": "out", "dest-uri": uri, "dest-queue": "in"});
+    let (directory, broker) = super::broker()?;
+    broker.put("/api/parameters/shovel/%2F/site", &json!({"value": shovel}))?;
+    let mut status = Value::Null;
+    wait_until(HANG, || {
+        status = broker.api("/api/shovels")?[0].clone();
+        Ok(status["state"] == "running" || status["state"] == "terminated")
+    })?;
+    Ok(((directory, broker), status))
+}
+
 #[test]
 fn shovel_logs_in_with_a_client_certificate() -> Result<()> {
     let pki = Pki::new()?;
@@ -286,37 +319,40 @@ fn shovel_logs_in_with_a_client_certificate() -> Result<()> {
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, "alice");
     })?;
-    let files = Volume::new(&[("tls.crt", &alice.certificate), ("tls.key", &alice.key)])?;
     let directory = DataDirectory::new()?;
     let tls = pki.config("client_certificates = \"required\"\nlogin_from = \"common_name\"");
     let site =
         Broker::start_with_config(&directory, &format!("{}\n{tls}", definitions(&directory)?))?;
-    let (_directory, broker) = super::broker()?;
-    let [ca, certificate, key] = [
-        pki.volume.path("ca.crt"),
-        files.path("tls.crt"),
-        files.path("tls.key"),
-    ]
-    .map(|path| path.display().to_string());
-    let uri = format!(
-        "amqps://localhost:{}?cacertfile={ca}&certfile={certificate}&keyfile={key}&auth_mechanism=external&verify=verify_peer\
-         &server_name_indication=disable&versions=tlsv1.1,tlsv1.2&frame_max=8192",
-        site.tls_address
-            .context("the broker has no TLS port")?
-            .port()
-    );
-    let shovel =
-        json!({"src-uri": "amqp://", "src-queue": "out", "dest-uri": uri, "dest-queue": "in"});
-    broker.put("/api/parameters/shovel/%2F/site", &json!({"value": shovel}))?;
-    let mut status = json!(null);
-    wait_until(HANG, || {
-        status = broker.api("/api/shovels")?;
-        Ok(status[0]["state"] == "running")
-    })
-    .with_context(|| status.to_string())?;
+    let parameters = "&auth_mechanism=external&verify=verify_peer&server_name_indication=disable&versions=tlsv1.1,tlsv1.2&frame_max=8192";
+    let (_broker, status) = start_shovel(&site, &pki.authority.pem(), &alice, parameters)?;
+    ensure!(status["state"] == "running", "{status}");
     let connections = site.api("/api/connections?columns=user,ssl_protocol,frame_max")?;
     let expected = json!([{"user": "alice", "ssl_protocol": "tlsv1.2", "frame_max": 8192}]);
     ensure!(connections == expected, "{connections}");
+    Ok(())
+}
+
+#[test]
+fn shovel_completes_its_chain_from_the_ca_file() -> Result<()> {
+    let pki = Pki::new()?;
+    let (_directory, site) = pki.broker("client_certificates = \"required\"")?;
+    let intermediate = Authority::new()?;
+    let bundle = pki.authority.pem() + &pki.authority.certify(&intermediate)?;
+    let (_broker, status) = start_shovel(&site, &bundle, &intermediate.sign(|_| ())?, "")?;
+    ensure!(status["state"] == "running", "{status}");
+    Ok(())
+}
+
+#[test]
+fn shovel_names_the_alert_for_its_certificate() -> Result<()> {
+    let pki = Pki::new()?;
+    let (_directory, site) = pki.broker("client_certificates = \"required\"")?;
+    let foreign = Authority::new()?.sign(|_| ())?;
+    let (_broker, status) = start_shovel(&site, &pki.authority.pem(), &foreign, "")?;
+    ensure!(
+        status["reason"].to_string().contains("UnknownCA"),
+        "{status}"
+    );
     Ok(())
 }
 

@@ -93,18 +93,32 @@ pub(crate) enum ClientError {
     #[error("{text}")]
     Closed { code: ReplyCode, text: String },
     /// A published message was not accepted.
-    #[error("a queue has refused the message, because it is full or has seen the message before")]
+    #[error(
+        "a queue has refused the message, because it is full or unavailable, or has seen the message before"
+    )]
     Refused,
     /// The broker closes the connection without a reason if it refuses the user, and when it stops.
     #[error(
         "the connection has ended without a reason; check the network and the broker, and for a login the user and its password"
     )]
     Lost,
+    /// With TLS 1.3, a broker refuses the client's certificate only after the handshake.
+    #[error(
+        "the TLS connection has failed: {0}; check that the broker trusts the client certificate, and that it has not expired"
+    )]
+    Tls(String),
     #[error("the broker's response is invalid")]
     Malformed,
 }
 
 impl ClientError {
+    fn of_read(error: std::io::Error) -> Self {
+        match error.downcast::<rustls::Error>() {
+            Ok(error) => Self::Tls(error.to_string()),
+            Err(_) => Self::Lost,
+        }
+    }
+
     /// Returns whether the broker refuses the size, the properties or the headers of a message.
     pub(crate) fn is_about_content(&self) -> bool {
         use ReplyCode::{ContentTooLarge, FrameError, PreconditionFailed, SyntaxError};
@@ -590,7 +604,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
             let Some((frame, length)) = found.map_err(|_| ClientError::Malformed)? else {
                 self.received.reserve(self.read_bytes);
                 let read = self.stream.read_buf(&mut self.received).await;
-                if read.unwrap_or_default() == 0 {
+                if read.map_err(ClientError::of_read)? == 0 {
                     return Err(ClientError::Lost);
                 }
                 continue;

@@ -147,7 +147,7 @@ impl From<ClientError> for ApiError {
             ClientError::Closed { code, text } => Exception::channel(code, text).into(),
             ClientError::Refused => Self::bad_request(error.to_string()),
             ClientError::Lost => Self::not_authenticated(),
-            ClientError::Malformed => Self::new(
+            ClientError::Malformed | ClientError::Tls(_) => Self::new(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "internal_error",
                 "the broker's own response is invalid",

@@ -3,14 +3,16 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::crypto::aws_lc_rs;
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, SupportedProtocolVersion};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use warren_node::network::tls::certified_key;
 use warren_platform::blocking;
 use warren_platform::https_client::{AUTHORITY_READS, Authorities, trusted_roots};
 
@@ -107,14 +109,30 @@ impl Tls {
         let mut config = match &self.certificate {
             None => builder.with_no_client_auth(),
             Some(certificate) => {
-                let key = self.key.as_ref().unwrap_or(certificate);
-                builder
-                    .with_client_auth_cert(read_chain(certificate)?, read_key(key)?)
-                    .map_err(|error| format!("certfile and keyfile are not a pair: {error}"))?
+                let key = self.client_key(certificate, builder.crypto_provider())?;
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key)))
             }
         };
         config.enable_sni = self.sends_name;
         Ok(config)
+    }
+
+    fn client_key(
+        &self,
+        certificate: &Path,
+        provider: &CryptoProvider,
+    ) -> Result<CertifiedKey, String> {
+        let chain = read_chain(certificate)?;
+        let key = read_key(self.key.as_deref().unwrap_or(certificate))?;
+        let authorities = match &self.authorities {
+            Authorities::File(path) => read_chain(path)?,
+            Authorities::Text(text) => CertificateDer::pem_slice_iter(text.as_bytes())
+                .flatten()
+                .collect(),
+            Authorities::System => Vec::new(),
+        };
+        certified_key(&chain, key, &authorities, provider)
+            .map_err(|error| format!("certfile and keyfile are not a pair: {error}"))
     }
 }
 

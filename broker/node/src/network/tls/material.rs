@@ -290,9 +290,13 @@ impl ParsedMaterial {
             Some(verifier) => builder.with_client_cert_verifier(verifier.clone()),
             None => builder.with_no_client_auth(),
         };
-        let key = self
-            .certified_key(&provider)
-            .map_err(|error| unusable(&config.certificate, &config.key, error))?;
+        let key = certified_key(
+            &self.chain,
+            self.key.clone_key(),
+            &self.authorities,
+            &provider,
+        )
+        .map_err(|error| unusable(&config.certificate, &config.key, error))?;
         let mut server = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
         // The default storage would resume sessions without their client certificate, like a ticket.
         server.session_storage = Arc::new(NoServerSessionStorage {});
@@ -305,19 +309,6 @@ impl ParsedMaterial {
                 aws_lc_rs::Ticketer::new().map_err(|error| TlsError::Other(error.to_string()))?;
         }
         Ok(server)
-    }
-
-    /// Returns the server's chain and key. Fails if the key does not belong to the first certificate.
-    fn certified_key(&self, provider: &CryptoProvider) -> Result<CertifiedKey, rustls::Error> {
-        let upgraded = self
-            .chain
-            .iter()
-            .map(version_1::upgrade)
-            .map(CertificateDer::into_owned)
-            .collect();
-        let checked = CertifiedKey::from_der(upgraded, self.key.clone_key(), provider)?;
-        let chain = validity::complete_chain(&self.chain, &self.authorities);
-        Ok(CertifiedKey::new(chain, checked.key))
     }
 
     /// Creates the verifier of client certificates.
@@ -352,6 +343,27 @@ impl ParsedMaterial {
         })?;
         Ok(Arc::new(verifier))
     }
+}
+
+/// Returns the chain and the key that this node shows to its peers. As in RabbitMQ, a certificate without a chain gets its
+/// intermediate CAs from `authorities`, and may have X.509 version 1.
+///
+/// # Errors
+/// The key is unusable, or does not belong to the first certificate.
+pub fn certified_key(
+    chain: &[CertificateDer<'static>],
+    key: PrivateKeyDer<'static>,
+    authorities: &[CertificateDer<'static>],
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, rustls::Error> {
+    let upgraded = chain
+        .iter()
+        .map(version_1::upgrade)
+        .map(CertificateDer::into_owned)
+        .collect();
+    let checked = CertifiedKey::from_der(upgraded, key, provider)?;
+    let chain = validity::complete_chain(chain, authorities);
+    Ok(CertifiedKey::new(chain, checked.key))
 }
 
 fn read_optional_file(

@@ -16,6 +16,6 @@ mod validity;
 mod version_1;
 
 pub(crate) use certificate_names::CertificateNames;
-pub use material::check_files;
+pub use material::{certified_key, check_files};
 pub(crate) use reload::{ReloadableTls, TlsReloader};
 pub(crate) use stream::LimitedTls;

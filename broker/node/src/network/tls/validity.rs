@@ -113,7 +113,7 @@ pub(super) fn check_authorities(
     }
 }
 
-/// Returns the certificates to send to clients. As in RabbitMQ, a server certificate without a chain gets its intermediate
+/// Returns the certificates to send to peers. As in RabbitMQ, a certificate without a chain gets its intermediate
 /// CAs from `authorities`.
 pub(super) fn complete_chain(
     chain: &[CertificateDer<'static>],
