@@ -263,3 +263,26 @@ fn move_fails_for_refused_messages_after_it_has_moved_the_others() -> Result<()>
     );
     wait_for_messages(&destination, 20)
 }
+
+#[test]
+fn repeated_move_replaces_the_failed_shovel_of_an_interrupted_one() -> Result<()> {
+    let [(_from, source), (_to, destination)] = with_delivery_limit(20)?;
+    let limit = "/api/vhost-limits/%2F/max-connections";
+    destination.put(limit, &json!({"value": 0}))?;
+    let to = format!("--to=amqp://{}", destination.address);
+    let url = format!("--url=http://{}", source.management);
+    let mut command = Broker::command(&["move", "from", "to", &to, &url])?;
+    destination.freeze()?;
+    let mut interrupted = command.spawn()?;
+    wait_until(HANG, || Ok(source.api("/api/shovels")? != json!([])))?;
+    interrupted.kill()?;
+    interrupted.wait()?;
+    destination.resume()?;
+    wait_until(HANG, || {
+        Ok(source.api("/api/shovels")?[0]["state"] == "terminated")
+    })?;
+    destination.put(limit, &json!({"value": -1}))?;
+    let output = command.output()?;
+    ensure!(output.status.success(), "{output:?}");
+    wait_for_messages(&destination, 20)
+}

@@ -273,12 +273,19 @@ impl Move {
             body: json!({ "value": value }).to_string().into(),
             ..Call::get(PURPOSE, &parameter, TAGS)
         };
-        self.client.call(&put)?;
-        let outcome = self.wait_for_shovel(queue)?;
         let delete = Call {
             method: Method::DELETE,
             ..Call::get(PURPOSE, &parameter, TAGS)
         };
+        // The same definition would not restart the failed shovel of an interrupted command.
+        if self
+            .find_shovel(queue)?
+            .is_some_and(|it| it["state"] == "terminated")
+        {
+            self.client.send(&delete)?;
+        }
+        self.client.call(&put)?;
+        let outcome = self.wait_for_shovel(queue)?;
         self.client.send(&delete)?;
         let hint = "solve the problem and repeat the command; no message is lost";
         match outcome {
@@ -304,15 +311,22 @@ impl Move {
         ))
     }
 
-    /// Waits until the shovel of a queue has ended or the queue is empty. Returns the reason if the shovel has failed.
-    fn wait_for_shovel(&self, queue: &str) -> Result<Option<String>, CommandError> {
+    /// Returns the status of the shovel that moves a queue.
+    fn find_shovel(&self, queue: &str) -> Result<Option<Value>, CommandError> {
         let vhost = encode(&self.queue.vhost);
         let path = format!("/api/shovels/{vhost}?columns=name,state,reason");
+        let answer = response_json(&self.client.call(&Call::get(PURPOSE, &path, TAGS))?);
+        let mut shovels = answer.as_array().into_iter().flatten();
+        Ok(shovels
+            .find(|it| it["name"] == format!("move {queue}"))
+            .cloned())
+    }
+
+    /// Waits until the shovel of a queue has ended or the queue is empty. Returns the reason if the shovel has failed.
+    fn wait_for_shovel(&self, queue: &str) -> Result<Option<String>, CommandError> {
         let mut was_blocked = false;
         loop {
-            let answer = response_json(&self.client.call(&Call::get(PURPOSE, &path, TAGS))?);
-            let mut shovels = answer.as_array().into_iter().flatten();
-            let Some(shovel) = shovels.find(|it| it["name"] == format!("move {queue}")) else {
+            let Some(shovel) = self.find_shovel(queue)? else {
                 return Ok(None);
             };
             match shovel["state"].as_str().unwrap_or_default() {
