@@ -3,11 +3,13 @@
 mod browser;
 mod identity_provider;
 pub mod rabbitmq;
+mod rabbitmq_cluster;
 mod s3;
 pub mod seaweedfs;
 mod switch;
 
 pub use browser::{Browser, Screen};
 pub use identity_provider::{AUDIENCE, IdentityProvider, Key};
+pub use rabbitmq_cluster::RabbitmqCluster;
 pub use s3::{S3Fault, S3Proxy};
 pub use switch::Switch;

@@ -165,7 +165,8 @@ impl Chroot {
     }
 
     /// Writes the configuration of a server of a cluster into its directory, and returns the command that runs
-    /// it. All durable queues of the cluster are quorum queues, because no others are replicated.
+    /// it. All durable queues of the cluster are quorum queues, because no others are replicated. RabbitMQ 3.10 lacks that setting.
+    /// The server has the plugins in the file `enabled_plugins` of the directory.
     ///
     /// # Errors
     /// The file cannot be written.
@@ -177,9 +178,12 @@ impl Chroot {
     ) -> Result<Command> {
         let (amqp, distribution) = ports.servers[server];
         let mut config = format!(
-            "listeners.tcp.default = 127.0.0.1:{amqp}\ndefault_queue_type = quorum\n\
+            "listeners.tcp.default = 127.0.0.1:{amqp}\n\
              cluster_formation.peer_discovery_backend = classic_config\n"
         );
+        if !self.version.contains("rabbitmq-server 3.") {
+            config += "default_queue_type = quorum\n";
+        }
         for number in 0..ports.servers.len() {
             config += &format!(
                 "cluster_formation.classic_config.nodes.{} = rabbit-{number}@localhost\n",
@@ -192,6 +196,7 @@ impl Chroot {
             format!("ERL_EPMD_PORT={}", ports.port_mapper),
             format!("RABBITMQ_NODE_PORT={amqp}"),
             format!("RABBITMQ_DIST_PORT={distribution}"),
+            "RABBITMQ_ENABLED_PLUGINS_FILE=/mnt/data/enabled_plugins".to_owned(),
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS=+sbwt none -setcookie warren".to_owned(),
         ];
         Ok(self.server(data, &variables))
@@ -216,7 +221,7 @@ pub struct Server {
 }
 
 /// Creates a directory that RabbitMQ's user can write.
-fn data_directory() -> Result<TempDir> {
+pub(super) fn data_directory() -> Result<TempDir> {
     let directory = tempfile::tempdir().context("make a directory for RabbitMQ's data")?;
     std::fs::set_permissions(directory.path(), PermissionsExt::from_mode(0o777))
         .context("open the data directory")?;
@@ -337,10 +342,7 @@ impl Server {
 
     fn wait_until_it_answers(&mut self) -> Result<()> {
         let started = Instant::now();
-        // A migration refuses `guest` with a limit.
-        while Connection::with_channel(self.address)
-            .is_err_and(|error| !format!("{error:#}").contains("connection limit"))
-        {
+        while !answers(self.address) {
             if started.elapsed() > HANG || self.process.try_wait()?.is_some() {
                 bail!(
                     "RabbitMQ does not answer; its output:\n{}",
@@ -358,6 +360,15 @@ impl Drop for Server {
         // Both calls fail only if the process has ended already.
         self.process.kill().ok();
         self.process.wait().ok();
+    }
+}
+
+/// Returns whether the server at this address has started.
+pub(super) fn answers(address: SocketAddr) -> bool {
+    match Connection::with_channel(address) {
+        Ok(_) => true,
+        // A migration refuses `guest` with a limit.
+        Err(error) => format!("{error:#}").contains("connection limit"),
     }
 }
 
