@@ -4194,9 +4194,9 @@ spec:
                       description: Progress of a queue.
                       properties:
                         messages:
-                          default: 0
-                          description: Number of messages that have not moved.
+                          description: Number of messages that have not moved. Absent if the queue does not answer.
                           format: int64
+                          nullable: true
                           type: integer
                         name:
                           description: Name of the queue.

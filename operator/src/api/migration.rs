@@ -167,9 +167,9 @@ pub struct MigratedQueue {
     /// reason. SetAside: the queue has messages that the other broker refuses. The broker tries both again.
     pub state: MigrationState,
 
-    /// Number of messages that have not moved.
-    #[serde(default)]
-    pub messages: i64,
+    /// Number of messages that have not moved. Absent if the queue does not answer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub messages: Option<i64>,
 
     /// Reason why the messages do not move.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -331,3 +331,21 @@ fn plan_names_users_that_cannot_connect() -> Result<()> {
     );
     Ok(())
 }
+
+#[test]
+fn finish_that_is_repeated_until_it_succeeds_lets_the_switch_complete() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    fill_queue(source.address, "jobs", CLASSIC, (10, 10))?;
+    Addresses::of(&source).prepare(&new)?;
+    new.put(
+        steps::MIGRATION,
+        &json!({"step": "switch", "max_pause_seconds": 0}),
+    )?;
+    wait_until(HANG, || {
+        Ok(new
+            .put(steps::MIGRATION, &json!({"step": "finish"}))
+            .is_ok())
+    })?;
+    check_numbers(&take_numbers(new.address, "jobs")?, 10).map(drop)
+}

@@ -25,12 +25,21 @@ fn add_team(broker: &Broker, team: &str) -> Result<()> {
     let vhost = json!({"tags": ["predeclared"]});
     broker.put(&format!("/api/vhosts/{team}"), &vhost)?;
     let user = json!({"password": "secret", "tags": ""});
-    broker.put(&format!("/api/users/{team}"), &user)?;
-    permit(broker, team, team)?;
+    broker.put(&format!("/api/users/{}", account(team)), &user)?;
+    permit(broker, team, &account(team))?;
     broker.put(
         &format!("/api/queues/{team}/jobs"),
         &json!({"durable": true}),
     )
+}
+
+/// Returns the user of a team's ServiceAccount.
+fn account(team: &str) -> String {
+    format!("system:serviceaccount:{team}:app")
+}
+
+fn connect(broker: &Broker, team: &str) -> Result<Connection> {
+    Connection::open_as(broker.address, &account(team), "secret", team)
 }
 
 fn permit(broker: &Broker, team: &str, user: &str) -> Result<()> {
@@ -76,7 +85,7 @@ fn role(broker: &Broker) -> Result<Value> {
 }
 
 fn publish_jobs(broker: &Broker, count: u64, size: usize) -> Result<()> {
-    let mut client = Connection::open_as(broker.address, "shop", "secret", "shop")?;
+    let mut client = connect(broker, "shop")?;
     client.confirm_select()?;
     client.publish_all((0..count).map(|_| (to_queue("jobs"), true, vec![0; size])))?;
     client.wait_for_confirms(count)?;
@@ -113,7 +122,7 @@ fn both_brokers_report_their_role_until_the_finish_deletes_the_team_at_the_sourc
         vhosts == json!([{"name": "/"}, {"name": "billing"}]),
         "{vhosts}"
     );
-    Connection::open_as(old.address, "billing", "secret", "billing").map(drop)
+    connect(&old, "billing").map(drop)
 }
 
 #[test]
@@ -130,7 +139,7 @@ fn team_moves_back_and_then_again_from_the_same_source() -> Result<()> {
             wait_for(to, |status| status["complete"] == true)?;
         }
         ensure!(jobs(to)? == 3);
-        Connection::open_as(to.address, "shop", "secret", "shop")?.close()?;
+        connect(to, "shop")?.close()?;
     }
     let request =
         json!({"step": "prepare", "source": source(&old, &["shop"]), "managed_by": "operator"});
@@ -164,12 +173,12 @@ fn plan_names_senders_paused_queues_and_virtual_hosts_of_the_wrong_kind() -> Res
     let (_directory, new) = broker()?;
     add_team(&old, "shop")?;
     add_team(&old, "billing")?;
-    permit(&old, "shop", "billing")?;
+    permit(&old, "shop", &account("billing"))?;
     old.put("/api/queues/shop/jobs/pause", &json!({}))?;
     let without_operator = Addresses::of(&old).as_source();
     for (source, expected) in [
-        (source(&old, &["shop"]), "the user 'billing' has"),
-        (source(&old, &["billing"]), "the user 'billing' has"),
+        (source(&old, &["shop"]), "billing:app' has permissions"),
+        (source(&old, &["billing"]), "billing:app' has permissions"),
         (source(&old, &["shop"]), "'jobs in shop' are paused"),
         (source(&old, &["/"]), "belongs to no team"),
         (without_operator, "'shop' belongs to a team"),
@@ -216,6 +225,7 @@ fn undo_refuses_to_cut_a_subscription_that_has_begun_since_the_switch() -> Resul
     step(&new, "switch")?;
     subscribe(&new)?;
     permit_subscription(&new)?;
+    wait_for(&new, |status| status["undo_blocker"].is_string())?;
     let reason = refusal(&new, &json!({"step": "undo"}))?;
     ensure!(
         reason.contains("'billing' subscribes to 'shop'"),
@@ -244,17 +254,40 @@ fn source_whose_lockout_an_administrator_has_ended_is_not_locked_again() -> Resu
         .context("no mover")?;
     for path in [
         &format!("users/{mover}"),
-        "user-limits/shop/max-connections",
+        &format!("user-limits/{}/max-connections", account("shop")),
     ] {
         Addresses::of(&old).call("DELETE", path, Value::Null)?;
     }
     let new = start(&directory)?;
     wait_for(&new, |status| {
         status["problem"].to_string().contains("no longer admits")
+            && status["lockout_ended"] == true
     })?;
     publish_jobs(&old, 1, 10)?;
-    step(&new, "undo")?;
-    ensure!(jobs(&old)? == 4);
+    let mut client = connect(&old, "shop")?;
+    let policy = json!({"pattern": "^jobs$", "definition": {"max-length": 99}});
+    old.put("/api/policies/shop/newer", &policy)?;
+    // The address changes with each leader of the source.
+    let mut source = source(&old, &["shop"]);
+    source["management_uri"] = format!("http://{}/", old.management).into();
+    new.put(MIGRATION, &json!({"step": "undo", "source": source}))?;
+    wait_for(&new, |status| status["phase"] == "undone")?;
+    ensure!(client.declare_queue("jobs", true, true)?.0 == 4);
+    Addresses::of(&old).get("policies/shop/newer").map(drop)
+}
+
+#[test]
+fn user_that_is_no_service_account_of_the_team_is_not_copied() -> Result<()> {
+    let (_old_directory, old) = broker()?;
+    let (_directory, new) = broker()?;
+    add_team(&old, "shop")?;
+    let user = json!({"password": "secret", "tags": "administrator"});
+    old.put("/api/users/support", &user)?;
+    permit(&old, "shop", "support")?;
+    prepare(&old, &new, &["shop"])?;
+    ensure!(Addresses::of(&new).get("users/support").is_err());
+    let warnings = new.api(MIGRATION)?["warnings"].to_string();
+    ensure!(warnings.contains("'support' is not copied"), "{warnings}");
     Ok(())
 }
 
@@ -264,14 +297,32 @@ fn plan_refuses_a_destination_that_still_locks_out_a_user_of_the_team() -> Resul
     let (_directory, new) = broker()?;
     add_team(&old, "shop")?;
     new.put(
-        "/api/users/shop",
+        &format!("/api/users/{}", account("shop")),
         &json!({"password": "secret", "tags": ""}),
     )?;
     new.put(
-        "/api/user-limits/shop/max-connections",
+        &format!("/api/user-limits/{}/max-connections", account("shop")),
         &json!({"value": 0}),
     )?;
     let found = blockers(&new, &source(&old, &["shop"]))?;
-    ensure!(found.contains("'shop' with max-connections 0"), "{found}");
+    ensure!(
+        found.contains("shop:app' with max-connections 0"),
+        "{found}"
+    );
     Ok(())
+}
+
+#[test]
+fn team_that_has_outgrown_its_earlier_limits_returns_completely() -> Result<()> {
+    let (_old_directory, old) = broker()?;
+    let (_directory, new) = broker()?;
+    add_team(&old, "shop")?;
+    let limit = "/api/vhost-limits/shop/max-queues";
+    old.put(limit, &json!({"value": 1}))?;
+    prepare(&old, &new, &["shop"])?;
+    step(&new, "switch")?;
+    new.put(limit, &json!({"value": 2}))?;
+    new.put("/api/queues/shop/more", &json!({"durable": true}))?;
+    step(&new, "undo")?;
+    Addresses::of(&old).get("queues/shop/more").map(drop)
 }

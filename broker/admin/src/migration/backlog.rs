@@ -88,6 +88,7 @@ impl Entry {
             .unwrap_or(&queue.name)
             .to_owned();
         let next = state.switch.stream(&queue.vhost, &queue.name).at_source;
+        let failure = queue.failed_state().map(|state| format!("the queue has the state '{state}' at the source; start its nodes, or delete it to give up its messages"));
         Self {
             kind: queue.kind,
             delivery_limit: None,
@@ -117,7 +118,7 @@ impl Entry {
             },
             consumers: 0,
             had_messages: false,
-            failure: None,
+            failure,
         }
     }
 
@@ -220,11 +221,12 @@ impl Entry {
             None if self.listed > 0 => (QueueState::Waiting, self.listed),
             None => (QueueState::Moved, 0),
         };
+        let is_counted = state != QueueState::Failed || self.had_messages || messages > 0;
         QueueStatus {
             vhost: job.vhost.clone(),
             name: job.queue.clone(),
             state,
-            messages,
+            messages: is_counted.then_some(messages),
             reason: match state {
                 QueueState::Waiting => Some(WAITING.to_owned()),
                 _ => self.failure.clone(),
@@ -374,7 +376,7 @@ impl Run<'_> {
     pub(super) fn give_up_order(&mut self) {
         let is_late = |queue: &&QueueStatus| {
             queue.state == QueueState::Failed
-                || queue.state == QueueState::Moving && queue.messages > 0
+                || queue.state == QueueState::Moving && queue.messages > Some(0)
         };
         let late: Vec<_> = self
             .report
@@ -403,7 +405,7 @@ async fn count_part(brokers: &Brokers<'_>, entries: &mut [Entry]) -> Result<()> 
     let mut link = brokers.link(job.from, &job.vhost);
     // Without a majority of nodes, each quorum queue would take the whole timeout.
     let mut silent_kinds: BTreeMap<String, String> = BTreeMap::new();
-    for entry in entries {
+    for entry in entries.iter_mut().filter(|it| it.failure.is_none()) {
         if let Some(silent) = silent_kinds.get(&entry.kind) {
             entry.failure = Some(format!(
                 "the queue was not counted, because the queue '{silent}' does not answer"

@@ -15,16 +15,19 @@ use super::snapshot::Snapshot;
 use crate::definitions::{self, Definitions};
 
 impl Run<'_> {
-    /// Copies the virtual hosts with their limits, policies, exchanges, queues and bindings. Deletes the objects that the source lacks.
+    /// Copies the virtual hosts with their limits, policies, exchanges, queues and bindings. Deletes the objects that the source lacks,
+    /// if the snapshot is complete.
     pub(super) async fn copy_objects(&self, snapshot: &Snapshot) -> Result<()> {
         let mut definitions = snapshot.definitions(&self.source).await?;
         definitions
             .list
             .retain(|it| user_of(&it.request.action).is_none());
         definitions.check_restrictions()?;
-        for vhost in &self.state.vhosts {
-            let surplus = Difference::of(&self.topology(), &snapshot.topology, vhost);
-            self.delete_objects(vhost, surplus).await?;
+        if snapshot.outage.is_none() {
+            for vhost in &self.state.vhosts {
+                let surplus = Difference::of(&self.topology(), &snapshot.topology, vhost);
+                self.delete_objects(vhost, surplus).await?;
+            }
         }
         self.import(definitions).await?;
         for vhost in &self.state.vhosts {
@@ -122,6 +125,9 @@ impl Run<'_> {
 
     /// Returns whether the migration may create and change the user with this name.
     pub(super) fn copies_user(&self, name: &str) -> bool {
+        if self.is_user_of_source_platform(name) {
+            return false;
+        }
         let is_own = self.topology().user(name).is_some()
             || self.handles.importer.authentication.is_reserved(name);
         // Everybody knows the password of `guest`.

@@ -11,7 +11,7 @@ use super::run::{CHECKS, Run};
 use super::settings::Settings;
 use super::snapshot::Snapshot;
 use super::state::{Phase, State};
-use super::status::{QueueState, Report, names};
+use super::status::{Report, names};
 
 /// Time for the counts of RabbitMQ to reach 0 after the last message has moved.
 const COUNT_TIME: Duration = Duration::from_secs(12);
@@ -81,7 +81,7 @@ impl Run<'_> {
         );
         ensure!(
             !(is_reachable && admits_clients),
-            "the source runs and admits clients, so both brokers would serve them; stop the source first, or complete a switch or an undo"
+            "the source runs and may admit clients, so both brokers would serve them; stop the source first, or complete a switch or an undo"
         );
         if !is_reachable || self.remove_mover_user().await.is_err() {
             warning += &format!(
@@ -94,6 +94,8 @@ impl Run<'_> {
     }
 
     async fn check_source_is_empty(&mut self) -> Result<()> {
+        self.memory.retry_at_once();
+        self.memory.forget_checks();
         let until = Instant::now() + COUNT_TIME;
         for pass in 1.. {
             self.pass().await;
@@ -135,8 +137,11 @@ impl Run<'_> {
             .report
             .queues
             .iter()
-            .filter(|it| it.state != QueueState::Moved)
-            .map(|it| format!("{}: {}", it.label(), it.messages))
+            .filter(|it| it.messages != Some(0))
+            .map(|it| match it.messages {
+                Some(messages) => format!("{}: {messages}", it.label()),
+                None => format!("{}: not counted", it.label()),
+            })
             .collect();
         let mut parts = Vec::new();
         if !queues.is_empty() {

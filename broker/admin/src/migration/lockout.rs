@@ -134,16 +134,23 @@ impl Run<'_> {
     ///
     /// # Errors
     /// An administrator has deleted the user to give the teams back to the source, or the source was restored.
-    pub(super) async fn readmit_movers(&self) -> Result<()> {
+    pub(super) async fn readmit_movers(&mut self) -> Result<()> {
         if self.state.settings.message_queue.is_none() {
             return self.admit_movers().await;
         }
+        self.report.lockout_ended = self.has_source_taken_teams_back().await?;
         ensure!(
-            self.vhosts_without_movers().await?.is_empty(),
+            !self.report.lockout_ended,
             "the source no longer admits the user '{}', so it may serve the teams again; undo the migration to return the messages that have moved",
             self.state.mover()
         );
         Ok(())
+    }
+
+    /// Returns whether the source of teams has lost the movers' user since the switch.
+    pub(super) async fn has_source_taken_teams_back(&self) -> Result<bool> {
+        Ok(self.state.settings.message_queue.is_some()
+            && !self.vhosts_without_movers().await?.is_empty())
     }
 
     async fn vhosts_without_movers(&self) -> Result<BTreeSet<String>> {

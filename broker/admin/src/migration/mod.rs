@@ -10,6 +10,7 @@
 //! | [`snapshot`], [`difference`], [`copy`], [`copy_back`] | the definitions |
 //! | [`lockout`] | the clients of the source |
 //! | [`backlog`], [`movers`] | the messages |
+//! | [`outage`] | the nodes of the source that are down |
 //! | [`teams`] | the virtual hosts that the operator manages |
 //! | [`run`], [`source`] | the access to this broker, and to the management API of the source |
 //! | [`settings`], [`state`], [`status`] | the input, the stored progress, and the output |
@@ -21,6 +22,7 @@ mod difference;
 mod finish;
 mod lockout;
 mod movers;
+mod outage;
 mod plan;
 mod prepare;
 mod run;
@@ -36,7 +38,7 @@ mod undo;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use arc_swap::ArcSwap;
 use serde::Deserialize;
 use tokio::sync::Notify;
@@ -59,7 +61,7 @@ use crate::limits::SHOVEL_FAILURE_TIME;
 use plan::Plan;
 use run::{Memory, Run};
 use snapshot::Snapshot;
-use source::{Source, path};
+use source::Source;
 use state::{Phase, State, Step};
 use status::{QueueState, Report, Status};
 
@@ -177,17 +179,13 @@ impl Migration {
         let before = self.state();
         let state = request.apply_to(before.clone())?;
         info!(user, step = ?request.step, force = request.force, "a step of the migration is requested");
-        memory.forget_passes();
+        let phase = state.phase;
         let mut run = self.begin_run(state, &mut memory);
         if !run.state.phase.is_source_unchanged()
-            && before.is_some_and(|it| it.settings != run.state.settings)
+            && let Some(before) = before
+            && before.settings != run.state.settings
         {
-            // The lockout must not reach another broker.
-            let mover = run.source.get(&path("users", &[&run.state.mover()])).await;
-            mover.context(
-                "the new address or login does not lead to the source of this migration",
-            )?;
-            run.state.amqp_uri = run.find_amqp_uri(&run.source.overview().await?)?;
+            run.change_source(&before.settings).await?;
         }
         let result = match request.step {
             Step::Prepare => run.prepare().await,
@@ -196,6 +194,13 @@ impl Migration {
             Step::Finish if request.force => run.finish_by_force().await,
             Step::Finish => run.finish().await,
         };
+        if result.is_ok() {
+            run.memory.retry_at_once();
+        }
+        // A script that repeats a request must not keep the running step from completing.
+        if run.state.phase != phase {
+            run.memory.forget_checks();
+        }
         *self.report.lock() = run.report;
         self.requested.notify_one();
         result
@@ -271,6 +276,10 @@ impl Migration {
             let exists = |name: &String| topology.vhost(name).is_some();
             state.vhosts.retain(exists);
             state.settings.vhosts.retain(exists);
+            // An empty selection would stand for all virtual hosts.
+            if state.vhosts.is_empty() {
+                return None;
+            }
         }
         Some(state)
     }

@@ -86,6 +86,8 @@ impl Run<'_> {
             queues,
             ..Plan::default()
         };
+        plan.blockers
+            .extend(snapshot.outage.as_ref().map(ToString::to_string));
         if tries_amqp && let Err(error) = self.try_amqp(&plan.amqp_uri, &overview).await {
             plan.blockers.push(format!(
                 "{error:#}; name the AMQP URI at which this broker reaches the source"
@@ -97,6 +99,7 @@ impl Run<'_> {
         self.check_own_users(snapshot, &mut plan);
         plan.check_connections(snapshot, &connections);
         plan.check_locked_users(snapshot);
+        plan.check_failed_queues();
         if !connections.is_empty() && self.source.has_alarm().await? {
             plan.blockers.push("the source has a memory or disk alarm, so messages without confirms may wait in blocked connections, and the switch would lose them; end the alarm, or stop the clients".to_owned());
         }
@@ -336,6 +339,18 @@ impl Plan {
                  Configure their login in this broker, and change their address before the switch",
                 names(external_users)
             ));
+        }
+    }
+
+    fn check_failed_queues(&mut self) {
+        let failed: Vec<_> = self
+            .queues
+            .iter()
+            .filter(|it| it.failed_state().is_some())
+            .map(|it| format!("{} in {}", it.name, it.vhost))
+            .collect();
+        if !failed.is_empty() {
+            self.warnings.push(format!("the queues {} do not answer, so their messages are not counted, and clients would wait for them in a switch; repair or delete them", names(failed)));
         }
     }
 

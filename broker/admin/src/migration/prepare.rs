@@ -58,7 +58,7 @@ impl Run<'_> {
                 vhost: queue.vhost,
                 name: queue.name,
                 state: QueueState::Waiting,
-                messages: queue.messages.unwrap_or_default(),
+                messages: queue.messages,
                 reason: None,
             })
             .collect();

@@ -13,8 +13,9 @@ use warren_core::{ConnectionId, Exception, QueueId};
 
 use super::backlog::Retries;
 use super::movers::Brokers;
+use super::settings::Settings;
 use super::snapshot::Snapshot;
-use super::source::Source;
+use super::source::{Source, path};
 use super::state::{Phase, State};
 use super::status::Report;
 use super::{MIGRATION_USER, MigrationHandles};
@@ -37,12 +38,16 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    /// Lets the next passes try each queue at once, and check everything again.
-    pub(super) fn forget_passes(&mut self) {
-        *self = Self {
-            closing: std::mem::take(&mut self.closing),
-            ..Self::default()
-        };
+    /// Lets the next pass read the definitions again, and try each queue.
+    pub(super) fn retry_at_once(&mut self) {
+        self.snapshot = None;
+        self.retries.clear();
+    }
+
+    /// Lets only the next passes count as proof that no message remains.
+    pub(super) fn forget_checks(&mut self) {
+        self.quiet = Streak::default();
+        self.empty = Streak::default();
     }
 }
 
@@ -84,9 +89,23 @@ impl<'a> Run<'a> {
         };
         if let Err(error) = result {
             self.report.problem = Some(format!("{error:#}"));
-            self.memory.quiet = Streak::default();
-            self.memory.empty = Streak::default();
+            self.memory.forget_checks();
         }
+    }
+
+    /// Checks that new settings lead to the same source as those `before`, and finds its AMQP port again. The lockout must not
+    /// reach another broker.
+    pub(super) async fn change_source(&mut self, before: &Settings) -> Result<()> {
+        if !before.names_same_message_queue(&self.state.settings) {
+            self.source
+                .get(&path("users", &[&self.state.mover()]))
+                .await
+                .context(
+                    "the new address or login does not lead to the source of this migration",
+                )?;
+        }
+        self.state.amqp_uri = self.find_amqp_uri(&self.source.overview().await?)?;
+        Ok(())
     }
 
     pub(super) fn topology(&self) -> Arc<Topology> {

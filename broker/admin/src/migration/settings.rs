@@ -33,6 +33,11 @@ impl Settings {
         self.source_name() == other.source_name() && self.vhosts == other.vhosts
     }
 
+    /// Returns whether both move teams from the same MessageQueue, whatever its leader and its password are.
+    pub(super) fn names_same_message_queue(&self, other: &Self) -> bool {
+        self.message_queue.is_some() && self.message_queue == other.message_queue
+    }
+
     /// The address of a MessageQueue is that of its leader, which changes.
     fn source_name(&self) -> &str {
         self.message_queue.as_ref().unwrap_or(&self.management_uri)

@@ -7,6 +7,7 @@ use serde_json::{Value as Json, json};
 use warren_core::topology::{SET_ASIDE_PREFIX, SOURCE_VHOST, SUBSCRIBERS, Topology};
 use warren_platform::blocking;
 
+use super::outage::Outage;
 use super::source::{DELAYED_PREFIX, Source, parse};
 use super::state::MOVER_PREFIX;
 use crate::amqp_client::PRODUCT;
@@ -52,6 +53,8 @@ pub(crate) struct Snapshot {
     pub(super) separated_subscriptions: BTreeSet<(String, String)>,
     /// The source is a Warren.
     pub(super) is_of_warren: bool,
+    /// The reason why objects may be missing.
+    pub(super) outage: Option<Outage>,
 }
 
 /// A runtime parameter without its value.
@@ -64,9 +67,12 @@ pub(super) struct Parameter {
 impl Snapshot {
     /// Reads the definitions of the `selected` virtual hosts, or of all if there is none.
     pub(super) async fn read(source: &Source, selected: &BTreeSet<String>) -> Result<Self> {
+        // A node can return or fail while the lists are read.
+        let earlier_outage = Outage::find(source, selected).await?;
         let export = source.get(EXPORT).await?;
         let exchanges = source.get(EXCHANGES).await?;
         let queues = source.get(QUEUES).await?;
+        let outage = earlier_outage.or(Outage::find(source, selected).await?);
         let memory = source
             .reserve(parsed_bytes(&export) + parsed_bytes(&exchanges) + parsed_bytes(&queues))?;
         let selected = selected.clone();
@@ -75,7 +81,10 @@ impl Snapshot {
             // RabbitMQ 4 exports no internal exchanges.
             add_missing(&mut export, "exchanges", parse(EXCHANGES, &exchanges)?);
             add_missing(&mut export, "queues", parse(QUEUES, &queues)?);
-            Self::of_export(export, &selected)
+            Ok(Self {
+                outage,
+                ..Self::of_export(export, &selected)?
+            })
         })
         .await?
     }
@@ -138,6 +147,7 @@ impl Snapshot {
             forwarding_exchanges,
             separated_subscriptions,
             is_of_warren,
+            outage: None,
         })
     }
 

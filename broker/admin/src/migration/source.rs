@@ -1,5 +1,6 @@
 //! The management API of the source.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +38,17 @@ const RATE_LIMIT_PAUSE: Duration = Duration::from_secs(1);
 /// The start of the name of the queue in which Warren keeps the messages of a delayed exchange.
 pub(super) const DELAYED_PREFIX: &str = "amq.delayed.";
 
+/// RabbitMQ's states of a queue that does not work.
+const FAILED_STATES: [&str; 7] = [
+    "down",
+    "stopped",
+    "crashed",
+    "recovering",
+    "minority",
+    "noproc",
+    "timeout",
+];
+
 /// The reason that clients receive when a migration closes their connections.
 pub(super) const CLOSE_REASON: &str = "the virtual host moves to another broker";
 
@@ -70,6 +82,17 @@ pub(super) struct SourceQueue {
     pub(super) messages_unacknowledged: Option<u64>,
     pub(super) auto_delete: bool,
     pub(super) exclusive: Option<bool>,
+    /// Such as `running` or `down`. `None`: the source does not report it.
+    pub(super) state: Option<String>,
+}
+
+impl SourceQueue {
+    /// Returns the state if the queue cannot be counted. Over AMQP, RabbitMQ reports 0 messages for such a queue, or does not answer.
+    pub(super) fn failed_state(&self) -> Option<&str> {
+        self.state
+            .as_deref()
+            .filter(|state| FAILED_STATES.contains(state))
+    }
 }
 
 /// A connection to the source.
@@ -97,6 +120,8 @@ pub(super) struct Overview {
     pub(super) product_name: String,
     pub(super) product_version: String,
     pub(super) rabbitmq_version: String,
+    /// The node that has answered.
+    node: String,
     listeners: Vec<Listener>,
 }
 
@@ -108,6 +133,8 @@ impl Overview {
 
 #[derive(Deserialize)]
 struct Listener {
+    #[serde(default)]
+    node: String,
     protocol: String,
     port: u16,
 }
@@ -163,8 +190,17 @@ impl Source {
     /// The count wakes each classic queue, and RabbitMQ 4 stores the dead letters in a queue only when it is idle. A crash would
     /// lose them, so do not repeat this call each second while they cannot move.
     pub(super) async fn queues(&self) -> Result<Vec<SourceQueue>> {
-        let path = "/api/queues?disable_stats=true&enable_queue_totals=true&columns=vhost,name,type,messages,messages_unacknowledged,exclusive,auto_delete";
+        let path = "/api/queues?disable_stats=true&enable_queue_totals=true&columns=vhost,name,type,state,messages,messages_unacknowledged,exclusive,auto_delete";
         let mut queues: Vec<SourceQueue> = self.list(path).await?;
+        // RabbitMQ omits the queues that do not answer the count, for example while their node starts.
+        let path = "/api/queues?disable_stats=true&columns=vhost,name,type,exclusive,auto_delete";
+        let mut silent: Vec<SourceQueue> = self.list(path).await?;
+        let counted: BTreeSet<_> = queues.iter().map(|it| (&it.vhost, &it.name)).collect();
+        silent.retain(|it| !counted.contains(&(&it.vhost, &it.name)));
+        queues.extend(silent.into_iter().map(|queue| SourceQueue {
+            state: Some("down".to_owned()),
+            ..queue
+        }));
         queues.retain(|queue| queue.exclusive != Some(true));
         Ok(queues)
     }
@@ -187,7 +223,9 @@ impl Source {
         let listener = overview
             .listeners
             .iter()
-            .find(|listener| listener.protocol == protocol)
+            .filter(|listener| listener.protocol == protocol)
+            // Other nodes can have other ports.
+            .min_by_key(|listener| listener.node != overview.node)
             .with_context(|| {
                 format!("the source reports no port for {scheme}; name its AMQP URI")
             })?;

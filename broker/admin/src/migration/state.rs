@@ -124,8 +124,10 @@ pub(super) struct SwitchState {
     /// The streams by virtual host and name.
     streams: BTreeMap<String, BTreeMap<String, StreamOffsets>>,
     pub(super) are_streams_copied: bool,
-    /// The virtual hosts and names of the queues that had messages at the source in the last pass.
+    /// The virtual hosts and names of the queues that had messages at the source at their last count, or have had no count.
     pub(super) unmoved: BTreeSet<(String, String)>,
+    /// A pass has set `unmoved` since the source lost its clients.
+    pub(super) is_counted: bool,
     /// Clients could connect to this broker.
     pub(super) has_served: bool,
     /// Descriptions of messages that are known to be lost.
@@ -215,6 +217,14 @@ impl State {
     /// have the movers publish for it.
     pub(super) fn set_aside_prefix(&self) -> String {
         format!("{SET_ASIDE_PREFIX}{:08x}.", self.id)
+    }
+
+    /// Returns whether the source admits all its clients.
+    pub(super) fn does_source_serve(&self) -> bool {
+        match self.phase {
+            Phase::Closing | Phase::Reopening => self.switch.lockout.is_empty(),
+            phase => phase.is_source_unchanged(),
+        }
     }
 
     /// Enters a phase in which no broker serves.

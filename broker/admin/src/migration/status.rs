@@ -17,6 +17,10 @@ pub(super) struct Report {
     pub(super) completed: Option<Step>,
     /// The reason why the step does not advance.
     pub(super) problem: Option<String>,
+    /// See [`Status::lockout_ended`].
+    pub(super) lockout_ended: bool,
+    /// See [`Status::undo_blocker`].
+    pub(super) undo_blocker: Option<String>,
     pub(super) queues: Vec<QueueStatus>,
 }
 
@@ -26,8 +30,8 @@ pub(super) struct QueueStatus {
     pub(super) vhost: String,
     pub(super) name: String,
     pub(super) state: QueueState,
-    /// Messages that have not moved.
-    pub(super) messages: u64,
+    /// Messages that have not moved. `None`: the queue does not answer.
+    pub(super) messages: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) reason: Option<String>,
 }
@@ -52,7 +56,7 @@ impl QueueStatus {
             vhost: vhost.to_owned(),
             name: name.to_owned(),
             state: QueueState::Waiting,
-            messages,
+            messages: Some(messages),
             reason: Some(
                 "this exchange delays the messages; they move when they are due".to_owned(),
             ),
@@ -101,6 +105,12 @@ pub(crate) struct Status {
     source: String,
     message_queue: Option<String>,
     vhosts: BTreeSet<String>,
+    /// Only selected virtual hosts move.
+    partial: bool,
+    /// The source of teams no longer admits the movers, so it may serve again.
+    lockout_ended: bool,
+    /// A connection between virtual hosts that an undo would cut, and for which it is refused.
+    undo_blocker: Option<String>,
     managed_by: Option<String>,
     step: Step,
     phase: Phase,
@@ -119,18 +129,16 @@ impl Status {
         let step = state.phase.step();
         Self {
             serving: match state.phase {
-                Phase::Prepared | Phase::Undone => Serving::Source,
-                Phase::Closing | Phase::Reopening if state.switch.lockout.is_empty() => {
-                    Serving::Source
-                }
-                Phase::Closing | Phase::Moving | Phase::Returning | Phase::Reopening => {
-                    Serving::Neither
-                }
                 Phase::Draining | Phase::Switched | Phase::Finished => Serving::Destination,
+                _ if state.does_source_serve() => Serving::Source,
+                _ => Serving::Neither,
             },
             source: state.settings.management_uri,
             message_queue: state.settings.message_queue,
             vhosts: state.vhosts,
+            partial: !state.settings.vhosts.is_empty(),
+            lockout_ended: report.lockout_ended,
+            undo_blocker: report.undo_blocker,
             managed_by: state.managed_by,
             step,
             phase: state.phase,

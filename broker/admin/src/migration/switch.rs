@@ -9,6 +9,7 @@ use warren_core::topology::Vhost;
 
 use super::backlog::{Backlog, Entry};
 use super::movers::{Side, last_message};
+use super::outage::Outage;
 use super::run::Run;
 use super::snapshot::Snapshot;
 use super::source::{DELAYED_PREFIX, SourceQueue};
@@ -20,22 +21,22 @@ impl Run<'_> {
         match self.state.phase {
             Phase::Prepared | Phase::Undone => {
                 self.prepare().await?;
-                if let Err(error) = self.try_movers().await {
+                if let Err(error) = self.try_switch().await {
                     // The first error is the cause.
                     let _ = self.remove_movers().await;
                     return Err(error);
                 }
-                let with_messages = self.report.queues.iter().filter(|it| it.messages > 0);
+                let with_messages = self.report.queues.iter().filter(|it| it.messages > Some(0));
                 self.state.switch.unmoved = with_messages
                     .map(|it| (it.vhost.clone(), it.name.clone()))
                     .collect();
                 self.state.begin_pause(Phase::Closing);
             }
-            // The source still refuses its clients.
-            Phase::Returning => self.state.begin_pause(Phase::Moving),
-            Phase::Reopening => {
+            Phase::Reopening if self.state.does_source_serve() => {
                 bail!("messages still return to the source; wait until the undo is complete")
             }
+            // The source still refuses its clients.
+            Phase::Returning | Phase::Reopening => self.state.begin_pause(Phase::Moving),
             Phase::Closing
             | Phase::Moving
             | Phase::Draining
@@ -43,6 +44,35 @@ impl Run<'_> {
             | Phase::Finished => {}
         }
         self.store().await
+    }
+
+    /// Checks that the movers can connect, and read each stream. Clients would wait for a stream without a time limit.
+    async fn try_switch(&mut self) -> Result<()> {
+        self.try_movers().await?;
+        let mut streams = self.source.queues().await?;
+        streams.retain(|it| it.kind == "stream" && self.state.vhosts.contains(&it.vhost));
+        let entries = streams
+            .into_iter()
+            .map(|it| Entry::new(it, Side::Source, Side::Here, &self.state))
+            .collect();
+        let backlog = self.count_backlog(entries).await?;
+        // The applications still run, and may have deleted a stream meanwhile.
+        let remaining = self.source.queues().await?;
+        for Entry { job, failure, .. } in backlog.entries {
+            if let Some(reason) = failure
+                && remaining
+                    .iter()
+                    .any(|it| it.vhost == job.vhost && it.name == job.queue)
+            {
+                bail!(
+                    "the movers cannot read the stream '{}' in virtual host '{}': {reason}. It needs a running replica on the node of \
+                     the AMQP URI; see `rabbitmq-streams add_replica`",
+                    job.queue,
+                    job.vhost
+                );
+            }
+        }
+        Ok(())
     }
 
     /// Checks that the movers can connect, before any client loses its broker.
@@ -74,6 +104,9 @@ impl Run<'_> {
         // The users were copied before the lockout changed them.
         let snapshot = self.read_snapshot().await?;
         self.copy_objects(&snapshot).await?;
+        if snapshot.outage.is_some() {
+            self.state.warn("a node of the source failed while its clients were closed, so their last changes of queues and bindings may be missing".to_owned());
+        }
         self.state.switch.are_streams_copied = snapshot
             .topology
             .queues()
@@ -83,6 +116,10 @@ impl Run<'_> {
     }
 
     pub(super) async fn switch_pass(&mut self) -> Result<()> {
+        self.report.undo_blocker = self
+            .check_undo_separates_none()
+            .err()
+            .map(|it| it.to_string());
         let result = self.move_to_this_broker().await;
         let is_quiet = self.memory.quiet.record(matches!(result, Ok(true)));
         // Clients get their broker in time even if the source has failed.
@@ -116,6 +153,10 @@ impl Run<'_> {
         if !clients.closed.is_empty() {
             self.report.problem = Some(clients.complaint());
         }
+        // The other queues move meanwhile, but the switch is not complete.
+        if let Some(outage) = Outage::find(&self.source, &self.state.vhosts).await? {
+            self.report.problem = Some(outage.to_string());
+        }
         let snapshot = self.snapshot().await?;
         // Without movers, the count below would only put dead letters at risk.
         if let Some(vhost) = self.state.vhosts.first() {
@@ -147,10 +188,7 @@ impl Run<'_> {
         self.declare_missing(&mut backlog).await;
         self.move_backlog(&mut backlog, &snapshot).await?;
         self.record_streams(&backlog).await?;
-        let unmoved = backlog.entries.iter().filter(|it| it.is_incomplete());
-        self.state.switch.unmoved = unmoved
-            .map(|it| (it.job.vhost.clone(), it.job.queue.clone()))
-            .collect();
+        self.record_unmoved(&backlog);
         self.state.switch.are_streams_copied |= backlog.are_streams_copied();
         self.report.queues = backlog.statuses();
         self.report.queues.extend(delayed);
@@ -173,6 +211,21 @@ impl Run<'_> {
             }
         }
         entries
+    }
+
+    /// Records the queues whose deletion at the source would lose messages.
+    fn record_unmoved(&mut self, backlog: &Backlog) {
+        let switch = &mut self.state.switch;
+        let before = std::mem::take(&mut switch.unmoved);
+        for entry in backlog.entries.iter().filter(|it| it.is_incomplete()) {
+            let queue = (entry.job.vhost.clone(), entry.job.queue.clone());
+            // A queue that has moved stays empty when its node fails.
+            let was_empty = switch.is_counted && !before.contains(&queue);
+            if entry.had_messages || !was_empty {
+                switch.unmoved.insert(queue);
+            }
+        }
+        switch.is_counted = true;
     }
 
     /// Reports the queues that the source has deleted before their messages could move.

@@ -85,6 +85,15 @@ impl Run<'_> {
         Ok(blockers)
     }
 
+    /// Returns whether teams move, and a user is none of their ServiceAccounts. It then comes from `spec.auth` of the source.
+    /// Nothing would ever revoke its copy, or rotate its password.
+    pub(super) fn is_user_of_source_platform(&self, user: &str) -> bool {
+        let settings = &self.state.settings;
+        let is_of_team =
+            |namespace| user.starts_with(&format!("system:serviceaccount:{namespace}:"));
+        settings.message_queue.is_some() && !settings.vhosts.iter().any(is_of_team)
+    }
+
     /// Checks that an undo separates no virtual hosts of this broker that have begun to exchange messages since the switch.
     pub(super) fn check_undo_separates_none(&self) -> Result<()> {
         let topology = self.topology();
@@ -110,6 +119,22 @@ impl Run<'_> {
             blockers.extend(separated_users(permissions, moving));
         }
         ensure!(blockers.is_empty(), blockers.join(". Also, "));
+        Ok(())
+    }
+
+    /// Removes the limits of the source that could refuse the queues and messages of returning teams. They date from the switch,
+    /// and the operator sets the current ones when the source serves again.
+    pub(super) async fn lift_limits_of_teams(&self) -> Result<()> {
+        if self.state.settings.message_queue.is_none() {
+            return Ok(());
+        }
+        for vhost in &self.state.vhosts {
+            for limit in ["max-queues", "max-stored-bytes"] {
+                self.source
+                    .delete(&path("vhost-limits", &[vhost, limit]))
+                    .await?;
+            }
+        }
         Ok(())
     }
 

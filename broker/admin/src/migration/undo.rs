@@ -25,15 +25,9 @@ impl Run<'_> {
             Phase::Closing => self.state.phase = Phase::Reopening,
             Phase::Moving | Phase::Draining | Phase::Switched => {
                 self.check_undo_separates_none()?;
-                self.try_movers()
+                self.begin_return()
                     .await
                     .context("the source cannot take the virtual hosts back")?;
-                if self.state.phase != Phase::Moving && self.source.has_alarm().await? {
-                    bail!(
-                        "the source has a memory or disk alarm, and would accept no message; end the alarm first"
-                    );
-                }
-                self.state.begin_pause(Phase::Returning);
             }
             Phase::Returning | Phase::Reopening | Phase::Undone | Phase::Finished => {
                 return self.store().await;
@@ -53,6 +47,37 @@ impl Run<'_> {
         self.store().await
     }
 
+    /// Checks the source, and enters the phase in which messages return.
+    async fn begin_return(&mut self) -> Result<()> {
+        if self.state.phase != Phase::Moving && self.source.has_alarm().await? {
+            bail!(
+                "it has a memory or disk alarm, and would accept no message; end the alarm first"
+            );
+        }
+        self.read_snapshot_for_undo().await?;
+        if self.has_source_taken_teams_back().await? {
+            // The source has clients again, and its definitions may be newer than those here. Only messages return.
+            self.state.phase = Phase::Reopening;
+            return Ok(());
+        }
+        self.try_movers().await?;
+        self.lift_limits_of_teams().await?;
+        self.state.begin_pause(Phase::Returning);
+        Ok(())
+    }
+
+    /// Reads the definitions of the source.
+    ///
+    /// # Errors
+    /// The source has lost a virtual host, or would refuse the bindings that clients have added to the queues of a failed node.
+    async fn read_snapshot_for_undo(&mut self) -> Result<Arc<Snapshot>> {
+        let snapshot = self.read_snapshot().await?;
+        match &snapshot.outage {
+            Some(outage) if self.state.switch.has_served => Err(outage.clone().into()),
+            _ => Ok(snapshot),
+        }
+    }
+
     pub(super) async fn undo_pass(&mut self) -> Result<()> {
         self.close_own_clients();
         self.source.check_is_other_broker(self.instance).await?;
@@ -63,7 +88,10 @@ impl Run<'_> {
         if self.state.phase == Phase::Returning {
             self.lock_out().await?;
             self.close_clients(&BTreeSet::new()).await?;
-            let snapshot = self.read_snapshot().await?;
+            let snapshot = self
+                .read_snapshot_for_undo()
+                .await
+                .context("clients wait for the undo, unless you abandon it with the step switch")?;
             self.copy_back(&snapshot).await?;
         }
         let backlog = self.move_to_source().await?;
@@ -162,7 +190,7 @@ impl Run<'_> {
             messages: messages.map(|it| it.total()),
             messages_unacknowledged: messages.map(|it| it.unacked),
             auto_delete: queue.auto_delete,
-            exclusive: None,
+            ..SourceQueue::default()
         };
         let mut entry = Entry::new(listed, Side::Here, to, &self.state);
         if let Some(copy) = &mut entry.job.stream {

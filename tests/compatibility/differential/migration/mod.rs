@@ -1,6 +1,7 @@
 //! Migrations from RabbitMQ: the scenarios of `tests/broker`, and applications that work meanwhile.
 
 mod applications;
+mod cluster;
 mod federation;
 mod programs;
 #[path = "../../../broker/migration/scenarios.rs"]
@@ -17,15 +18,19 @@ use warren_testkit::{HANG, wait_until};
 use steps::Addresses;
 
 /// Runs a test with RabbitMQ 4, and in a full sample also with RabbitMQ 3.
-fn with_each_rabbitmq(test: impl Fn(Server) -> Result<()>) -> Result<()> {
+fn with_each_release(test: impl Fn(&Chroot) -> Result<()>) -> Result<()> {
     let mut chroots = vec![Chroot::of_rabbitmq()?];
     if is_full() {
         chroots.push(Chroot::of_rabbitmq_3()?);
     }
     for chroot in chroots {
-        test(Server::start_with_management(&chroot)?).context(chroot.version)?;
+        test(&chroot).context(chroot.version)?;
     }
     Ok(())
+}
+
+fn with_each_rabbitmq(test: impl Fn(Server) -> Result<()>) -> Result<()> {
+    with_each_release(|chroot| test(Server::start_with_management(chroot)?))
 }
 
 fn with_each_source(test: impl Fn(Addresses) -> Result<()>) -> Result<()> {

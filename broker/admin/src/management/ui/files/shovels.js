@@ -95,13 +95,14 @@ const SERVING = {
   destination: 'This broker serves the clients.',
 };
 
-function migrationSection({ source, step, serving, problem, complete, warnings, queues }) {
+function migrationSection({ source, step, serving, problem, complete, losses, warnings, queues }) {
   const open = queues.filter(({ messages, reason }) => messages > 0 || reason);
   return section('Migration',
     element('p', {}, `The step ${step} for ${source} is ${complete ? 'complete' : 'not complete'}. ${SERVING[serving]}`),
     problem && element('p', {}, problem),
+    ...losses.map((loss) => element('p', {}, element('strong', {}, 'Messages are lost: '), loss)),
     warnings.length > 0 && element('ul', {}, ...warnings.map((warning) => element('li', {}, warning))),
     open.length > 0 && table(['Queue', 'State', '#Messages'], open.map((queue) => [
-      element('bdi', {}, queue.name), queue.reason ?? queue.state, count(queue.messages),
+      element('bdi', {}, queue.name), queue.reason ?? queue.state, queue.messages === null ? 'unknown' : count(queue.messages),
     ])));
 }

@@ -1,0 +1,73 @@
+//! Nodes of a RabbitMQ cluster that are down.
+//!
+//! The other nodes still answer then, but their lists can lack the queues, bindings and clients of that node. An object that is
+//! absent from such a list has not been deleted, and a source that looks empty may still have messages.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Result;
+use serde::Deserialize;
+
+use super::source::Source;
+
+/// The reason why the lists of the source may be incomplete.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(super) enum Outage {
+    #[error(
+        "node {node} of the source is down or cut off, so its queues, bindings and clients are unknown; start it, or remove it with \
+         `rabbitmqctl forget_cluster_node`"
+    )]
+    Node { node: String },
+    #[error(
+        "virtual host '{vhost}' does not run on node {node} of the source, so its queues and bindings are unknown; wait until the \
+         node has started, or use `rabbitmqctl restart_vhost`"
+    )]
+    Vhost { vhost: String, node: String },
+}
+
+#[derive(Deserialize)]
+struct Node {
+    name: String,
+    running: bool,
+}
+
+#[derive(Deserialize)]
+struct Vhost {
+    name: String,
+    /// The state on each running node.
+    cluster_state: BTreeMap<String, String>,
+}
+
+impl Outage {
+    /// Checks the nodes of the source and its `selected` virtual hosts, or all if there is none.
+    pub(super) async fn find(source: &Source, selected: &BTreeSet<String>) -> Result<Option<Self>> {
+        // The leader of a Warren has all objects.
+        if source.overview().await?.is_warren() {
+            return Ok(None);
+        }
+        let nodes: Vec<Node> = source
+            .list("/api/nodes?disable_stats=true&columns=name,running")
+            .await?;
+        if let Some(node) = nodes.into_iter().find(|it| !it.running) {
+            return Ok(Some(Self::Node { node: node.name }));
+        }
+        // RabbitMQ 3 reports a node as running before it has recovered its queues and their bindings.
+        let mut vhosts: Vec<Vhost> = source
+            .list("/api/vhosts?disable_stats=true&columns=name,cluster_state")
+            .await?;
+        vhosts.retain(|it| selected.is_empty() || selected.contains(&it.name));
+        for Vhost {
+            name,
+            cluster_state,
+        } in vhosts
+        {
+            if let Some((node, _)) = cluster_state
+                .into_iter()
+                .find(|(_, state)| state != "running")
+            {
+                return Ok(Some(Self::Vhost { vhost: name, node }));
+            }
+        }
+        Ok(None)
+    }
+}
