@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tracing::info;
 
-use crate::api::MigrationPhase;
 use crate::api::names::{FIELD_MANAGER, MANAGED_BY_LABEL};
+use crate::api::{MigrateFrom, MigrationPhase};
 use crate::message_queue::resources::AMQP_PORT;
 use crate::message_queue::resources::owned::is_controlled_by;
 use crate::message_queue::resources::service::client_ports;
@@ -57,7 +57,27 @@ enum Stage {
     Undone,
     Switched,
     Finished,
+    /// Other virtual hosts stay at the source, and need its Service. Aliases from earlier migrations stay as they are.
+    Partial,
     NoMigration,
+}
+
+impl Stage {
+    fn of(from: Option<&MigrateFrom>, phase: Option<MigrationPhase>) -> Self {
+        use MigrationPhase::{
+            Closing, Draining, Finished, Moving, Reopening, Returning, Switched, Undone,
+        };
+        if from.is_some_and(|it| !it.vhosts.is_empty()) {
+            return Self::Partial;
+        }
+        match phase {
+            Some(Closing | Moving | Draining | Switched) => Self::Switched,
+            Some(Finished) => Self::Finished,
+            None if from.is_none() => Self::NoMigration,
+            Some(Returning | Reopening | Undone) => Self::Undone,
+            _ => Self::BeforeSwitch,
+        }
+    }
 }
 
 /// The wanted state of the aliases of a MessageQueue.
@@ -65,8 +85,6 @@ struct Rules<'a> {
     queue: &'a str,
     brokers: Target,
     stage: Stage,
-    /// Other virtual hosts stay at the source, and need its Service.
-    is_partial: bool,
 }
 
 /// The next step for an existing Service.
@@ -80,24 +98,13 @@ struct Decision {
 
 /// Creates, borrows, repairs and returns the aliases. `phase`: that of the migration in the broker.
 pub(super) async fn apply(client: &Client, plan: &Plan, phase: Option<MigrationPhase>) -> Aliases {
-    use MigrationPhase::{
-        Closing, Draining, Finished, Moving, Reopening, Returning, Switched, Undone,
-    };
-    let from = plan.spec.migrate_from.as_ref();
     let rules = Rules {
         queue: &plan.queue.name,
         brokers: Target {
             selector: plan.queue.selector(),
             ports: client_ports(plan),
         },
-        stage: match phase {
-            Some(Closing | Moving | Draining | Switched) => Stage::Switched,
-            Some(Finished) => Stage::Finished,
-            None if from.is_none() => Stage::NoMigration,
-            Some(Returning | Reopening | Undone) => Stage::Undone,
-            _ => Stage::BeforeSwitch,
-        },
-        is_partial: from.is_some_and(|it| !it.vhosts.is_empty()),
+        stage: Stage::of(plan.spec.migrate_from.as_ref(), phase),
     };
     let api: Api<Service> = Api::namespaced(client.clone(), &plan.queue.namespace);
     let mut aliases = Aliases::default();
@@ -263,9 +270,11 @@ impl Rules<'_> {
             .is_some_and(|it| it == FIELD_MANAGER);
         if is_managed || found.annotations().contains_key(ALIAS_OF) {
             Some("belongs to a MessageQueue; choose another name")
-        } else if self.stage == Stage::NoMigration {
-            Some("exists already, and only a migration takes over a Service; remove the alias")
-        } else if self.is_partial {
+        } else if matches!(self.stage, Stage::NoMigration | Stage::Finished) {
+            Some(
+                "exists already, and only the switch of a migration takes over a Service; delete the Service, or remove the alias",
+            )
+        } else if self.stage == Stage::Partial {
             Some(
                 "also serves the virtual hosts that stay at the source; remove the alias, or spec.migrateFrom.vhosts",
             )
@@ -369,7 +378,6 @@ mod tests {
             queue: "hello",
             brokers: serde_json::from_value(brokers).unwrap(),
             stage,
-            is_partial: false,
         }
     }
 
@@ -395,14 +403,15 @@ mod tests {
 
     #[test]
     fn service_that_others_need_is_not_borrowed() {
-        let partial = Rules {
-            is_partial: true,
-            ..rules(Stage::Switched)
-        };
         for (rules, metadata, expected) in [
             (rules(Stage::NoMigration), json!({}), "exists already"),
             (rules(Stage::Switched), json!({}), "may not be redirected"),
-            (partial, json!({}), "virtual hosts that stay"),
+            (rules(Stage::Partial), json!({}), "virtual hosts that stay"),
+            (
+                rules(Stage::Finished),
+                json!({"annotations": {REDIRECT_TO: "hello"}}),
+                "exists already",
+            ),
             (
                 rules(Stage::Switched),
                 json!({"annotations": {ALIAS_OF: "other"}}),
@@ -427,6 +436,16 @@ mod tests {
         let decision = rules.decide(&old(&json!({"annotations": {REDIRECT_TO: "hello"}})));
         assert!(decision.is_dry_run);
         assert!(decision.problem.unwrap().contains("plainPort"));
+    }
+
+    #[test]
+    fn move_of_a_team_does_not_concern_an_earlier_alias() {
+        let from = json!({"messageQueue": "old", "vhosts": ["shop"]});
+        let from = serde_json::from_value(from).unwrap();
+        for phase in [MigrationPhase::Planned, MigrationPhase::Undone] {
+            let rules = rules(Stage::of(Some(&from), Some(phase)));
+            assert!(!rules.does_source_serve(), "{phase:?}");
+        }
     }
 
     #[test]
