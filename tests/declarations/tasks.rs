@@ -119,6 +119,7 @@ fn spec(managed: &ManagedBroker, auth: Value) -> Result<DeclarationSpec> {
         topology: Topology::default(),
         migrate_from: None,
         allowed_namespaces: None,
+        namespace_limits: None,
         login_problem: None,
         service_aliases: Vec::new(),
         alias_problem: None,

@@ -148,6 +148,12 @@ pub(super) async fn continue_migration(
         }
         Err(problem) => return Ok(refused(current, problem)),
     };
+    if let Some(teams) = teams
+        && let Err(blocker) = check_teams_can_move(teams, from.step, &current).await
+    {
+        current.status.blockers.push(blocker.clone());
+        return Ok(refused(current, blocker));
+    }
     if from.step == MigrationStep::Plan && current.status.phase.is_none() {
         return plan(api, &source).await;
     }
@@ -176,6 +182,28 @@ pub(super) async fn continue_migration(
     })
 }
 
+/// Finds blockers before the teams are asked to change their pods, which then have no broker until the step has begun.
+async fn check_teams_can_move(
+    teams: &TeamMigration<'_>,
+    wanted: MigrationStep,
+    current: &Migration,
+) -> Result<(), String> {
+    use MigrationPhase::{Draining, Prepared, Switched, Undone};
+    let is_undo = wanted == MigrationStep::Undo;
+    let changes_broker = match current.status.phase {
+        None | Some(Prepared | Undone) => !is_undo,
+        Some(Draining | Switched) => is_undo,
+        Some(_) => false,
+    };
+    if !changes_broker {
+        return Ok(());
+    }
+    match &current.undo_blocker {
+        Some(blocker) => Err(blocker.clone()),
+        None => teams.check_limits(is_undo).await,
+    }
+}
+
 /// Returns `step` if the teams are ready for it. Otherwise returns the step before it, and the change that it waits for.
 async fn step_with_teams(
     api: &BrokerApi,
@@ -189,7 +217,10 @@ async fn step_with_teams(
         (Step::Switch, None | Some(Undone)) => return Ok((Step::Prepare, None)),
         (Step::Switch, Some(Prepared)) => (teams.awaited_at_source().await?, Step::Prepare),
         (Step::Switch | Step::Finish, Some(Switched)) => {
-            (teams.awaited_at_source().await?, Step::Switch)
+            let awaited = teams.awaited_at_source().await?.map(|change| {
+                format!("{change}. The source has refused the teams since the switch; if they want to return, set the step Undo")
+            });
+            (awaited, Step::Switch)
         }
         (Step::Undo, Some(Draining | Switched)) => {
             (teams.awaited_at_destination().await?, Step::Switch)
@@ -264,6 +295,12 @@ pub(super) async fn end_migration(api: &BrokerApi) -> Result<Option<MigrationRep
         Some(MigrationPhase::Returning | MigrationPhase::Reopening) => {
             return Ok(Some(report(current)));
         }
+        // This broker was given up for lost. The teams' consumers must not be scaled by its queues.
+        _ if current.lockout_ended => {
+            let mut report = report(current);
+            report.status.teams = None;
+            return Ok(Some(report));
+        }
         // A reverted manifest must not end the chance of an undo.
         _ => {
             let problem = "spec.migrateFrom was removed after the switch; add it again, with the step Finish or Undo";
@@ -313,6 +350,12 @@ struct Migration {
     message_queue: Option<String>,
     /// A list of names in a state, and of objects in a plan.
     vhosts: Vec<Value>,
+    /// Only selected virtual hosts move.
+    partial: bool,
+    /// An administrator has given the teams back to the source by hand.
+    lockout_ended: bool,
+    /// The reason for which the broker would refuse an undo.
+    undo_blocker: Option<String>,
     step: Step,
     complete: bool,
     problem: Option<String>,
@@ -330,6 +373,7 @@ impl Migration {
             || from.message_queue.is_none()
                 && source.is_some_and(|it| it["management_uri"] != self.source);
         is_other_source
+            || self.partial && from.vhosts.is_empty()
             || from
                 .vhosts
                 .iter()
@@ -421,6 +465,15 @@ mod tests {
                 differs,
                 "{source} {team}"
             );
+        }
+    }
+
+    #[test]
+    fn finished_migration_of_some_virtual_hosts_does_not_stand_for_all() {
+        for partial in [false, true] {
+            let finished = json!({"phase": "finished", "vhosts": ["shop"], "partial": partial});
+            let finished: Migration = serde_json::from_value(finished).unwrap();
+            assert_eq!(finished.differs_from(&from(), None), partial);
         }
     }
 

@@ -16,7 +16,10 @@ use super::read_limiter::{ReadLimiter, ReadQuota};
 use super::sync::SyncReport;
 use super::worker::{Channels, Worker};
 use crate::api::names::QueueRef;
-use crate::api::{Auth, MessageQueue, MigrateFrom, ObjectProblem, QueueMeta, Topology};
+use crate::api::{
+    Auth, MessageQueue, MigrateFrom, MigrationPhase, ObjectProblem, QueueMeta, Topology,
+    VhostLimits,
+};
 use crate::broker_api::credentials::NextPassword;
 use crate::broker_api::{Alarm, BrokerProblem, Endpoint};
 
@@ -45,6 +48,8 @@ pub struct DeclarationSpec {
     pub migrate_from: Option<MigrateFrom>,
     /// Namespaces whose teams a migration may bring.
     pub allowed_namespaces: Option<LabelSelector>,
+    /// Limits that these teams get.
+    pub namespace_limits: Option<VhostLimits>,
     /// Reason why the broker cannot use the TokenReview API, which these teams need.
     pub login_problem: Option<String>,
     /// Services that the switch of the migration redirects.
@@ -119,6 +124,14 @@ impl Task {
         self.spec.send_if_modified(|known| {
             if (&known.auth, &known.topology) != (&spec.auth, &spec.topology) {
                 output.status = None;
+            }
+            // A finished migration must not satisfy the next one, not even until the broker answers.
+            if spec.migrate_from.is_some()
+                && known.migrate_from != spec.migrate_from
+                && let Some(report) = &mut output.migration
+                && report.status.phase == Some(MigrationPhase::Finished)
+            {
+                *report = MigrationReport::default();
             }
             let is_new = *known != spec;
             *known = spec;
@@ -294,6 +307,7 @@ mod tests {
             topology: Topology::default(),
             migrate_from: None,
             allowed_namespaces: None,
+            namespace_limits: None,
             login_problem: None,
             service_aliases: Vec::new(),
             alias_problem: None,
@@ -301,12 +315,61 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn declarations_stay_while_a_specification_is_refused_and_the_endpoint_is_updated() {
+    fn with_silent_api_server(changed: UnboundedSender<ObjectRef<QueueMeta>>) -> DeclarationTasks {
         let silent = service_fn(|_: Request<Body>| {
             std::future::pending::<Result<Response<Body>, std::io::Error>>()
         });
-        let tasks = DeclarationTasks::new(Client::new(silent, "default"), unbounded_channel().0);
+        DeclarationTasks::new(Client::new(silent, "default"), changed)
+    }
+
+    fn moving(team: &str) -> DeclarationSpec {
+        let from = json!({"messageQueue": "old", "vhosts": [team]});
+        DeclarationSpec {
+            migrate_from: serde_json::from_value(from).unwrap(),
+            ..spec("p", json!({}))
+        }
+    }
+
+    /// Starts a task whose broker has last reported this phase for the team `shop`.
+    fn start_in_phase(
+        tasks: &DeclarationTasks,
+        queue: &QueueRef,
+        phase: MigrationPhase,
+    ) -> SharedOutput {
+        tasks.set(queue, moving("shop"));
+        let output = tasks.output(queue).unwrap();
+        lock(&output).migration.get_or_insert_default().status.phase = Some(phase);
+        output
+    }
+
+    #[tokio::test]
+    async fn report_of_a_finished_migration_ends_with_its_specification() {
+        let tasks = with_silent_api_server(unbounded_channel().0);
+        let queue = QueueRef::new("a", "hello");
+        let output = start_in_phase(&tasks, &queue, MigrationPhase::Finished);
+        tasks.set(&queue, moving("billing"));
+        assert_eq!(lock(&output).migration, Some(MigrationReport::default()));
+    }
+
+    #[tokio::test]
+    async fn migration_of_a_lost_broker_is_forgotten_with_its_specification() {
+        let (changed, mut reconciles) = unbounded_channel();
+        let tasks = with_silent_api_server(changed);
+        let queue = QueueRef::new("a", "hello");
+        let output = start_in_phase(&tasks, &queue, MigrationPhase::Switched);
+        let lost = DeclarationSpec {
+            endpoint: None,
+            ..spec("p", json!({}))
+        };
+        tasks.set(&queue, lost);
+        while lock(&output).migration.is_some() {
+            reconciles.recv().await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn declarations_stay_while_a_specification_is_refused_and_the_endpoint_is_updated() {
+        let tasks = with_silent_api_server(unbounded_channel().0);
         let queue = QueueRef::new("a", "hello");
         let account = |name: &str| json!({"serviceAccounts": [{"name": name}]});
         tasks.update_endpoint(&queue, spec("old", account("before")));

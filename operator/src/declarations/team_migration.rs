@@ -17,7 +17,9 @@ use super::migration::{required_entry, secret_entry};
 use super::sync::namespace::copy_inventory;
 use super::tasks::DeclarationSpec;
 use crate::api::names::{CONNECT_LABEL, CONNECT_NAMESPACE_LABEL, QueueRef};
-use crate::api::{MessageQueue, MigrateFrom, NamespaceQueue, QueueAccess, Role, TeamObject};
+use crate::api::{
+    MessageQueue, MigrateFrom, NamespaceQueue, QueueAccess, Role, TeamObject, VhostLimits,
+};
 use crate::broker_api::credentials::Credentials;
 use crate::broker_api::{BrokerApi, Endpoint, MANAGEMENT_PORT, MANAGEMENT_TLS_PORT};
 use crate::platform::api_server::{REQUEST_TIMEOUT, error_message, with_timeout};
@@ -66,13 +68,43 @@ impl TeamMigration<'_> {
         }))
     }
 
+    /// Checks that the move lowers no limit of the teams. A backlog above `storedBytes` would stop the movers, and make the broker
+    /// drop subscribed messages. The present use proves nothing, because the backlog grows while the pods restart.
+    pub(super) async fn check_limits(&self, is_undo: bool) -> Result<(), String> {
+        let source = self
+            .source_queue()
+            .await?
+            .spec
+            .namespace_limits
+            .unwrap_or_default();
+        let destination = self.spec.namespace_limits.clone().unwrap_or_default();
+        let (next, lowered) = if is_undo {
+            (&self.source, lowered_limit(&destination, &source))
+        } else {
+            (self.destination, lowered_limit(&source, &destination))
+        };
+        match lowered {
+            None => Ok(()),
+            Some((name, value)) => Err(format!(
+                "spec.namespaceLimits of MessageQueue {} sets {name} to {value}, which is less than the teams have now; give both \
+                 MessageQueues the same limits until the teams have moved",
+                next.name
+            )),
+        }
+    }
+
+    async fn source_queue(&self) -> Result<MessageQueue, String> {
+        let queues: Api<MessageQueue> =
+            Api::namespaced(self.client.clone(), &self.source.namespace);
+        read(queues.get(&self.source.name)).await
+    }
+
     async fn read_source(&self) -> Result<SourceAccess, String> {
         let source = &self.source;
         if source == self.destination {
             return Err("spec.migrateFrom.messageQueue must name another MessageQueue".to_owned());
         }
-        let queues: Api<MessageQueue> = Api::namespaced(self.client.clone(), &source.namespace);
-        let queue = read(queues.get(&source.name)).await?;
+        let queue = self.source_queue().await?;
         let status = queue.status.clone().unwrap_or_default();
         let Some(binding) = status.binding else {
             return Err(format!("MessageQueue {source} has no broker yet"));
@@ -165,6 +197,7 @@ impl TeamMigration<'_> {
             *object.current() == self.source && object.named != *self.destination
         })
         .await
+        .map_err(|error| error_message(&error))
     }
 
     fn awaited_object(&self, kind: &str, namespace: &str, name: &str) -> String {
@@ -176,13 +209,9 @@ impl TeamMigration<'_> {
     }
 
     async fn awaited_pod(&self, old: &QueueRef, new: &QueueRef) -> Result<Option<String>, String> {
-        let running = ListParams::default()
-            .labels(CONNECT_LABEL)
-            .fields("status.phase!=Succeeded,status.phase!=Failed");
         for namespace in &self.from.vhosts {
-            let api: Api<PartialObjectMeta<Pod>> = Api::namespaced(self.client.clone(), namespace);
-            let found = find(&api, running.clone(), |pod| connects_to(pod.labels(), old));
-            if let Some(name) = found.await? {
+            let found = find_pod(self.client, namespace, old).await;
+            if let Some(name) = found.map_err(|error| error_message(&error))? {
                 return Ok(Some(format!(
                     "pod {namespace}/{name} still uses MessageQueue {}; change the label {CONNECT_LABEL} of all pod templates to {}, \
                      and let the old pods end",
@@ -216,6 +245,31 @@ impl TeamMigration<'_> {
     }
 }
 
+/// Returns the name and the value of the first limit that is lower in `new`.
+fn lowered_limit(old: &VhostLimits, new: &VhostLimits) -> Option<(&'static str, i64)> {
+    for ((name, old), (_, new)) in old.by_name().into_iter().zip(new.by_name()) {
+        if let Some(new) = new
+            && old.is_none_or(|old| new < old)
+        {
+            return Some((name, new));
+        }
+    }
+    None
+}
+
+/// Returns the name of a pod of `namespace` that has a sidecar for `queue`, and has not ended.
+pub(crate) async fn find_pod(
+    client: &Client,
+    namespace: &str,
+    queue: &QueueRef,
+) -> Result<Option<String>, kube::Error> {
+    let running = ListParams::default()
+        .labels(CONNECT_LABEL)
+        .fields("status.phase!=Succeeded,status.phase!=Failed");
+    let api: Api<PartialObjectMeta<Pod>> = Api::namespaced(client.clone(), namespace);
+    find(&api, running, |pod| connects_to(pod.labels(), queue)).await
+}
+
 /// Returns whether a pod with these labels has a sidecar for the virtual host of its namespace in `queue`.
 fn connects_to(labels: &BTreeMap<String, String>, queue: &QueueRef) -> bool {
     match (
@@ -233,13 +287,13 @@ async fn find<K: ResourceExt + Clone + Debug + DeserializeOwned>(
     api: &Api<K>,
     parameters: ListParams,
     is_wanted: impl Fn(&K) -> bool,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, kube::Error> {
     let mut parameters = parameters.limit(PAGE_SIZE);
     loop {
         let page = match with_timeout(REQUEST_TIMEOUT, api.list(&parameters)).await {
             // With `watchNamespaces`, the Role that permits this request is deleted with its namespace.
             Err(kube::Error::Api(error)) if error.code == 403 => return Ok(None),
-            page => page.map_err(|error| error_message(&error))?,
+            page => page?,
         };
         if let Some(found) = page.items.iter().find(|it| is_wanted(it)) {
             return Ok(Some(found.name_any()));
@@ -260,6 +314,20 @@ async fn read<T>(request: impl Future<Output = Result<T, kube::Error>>) -> Resul
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn limit_is_lowered_by_a_smaller_value_and_by_a_first_one() {
+        let limits = |bytes| serde_json::from_value(json!({ "storedBytes": bytes })).unwrap();
+        for (old, new, is_lowered) in [
+            (Some("1Gi"), Some("1024Mi"), false),
+            (Some("1Gi"), None, false),
+            (Some("1Gi"), Some("1G"), true),
+            (None, Some("1Gi"), true),
+        ] {
+            let found = lowered_limit(&limits(old), &limits(new));
+            assert_eq!(found.is_some(), is_lowered, "{old:?} {new:?}");
+        }
+    }
 
     #[test]
     fn pod_names_a_shared_message_queue_with_one_label_or_with_two() {

@@ -185,6 +185,10 @@ impl Worker {
             let Some(endpoint) = spec.endpoint.clone() else {
                 self.publish_alarms(BTreeSet::new());
                 self.publish_problems(Vec::new());
+                if spec.migrate_from.is_none() {
+                    // The last report of a lost broker would keep its teams from returning to the source.
+                    self.publish_migration(None);
+                }
                 continue;
             };
             self.check_alarms(&spec, &endpoint).await;

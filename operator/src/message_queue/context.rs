@@ -151,6 +151,7 @@ fn declaration_spec(
         migrate_from: plan.spec.migrate_from.clone(),
         alias_problem: plan.alias_problem.clone(),
         allowed_namespaces: plan.spec.allowed_namespaces.clone(),
+        namespace_limits: plan.spec.namespace_limits.clone(),
         login_problem,
         service_aliases: plan.spec.service.aliases.clone(),
         backup: BackupSpec::of(&plan.spec),

@@ -10,7 +10,7 @@
 //! of a team into the declarations of [`crate::declarations`], and `worker` applies them.
 //!
 //! A migration can move a team to another MessageQueue. `placement` then decides which worker gets its objects, and `hold`
-//! whether that worker changes its broker.
+//! whether that worker changes its broker. `pending_move` reports to the team why it has not moved yet.
 //!
 //! The objects have no finalizers, so a stopped broker never blocks the deletion of a namespace. The
 //! broker stores what each team has declared, and the worker deletes it later. That applies only to
@@ -21,6 +21,7 @@ mod cache;
 mod dispatcher;
 mod health;
 mod hold;
+mod pending_move;
 mod placement;
 mod plan;
 mod retained;

@@ -26,6 +26,23 @@ impl Migration {
         )
     }
 
+    /// Returns whether a broker serves before it has the whole backlog.
+    pub(super) fn is_backlog_late(&self) -> bool {
+        matches!(
+            self.phase,
+            MigrationPhase::Draining | MigrationPhase::Reopening
+        )
+    }
+
+    /// Returns the MessageQueue that refuses the clients while the other one serves.
+    pub(super) fn closed(&self) -> &QueueRef {
+        if self.does_destination_serve() {
+            &self.source
+        } else {
+            &self.destination
+        }
+    }
+
     fn is_finished(&self) -> bool {
         self.phase == MigrationPhase::Finished
     }

@@ -17,6 +17,7 @@ pub(super) enum Reason {
     MessagesDropped,
     UndeliverableDeadLetters,
     LimitReached,
+    MigrationBlocked,
     MessageQueueMissing,
     BrokerUnavailable,
     ExchangeMissing,
@@ -45,7 +46,8 @@ impl Reason {
             | Self::PublishersBlocked
             | Self::MessagesDropped
             | Self::UndeliverableDeadLetters
-            | Self::LimitReached => None,
+            | Self::LimitReached
+            | Self::MigrationBlocked => None,
             Self::MessageQueueMissing
             | Self::BrokerUnavailable
             | Self::ExchangeMissing

@@ -23,6 +23,8 @@ use tracing::{debug, info, warn};
 
 use super::health::{MigrationRole, VhostHealth};
 use super::hold::{Hold, has_departing_object};
+use super::pending_move::PendingMove;
+use super::placement::Migration;
 use super::plan::{TeamPlan, admit};
 use super::retained::RetainedQueues;
 use super::status::{Reason, StatusInput, Verdict, is_same};
@@ -44,6 +46,9 @@ use crate::scaling::tasks::{ScalingSpec, ScalingTasks, declared_queues};
 /// Shortest time between two checks. Each check waits up to twice as long, so that those of all
 /// teams spread out.
 const CHECK_PERIOD: Duration = Duration::from_secs(30);
+
+/// Time between two checks while the team is part of a migration.
+const MIGRATION_CHECK_PERIOD: Duration = Duration::from_secs(10);
 
 /// Longest delay after an error.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
@@ -239,6 +244,14 @@ impl Worker {
             // The other broker does not learn of a change from Delete to Retain, and may get the messages again.
             plan.desired.disposable.clear();
         }
+        if input
+            .migration
+            .as_ref()
+            .is_some_and(Migration::is_backlog_late)
+        {
+            // A retained queue looks empty before its messages arrive, and would be deleted with its policy and its routes.
+            plan.desired.keeps_topology = true;
+        }
         let retained = self.retained.snapshot(&self.team);
         plan.desired.protected.extend(retained.stores());
         plan.desired.home = home_uid(&self.options, &self.team).await?;
@@ -291,26 +304,6 @@ impl Worker {
         Ok(Break(hold))
     }
 
-    /// Reports the objects that name another MessageQueue.
-    fn report_awaited_migration(&self, input: &TeamInput, verdicts: &mut HashMap<String, Verdict>) {
-        let Team { queue, namespace } = &self.team;
-        for Location { uid, named, .. } in input.locations() {
-            if named != *queue
-                && let Some(verdict) = verdicts.get_mut(&uid)
-                && verdict.is_ready()
-            {
-                let mut message = format!(
-                    "the queues of namespace {namespace} are in MessageQueue {queue}, and only pods with its label reach them. They move \
-                     to {named} with the step Switch or Undo of a migration, after the last of these pods has ended. Otherwise name {queue} again"
-                );
-                if verdict.reason != Reason::Declared {
-                    message += &format!(". Also, {}", verdict.message);
-                }
-                *verdict = Verdict::accepted(Reason::AwaitingMigration, message);
-            }
-        }
-    }
-
     /// Reports QueueAccesses whose ServiceAccount does not exist.
     async fn check_service_accounts(
         &mut self,
@@ -351,10 +344,10 @@ impl Worker {
 
     /// Records in the broker whether the team's objects are ready, and adds the limits that it has reached to their verdicts.
     async fn check_health(
-        &self,
+        &mut self,
         input: &TeamInput,
         outcome: &mut Outcome,
-    ) -> Result<(), BrokerError> {
+    ) -> Result<(), SyncError> {
         let Some(broker) = input
             .broker
             .as_ref()
@@ -365,7 +358,7 @@ impl Worker {
         let api = broker.api()?;
         let health = VhostHealth::read(&api, &self.team.namespace).await?;
         let Outcome::Applied(verdicts) = outcome else {
-            return health.record_readiness(&api, input.is_empty()).await;
+            return Ok(health.record_readiness(&api, input.is_empty()).await?);
         };
         for queue in &input.queues {
             if let Some(verdict) = health.of_queue(queue, &broker.settings.limits) {
@@ -375,9 +368,15 @@ impl Worker {
         if let Some(verdict) = health.of_access(&input.queues) {
             replace_ready(verdicts, &input.accesses, &verdict);
         }
-        self.report_awaited_migration(input, verdicts);
+        let mut pending = PendingMove::default();
+        if let Some(migration) = &input.migration {
+            pending = PendingMove::read(&self.options.client, &self.team, migration).await?;
+            // No watch reports its changes.
+            self.next_check = self.next_check.min(Instant::now() + MIGRATION_CHECK_PERIOD);
+        }
+        pending.report(&self.team, input.locations(), verdicts);
         let is_ready = verdicts.values().all(Verdict::is_ready);
-        health.record_readiness(&api, is_ready).await
+        Ok(health.record_readiness(&api, is_ready).await?)
     }
 
     /// Handles a MessageQueue that is missing, paused, or not reconciled yet.

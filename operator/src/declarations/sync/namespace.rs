@@ -61,7 +61,7 @@ pub struct DesiredNamespace {
     pub kept: Vec<BrokerObject>,
     /// Names of the queues whose deliveries are paused.
     pub paused: BTreeSet<String>,
-    /// True if a refused Queue may have objects in the broker. Only users are deleted then.
+    /// True if a refused Queue may have objects in the broker, or a migration still brings messages. Only users are deleted then.
     pub keeps_topology: bool,
     /// UID of the MessageQueue's namespace.
     pub home: String,

@@ -46,12 +46,24 @@ pub(crate) fn check_migration(kubernetes: &Kubernetes) -> Result<()> {
         bakery.wait_for("queue/bread", "AwaitingMigration")?;
         old.wait_for_messages(1)
     })?;
-    step("the plan keeps subscribers together", || {
+    step("the plan keeps limits, and subscribers together", || {
+        new.replicas()
+            .patch(&json!({"namespaceLimits": {"queues": 1}}))?;
         new.migrate(&json!({"messageQueue": old.name, "vhosts": [bakery.name]}))?;
+        new.wait_for_cut_over("SourceUnusable", "sets max-queues to 1")?;
+        new.replicas().patch(&json!({"namespaceLimits": null}))?;
         new.wait_for_cut_over("SourceUnusable", "'cafe' subscribes to 'bakery'")
     })?;
-    step("the switch waits for objects and pods", || {
+    step("a team learns of a refused pod and of a blocker", || {
+        cafe.apply(&waiting_pod(new))?;
         new.migrate(&json!({"vhosts": [bakery.name, cafe.name], "step": "Switch"}))?;
+        cafe.wait_for("queue/copies", "AwaitingMigration")?;
+        cafe.kubectl(&["delete", "pod/consumer"])?;
+        cafe.patch("queue/copies", &json!({"paused": true}))?;
+        cafe.wait_for("queue/copies", "MigrationBlocked")?;
+        cafe.patch("queue/copies", &json!({"paused": false}))
+    })?;
+    step("the switch waits for objects and pods", || {
         new.wait_for_cut_over("AwaitingTeams", "Queue cafe/copies")?;
         bakery.apply(&waiting_pod(old))?;
         new.be_named_by(cafe)?;
