@@ -349,3 +349,48 @@ fn finish_that_is_repeated_until_it_succeeds_lets_the_switch_complete() -> Resul
     })?;
     check_numbers(&take_numbers(new.address, "jobs")?, 10).map(drop)
 }
+
+/// Begins an undo that returns the messages of the queue `jobs`, and then stays in the phase `returning`.
+fn return_jobs(source: &Broker, new: &Broker) -> Result<()> {
+    Addresses::of(source).prepare(new)?;
+    step(new, "switch")?;
+    source.put("/api/queues/%2F/changed", &json!({"durable": true}))?;
+    for queue in ["changed", "jobs"] {
+        fill_queue(new.address, queue, CLASSIC, (1, 10))?;
+    }
+    new.put(
+        steps::MIGRATION,
+        &json!({"step": "undo", "max_pause_seconds": 3_600}),
+    )?;
+    wait_for(new, |status| {
+        status["queues"][0]["state"] == "failed" && status["queues"][1]["state"] == "moved"
+    })
+    .map(drop)
+}
+
+#[test]
+fn queue_that_the_source_deletes_with_returned_messages_is_a_loss() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    return_jobs(&source, &new)?;
+    Addresses::of(&source).call("DELETE", "queues/%2F/jobs", json!(null))?;
+    wait_for(&new, |status| {
+        status["losses"].to_string().contains("queues 'jobs in /',")
+    })
+    .map(drop)
+}
+
+#[test]
+fn forced_finish_of_an_undo_names_the_queues_that_have_returned() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    return_jobs(&source, &new)?;
+    source.kill()?;
+    new.put(steps::MIGRATION, &json!({"step": "finish", "force": true}))?;
+    let warnings = new.api(steps::MIGRATION)?["warnings"].to_string();
+    ensure!(
+        warnings.contains("had messages in the queues 'jobs in /'."),
+        "{warnings}"
+    );
+    Ok(())
+}

@@ -234,15 +234,7 @@ fn undo_refuses_to_cut_a_subscription_that_has_begun_since_the_switch() -> Resul
     Ok(())
 }
 
-#[test]
-fn source_whose_lockout_an_administrator_has_ended_is_not_locked_again() -> Result<()> {
-    let (_old_directory, old) = broker()?;
-    let (directory, new) = broker()?;
-    add_team(&old, "shop")?;
-    publish_jobs(&old, 3, 10)?;
-    prepare(&old, &new, &["shop"])?;
-    step(&new, "switch")?;
-    new.kill()?;
+fn end_lockout_by_hand(old: &Broker) -> Result<()> {
     let users = old.api("/api/users")?;
     let mut names = users
         .as_array()
@@ -256,8 +248,51 @@ fn source_whose_lockout_an_administrator_has_ended_is_not_locked_again() -> Resu
         &format!("users/{mover}"),
         &format!("user-limits/{}/max-connections", account("shop")),
     ] {
-        Addresses::of(&old).call("DELETE", path, Value::Null)?;
+        Addresses::of(old).call("DELETE", path, Value::Null)?;
     }
+    Ok(())
+}
+
+#[test]
+fn broker_that_was_lost_during_an_undo_closes_no_client_of_the_source() -> Result<()> {
+    let (_old_directory, old) = broker()?;
+    let (directory, new) = broker()?;
+    add_team(&old, "shop")?;
+    publish_jobs(&old, 3, 10)?;
+    prepare(&old, &new, &["shop"])?;
+    step(&new, "switch")?;
+    // A queue with other arguments keeps the undo from completing.
+    let source = Addresses::of(&old);
+    source.call("DELETE", "queues/shop/jobs", Value::Null)?;
+    source.put(
+        "queues/shop/jobs",
+        json!({"durable": true, "arguments": {"x-max-length": 1}}),
+    )?;
+    new.put(
+        MIGRATION,
+        &json!({"step": "undo", "max_pause_seconds": 3_600}),
+    )?;
+    wait_for(&new, |status| status["queues"][0]["state"] == "failed")?;
+    new.kill()?;
+    end_lockout_by_hand(&old)?;
+    let mut client = connect(&old, "shop")?;
+    source.call("DELETE", "queues/shop/jobs", Value::Null)?;
+    let new = start(&directory)?;
+    wait_for(&new, |status| status["phase"] == "undone")?;
+    ensure!(client.declare_queue("jobs", true, true)?.0 == 3);
+    Ok(())
+}
+
+#[test]
+fn source_whose_lockout_an_administrator_has_ended_is_not_locked_again() -> Result<()> {
+    let (_old_directory, old) = broker()?;
+    let (directory, new) = broker()?;
+    add_team(&old, "shop")?;
+    publish_jobs(&old, 3, 10)?;
+    prepare(&old, &new, &["shop"])?;
+    step(&new, "switch")?;
+    new.kill()?;
+    end_lockout_by_hand(&old)?;
     let new = start(&directory)?;
     wait_for(&new, |status| {
         status["problem"].to_string().contains("no longer admits")

@@ -10,7 +10,7 @@ use warren_core::topology::Administration;
 use super::run::{CHECKS, Run};
 use super::settings::Settings;
 use super::snapshot::Snapshot;
-use super::state::{Phase, State};
+use super::state::{Phase, State, Step};
 use super::status::{Report, names};
 
 /// Time for the counts of RabbitMQ to reach 0 after the last message has moved.
@@ -68,7 +68,7 @@ impl Run<'_> {
     pub(super) async fn finish_by_force(&mut self) -> Result<()> {
         let mut warning = format!(
             "the migration was finished by force; at the last check, {}",
-            self.remainder()
+            self.left_at_source()
         );
         let is_reachable = self
             .source
@@ -129,6 +129,21 @@ impl Run<'_> {
             names(&clients.internal)
         );
         Ok(())
+    }
+
+    /// Describes the messages that a forced finish gives up.
+    fn left_at_source(&self) -> String {
+        let switch = &self.state.switch;
+        if self.state.phase.step() != Step::Undo {
+            self.remainder()
+        } else if switch.unmoved.is_empty() {
+            "the undo had returned no message".to_owned()
+        } else {
+            format!(
+                "the source had messages in the queues {}",
+                switch.unmoved_names()
+            )
+        }
     }
 
     /// Describes the messages that have not moved.

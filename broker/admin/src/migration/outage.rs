@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use serde::Deserialize;
 
+use super::run::Run;
 use super::source::Source;
 
 /// The reason why the lists of the source may be incomplete.
@@ -69,5 +70,18 @@ impl Outage {
             }
         }
         Ok(None)
+    }
+}
+
+impl Run<'_> {
+    /// Checks the source during a switch or an undo. If it has messages, an outage leaves a lasting warning.
+    pub(super) async fn find_outage(&mut self) -> Result<Option<Outage>> {
+        let outage = Outage::find(&self.source, &self.state.vhosts).await?;
+        if outage.is_some() && !self.state.switch.unmoved.is_empty() {
+            let warning = "a node of the source failed while the source had messages. RabbitMQ may have lost some that this broker \
+                           cannot count: transient ones, those that a mirror lacked, and all of a forgotten node";
+            self.state.warn(warning.to_owned());
+        }
+        Ok(outage)
     }
 }

@@ -22,6 +22,7 @@ use warren_platform::wall_clock::wall_clock_ms;
 
 use super::lockout::Lockout;
 use super::settings::Settings;
+use super::status::names;
 use crate::limits::MIGRATION_NOTES;
 
 /// The start of the name of the movers' user at the source.
@@ -125,6 +126,7 @@ pub(super) struct SwitchState {
     streams: BTreeMap<String, BTreeMap<String, StreamOffsets>>,
     pub(super) are_streams_copied: bool,
     /// The virtual hosts and names of the queues that had messages at the source at their last count, or have had no count.
+    /// An undo adds those to which it returns messages.
     pub(super) unmoved: BTreeSet<(String, String)>,
     /// A pass has set `unmoved` since the source lost its clients.
     pub(super) is_counted: bool,
@@ -162,6 +164,15 @@ impl StreamOffsets {
 }
 
 impl SwitchState {
+    /// Lists the first queues of [`Self::unmoved`].
+    pub(super) fn unmoved_names(&self) -> String {
+        names(
+            self.unmoved
+                .iter()
+                .map(|(vhost, name)| format!("{name} in {vhost}")),
+        )
+    }
+
     pub(super) fn stream(&self, vhost: &str, name: &str) -> StreamOffsets {
         self.streams
             .get(vhost)

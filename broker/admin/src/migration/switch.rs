@@ -9,10 +9,9 @@ use warren_core::topology::Vhost;
 
 use super::backlog::{Backlog, Entry};
 use super::movers::{Side, last_message};
-use super::outage::Outage;
 use super::run::Run;
 use super::snapshot::Snapshot;
-use super::source::{DELAYED_PREFIX, SourceQueue};
+use super::source::DELAYED_PREFIX;
 use super::state::{Phase, Step};
 use super::status::{QueueStatus, names};
 
@@ -154,7 +153,7 @@ impl Run<'_> {
             self.report.problem = Some(clients.complaint());
         }
         // The other queues move meanwhile, but the switch is not complete.
-        if let Some(outage) = Outage::find(&self.source, &self.state.vhosts).await? {
+        if let Some(outage) = self.find_outage().await? {
             self.report.problem = Some(outage.to_string());
         }
         let snapshot = self.snapshot().await?;
@@ -166,9 +165,11 @@ impl Run<'_> {
         let mut delayed = self.delayed_at_source(&snapshot).await?;
         let mut queues = self.source.queues().await?;
         queues.retain(|it| self.state.vhosts.contains(&it.vhost));
-        self.report_vanished_queues(&queues);
+        let existing: BTreeSet<(&str, &str)> =
+            queues.iter().map(|it| (&*it.vhost, &*it.name)).collect();
+        self.report_vanished_queues(|vhost, name| existing.contains(&(vhost, name)));
         if !self.state.switch.has_served {
-            self.delete_ended_queues(&queues).await?;
+            self.delete_ended_queues(&existing).await?;
         }
         let mut entries = self.set_aside_here().await;
         for mut queue in queues {
@@ -228,12 +229,12 @@ impl Run<'_> {
         switch.is_counted = true;
     }
 
-    /// Reports the queues that the source has deleted before their messages could move.
-    fn report_vanished_queues(&mut self, at_source: &[SourceQueue]) {
-        let mut vanished = self.state.switch.unmoved.clone();
-        for queue in at_source {
-            vanished.remove(&(queue.vhost.clone(), queue.name.clone()));
-        }
+    /// Reports the queues that the source has deleted with their messages. `exists` gets a virtual host and a name.
+    pub(super) fn report_vanished_queues(&mut self, exists: impl Fn(&str, &str) -> bool) {
+        let unmoved = &mut self.state.switch.unmoved;
+        let vanished: Vec<_> = unmoved
+            .extract_if(.., |(vhost, name)| !exists(vhost, name))
+            .collect();
         // An auto-delete queue ends with its consumers, as in each restart.
         let topology = self.topology();
         let (ended, lost): (Vec<_>, Vec<_>) = vanished
@@ -246,7 +247,7 @@ impl Run<'_> {
                     .map(|(vhost, name)| format!("{name} in {vhost}")),
             );
             format!(
-                "the source has deleted the queues {queues} before they had moved, so their remaining messages are lost"
+                "the source has deleted the queues {queues}, so the messages that they had there are lost"
             )
         };
         if !ended.is_empty() {
@@ -258,9 +259,7 @@ impl Run<'_> {
     }
 
     /// Deletes the copies of auto-delete queues that have ended with their consumers. They would never get another one, and fill.
-    async fn delete_ended_queues(&self, at_source: &[SourceQueue]) -> Result<()> {
-        let existing: BTreeSet<(&str, &str)> =
-            at_source.iter().map(|it| (&*it.vhost, &*it.name)).collect();
+    async fn delete_ended_queues(&self, existing: &BTreeSet<(&str, &str)>) -> Result<()> {
         let topology = self.topology();
         let messages = self.message_counts(&topology).await;
         for queue in self.own_queues(&topology) {

@@ -16,7 +16,7 @@ use super::run::Run;
 use super::snapshot::Snapshot;
 use super::source::{CLOSE_REASON, SourceQueue};
 use super::state::Phase;
-use super::status::{QueueStatus, Report, names};
+use super::status::{QueueStatus, Report};
 
 impl Run<'_> {
     pub(super) async fn undo(&mut self) -> Result<()> {
@@ -34,13 +34,8 @@ impl Run<'_> {
             }
         }
         self.state.warnings.clear();
-        let unmoved = &self.state.switch.unmoved;
-        if self.state.phase == Phase::Returning && !unmoved.is_empty() {
-            let queues = names(
-                unmoved
-                    .iter()
-                    .map(|(vhost, name)| format!("{name} in {vhost}")),
-            );
+        if self.state.phase == Phase::Returning && !self.state.switch.unmoved.is_empty() {
+            let queues = self.state.switch.unmoved_names();
             self.state.warn(format!("the queues {queues} had not moved completely; messages that return go behind those that stayed at the source"));
         }
         self.report = Report::default();
@@ -81,8 +76,16 @@ impl Run<'_> {
     pub(super) async fn undo_pass(&mut self) -> Result<()> {
         self.close_own_clients();
         self.source.check_is_other_broker(self.instance).await?;
+        if self.state.phase == Phase::Returning && self.has_source_taken_teams_back().await? {
+            // This broker was given up for lost during the undo, and must not lock the teams out again.
+            self.state.phase = Phase::Reopening;
+        }
         if self.state.phase == Phase::Reopening {
             self.end_lockout().await?;
+        }
+        if self.find_outage().await?.is_some() {
+            // The rest of the pass may fail, and the warning has to stay.
+            self.store().await?;
         }
         self.admit_movers().await?;
         if self.state.phase == Phase::Returning {
@@ -92,6 +95,13 @@ impl Run<'_> {
                 .read_snapshot_for_undo()
                 .await
                 .context("clients wait for the undo, unless you abandon it with the step switch")?;
+            if snapshot.outage.is_none() {
+                self.report_vanished_queues(|vhost, name| {
+                    snapshot.topology.queue(vhost, name).is_some()
+                });
+                // The next pass would find these queues declared again.
+                self.store().await?;
+            }
             self.copy_back(&snapshot).await?;
         }
         let backlog = self.move_to_source().await?;
@@ -161,6 +171,7 @@ impl Run<'_> {
         if backlog.entries.iter().any(Entry::is_due) {
             let snapshot = self.read_snapshot().await?;
             self.check_destinations(&mut backlog, &snapshot).await?;
+            self.record_destinations(&backlog, &snapshot).await?;
             self.move_backlog(&mut backlog, &snapshot).await?;
         }
         for Entry { job, .. } in &backlog.entries {
@@ -174,6 +185,21 @@ impl Run<'_> {
         self.report.queues = backlog.statuses();
         self.report.queues.extend(delayed);
         Ok(backlog)
+    }
+
+    /// Records the queues of the source that are about to get messages.
+    async fn record_destinations(&mut self, backlog: &Backlog, source: &Snapshot) -> Result<()> {
+        for Entry { job, .. } in backlog.entries.iter().filter(|it| it.is_due()) {
+            if source
+                .topology
+                .queue(&job.vhost, &job.destination)
+                .is_some()
+            {
+                let queue = (job.vhost.clone(), job.destination.clone());
+                self.state.switch.unmoved.insert(queue);
+            }
+        }
+        self.store().await
     }
 
     /// Returns the entry for a queue of this broker.

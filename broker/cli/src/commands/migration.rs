@@ -361,7 +361,7 @@ fn phase_text(status: &Value) -> &'static str {
         }
         "reopening" => "The source is about to admit its clients again.",
         "undone" if !list(&status["losses"]).is_empty() => "The source serves.",
-        "undone" => "The source serves, and has all messages.",
+        "undone" => "The source serves, and the backlog has moved back.",
         "finished" => "This broker serves, and has forgotten the login for the source.",
         _ => "",
     }

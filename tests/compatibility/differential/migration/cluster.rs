@@ -76,6 +76,11 @@ fn queue_of_a_node_that_fails_during_the_switch_is_neither_empty_nor_lost() -> R
         new.put(limit, &json!({"value": -1}))?;
         let status = wait_for(new, |status| status["queues"][0]["messages"].is_null())?;
         ensure!(status["queues"][0]["state"] == "failed", "{status}");
+        wait_for(new, |status| {
+            status["warnings"]
+                .to_string()
+                .contains("may have lost some")
+        })?;
         let reason = refusal(new, &json!({"step": "finish"}))?;
         ensure!(reason.contains("jobs in /: not counted"), "{reason}");
         let reason = refusal(new, &json!({"step": "undo"}))?;

@@ -28,6 +28,9 @@ use crate::migration::snapshot::Snapshot;
 /// counts towards the delivery limit of few messages that have not arrived.
 const WINDOW_GROWTH: u16 = 8;
 
+/// Time that a round should not exceed. It cannot be interrupted, so clients wait for it beyond their limit.
+const ROUND_TIME: Duration = Duration::from_secs(4);
+
 /// Time for which a batch waits for another message.
 const BATCH_TIME: Duration = Duration::from_millis(2);
 
@@ -177,6 +180,7 @@ impl<'a> Mover<'a> {
                 window = window.min(saturated(limit.window(length, self.output.largest_bytes)));
             }
             self.output.check_alarms(job)?;
+            let begin = Instant::now();
             self.move_round(job, window).await?;
             // The answer also proves that the acknowledgements have arrived.
             let ready = count(self.origin.client().await?, &job.queue).await?.ready;
@@ -187,10 +191,7 @@ impl<'a> Mover<'a> {
             if Instant::now() >= until {
                 break;
             }
-            let fitting = MIGRATION_WINDOW_BYTES / self.output.largest_bytes.max(1);
-            window = (window * WINDOW_GROWTH)
-                .min(saturated(fitting))
-                .clamp(1, MIGRATION_WINDOW);
+            window = next_window(window, begin.elapsed(), self.output.largest_bytes);
         }
         if job.is_set_aside() && job.is_done() && self.output.outcome.refusal.is_none() {
             let delete = ToServer::QueueDelete(queue::Delete {
@@ -400,6 +401,15 @@ impl<'a> Output<'a> {
     }
 }
 
+/// Returns the number of messages for the next round, after one of `window` messages has taken `elapsed`.
+fn next_window(window: u16, elapsed: Duration, largest_bytes: u64) -> u16 {
+    let in_memory = MIGRATION_WINDOW_BYTES / largest_bytes.max(1);
+    let in_time = (ROUND_TIME * u32::from(window)).div_duration_f64(elapsed) as u64;
+    (window * WINDOW_GROWTH)
+        .min(saturated(in_memory.min(in_time)))
+        .clamp(1, MIGRATION_WINDOW)
+}
+
 /// Returns whether the destination has a message of a stream: it was copied before, or has come from there.
 fn is_at_destination(message: &Message, job: &Job) -> Result<bool> {
     let Some(copy) = job.stream else {
@@ -419,4 +429,16 @@ fn require_confirm(answer: &Answer) -> Result<()> {
 
 fn saturated(number: u64) -> u16 {
     u16::try_from(number).unwrap_or(u16::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn window_grows_only_as_far_as_a_round_stays_short() {
+        for (seconds, expected) in [(0, 64), (2, 16), (8, 4), (100, 1)] {
+            assert_eq!(next_window(8, Duration::from_secs(seconds), 1), expected);
+        }
+    }
 }
