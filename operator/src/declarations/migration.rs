@@ -38,6 +38,19 @@ pub(crate) struct MigrationReport {
     pub(crate) problem: Option<String>,
     /// Change of a team that the wanted step waits for.
     pub(crate) awaited: Option<String>,
+    /// True if the source no longer locks the teams out.
+    pub(crate) lockout_ended: bool,
+}
+
+impl MigrationReport {
+    /// Leaves the teams to the source if this broker was given up for lost. Their consumers must not be scaled by its queues.
+    ///
+    /// With the steps Switch and Finish, the teams are still here, and the source was probably restored from a backup.
+    pub(super) fn release_returned_teams(&mut self, wanted: Option<MigrationStep>) {
+        if self.lockout_ended && matches!(wanted, None | Some(MigrationStep::Undo)) {
+            self.status.teams = None;
+        }
+    }
 }
 
 /// A step in the management API.
@@ -192,7 +205,7 @@ async fn check_teams_can_move(
     let is_undo = wanted == MigrationStep::Undo;
     let changes_broker = match current.status.phase {
         None | Some(Prepared | Undone) => !is_undo,
-        Some(Draining | Switched) => is_undo,
+        Some(Draining | Switched) => is_undo && !current.lockout_ended,
         Some(_) => false,
     };
     if !changes_broker {
@@ -291,16 +304,10 @@ pub(super) async fn end_migration(api: &BrokerApi) -> Result<Option<MigrationRep
     let steps: &[Step] = match current.status.phase {
         Some(MigrationPhase::Prepared) => &[Step::Undo, Step::Finish],
         Some(MigrationPhase::Undone) => &[Step::Finish],
-        Some(MigrationPhase::Finished) => &[],
-        Some(MigrationPhase::Returning | MigrationPhase::Reopening) => {
+        Some(MigrationPhase::Finished | MigrationPhase::Returning | MigrationPhase::Reopening) => {
             return Ok(Some(report(current)));
         }
-        // This broker was given up for lost. The teams' consumers must not be scaled by its queues.
-        _ if current.lockout_ended => {
-            let mut report = report(current);
-            report.status.teams = None;
-            return Ok(Some(report));
-        }
+        _ if current.lockout_ended => return Ok(Some(report(current))),
         // A reverted manifest must not end the chance of an undo.
         _ => {
             let problem = "spec.migrateFrom was removed after the switch; add it again, with the step Finish or Undo";
@@ -402,6 +409,7 @@ fn report(migration: Migration) -> MigrationReport {
             .problem
             .or_else(|| migration.losses.first().cloned()),
         awaited: None,
+        lockout_ended: migration.lockout_ended,
     }
 }
 
@@ -474,6 +482,21 @@ mod tests {
             let finished = json!({"phase": "finished", "vhosts": ["shop"], "partial": partial});
             let finished: Migration = serde_json::from_value(finished).unwrap();
             assert_eq!(finished.differs_from(&from(), None), partial);
+        }
+    }
+
+    #[test]
+    fn broker_that_was_given_up_does_not_claim_the_teams() {
+        for (lockout_ended, wanted, has_teams) in [
+            (false, None, true),
+            (true, None, false),
+            (true, Some(MigrationStep::Undo), false),
+            (true, Some(MigrationStep::Switch), true),
+        ] {
+            let answer = json!({"phase": "switched", "message_queue": "old", "lockout_ended": lockout_ended});
+            let mut report = report(serde_json::from_value(answer).unwrap());
+            report.release_returned_teams(wanted);
+            assert_eq!(report.status.teams.is_some(), has_teams, "{wanted:?}");
         }
     }
 

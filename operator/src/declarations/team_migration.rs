@@ -18,7 +18,7 @@ use super::sync::namespace::copy_inventory;
 use super::tasks::DeclarationSpec;
 use crate::api::names::{CONNECT_LABEL, CONNECT_NAMESPACE_LABEL, QueueRef};
 use crate::api::{
-    MessageQueue, MigrateFrom, NamespaceQueue, QueueAccess, Role, TeamObject, VhostLimits,
+    Location, MessageQueue, MigrateFrom, NamespaceQueue, QueueAccess, Role, TeamObject, VhostLimits,
 };
 use crate::broker_api::credentials::Credentials;
 use crate::broker_api::{BrokerApi, Endpoint, MANAGEMENT_PORT, MANAGEMENT_TLS_PORT};
@@ -174,11 +174,14 @@ impl TeamMigration<'_> {
     /// Describes an object or a pod that still names the source. `None`: all teams are ready for the destination.
     pub(super) async fn awaited_at_source(&self) -> Result<Option<String>, String> {
         for namespace in &self.from.vhosts {
-            if let Some(name) = self.find_object::<NamespaceQueue>(namespace).await? {
-                return Ok(Some(self.awaited_object("Queue", namespace, &name)));
-            }
-            if let Some(name) = self.find_object::<QueueAccess>(namespace).await? {
-                return Ok(Some(self.awaited_object("QueueAccess", namespace, &name)));
+            let found = find_object(self.client, namespace, |object| {
+                *object.current() == self.source && object.named != *self.destination
+            });
+            if let Some(object) = found.await.map_err(|error| error_message(&error))? {
+                return Ok(Some(format!(
+                    "{object} does not name MessageQueue {} yet; change spec.messageQueue of all Queues and QueueAccesses of the namespace",
+                    self.destination.name
+                )));
             }
         }
         self.awaited_pod(&self.source, self.destination).await
@@ -187,25 +190,6 @@ impl TeamMigration<'_> {
     /// Describes a pod that still uses the destination. `None`: an undo interrupts no sidecar.
     pub(super) async fn awaited_at_destination(&self) -> Result<Option<String>, String> {
         self.awaited_pod(self.destination, &self.source).await
-    }
-
-    /// Returns the name of an object that is in the source, and does not name the destination.
-    async fn find_object<K: TeamObject>(&self, namespace: &str) -> Result<Option<String>, String> {
-        let api: Api<K> = Api::namespaced(self.client.clone(), namespace);
-        find(&api, ListParams::default(), |object| {
-            let object = object.location();
-            *object.current() == self.source && object.named != *self.destination
-        })
-        .await
-        .map_err(|error| error_message(&error))
-    }
-
-    fn awaited_object(&self, kind: &str, namespace: &str, name: &str) -> String {
-        format!(
-            "{kind} {namespace}/{name} does not name this MessageQueue yet; change spec.messageQueue of all Queues and QueueAccesses of \
-             the namespace to {}",
-            self.destination.name
-        )
     }
 
     async fn awaited_pod(&self, old: &QueueRef, new: &QueueRef) -> Result<Option<String>, String> {
@@ -255,6 +239,40 @@ fn lowered_limit(old: &VhostLimits, new: &VhostLimits) -> Option<(&'static str, 
         }
     }
     None
+}
+
+/// Returns whether the status of an object of `namespace` shows an unfinished move to `destination`.
+pub(super) async fn has_moving_object(
+    client: &Client,
+    namespace: &str,
+    destination: &QueueRef,
+) -> Result<bool, kube::Error> {
+    let found = find_object(client, namespace, |it| {
+        it.moving_to.as_ref() == Some(destination)
+    });
+    Ok(found.await?.is_some())
+}
+
+/// Returns the kind and the name of the first Queue or QueueAccess for which `is_wanted` is true.
+async fn find_object(
+    client: &Client,
+    namespace: &str,
+    is_wanted: impl Fn(Location) -> bool,
+) -> Result<Option<String>, kube::Error> {
+    let queues: Api<NamespaceQueue> = Api::namespaced(client.clone(), namespace);
+    if let Some(name) = find(&queues, ListParams::default(), |it| {
+        is_wanted(it.location())
+    })
+    .await?
+    {
+        return Ok(Some(format!("Queue {namespace}/{name}")));
+    }
+    let accesses: Api<QueueAccess> = Api::namespaced(client.clone(), namespace);
+    let found = find(&accesses, ListParams::default(), |it| {
+        is_wanted(it.location())
+    })
+    .await?;
+    Ok(found.map(|name| format!("QueueAccess {namespace}/{name}")))
 }
 
 /// Returns the name of a pod of `namespace` that has a sidecar for `queue`, and has not ended.

@@ -37,11 +37,11 @@ use super::password::Password;
 use super::read_limiter::ReadQuota;
 use super::sync::{SyncCache, SyncReport, synchronize};
 use super::tasks::{DeclarationSpec, DeclarationStatus, SharedOutput, lock};
-use super::team_migration::TeamMigration;
+use super::team_migration::{TeamMigration, has_moving_object};
 use crate::api::names::{FIELD_MANAGER, QueueRef};
 use crate::api::{
-    Auth, MigrateFrom, MigrationStep, ObjectProblem, ObjectReason, QueueMeta, SecretKey, SecretRef,
-    Topology,
+    Auth, MigrateFrom, MigrationPhase, MigrationStatus, MigrationStep, ObjectProblem, ObjectReason,
+    QueueMeta, SecretKey, SecretRef, Topology,
 };
 use crate::broker_api::credentials::Credentials;
 use crate::broker_api::{Alarm, BrokerApi, BrokerError, BrokerProblem, Endpoint};
@@ -433,7 +433,12 @@ impl Worker {
             return;
         }
         match self.check_migration(spec, endpoint).await {
-            Ok(report) => self.publish_migration(report),
+            Ok(mut report) => {
+                if let Some(report) = &mut report {
+                    report.release_returned_teams(step);
+                }
+                self.publish_migration(report);
+            }
             Err(error) => debug!(object = %self.queue, %error, "cannot check the migration"),
         }
     }
@@ -483,7 +488,12 @@ impl Worker {
         }
         let api = BrokerApi::new(endpoint)?;
         let Some(from) = &spec.migrate_from else {
-            let report = end_migration(&api).await?;
+            let mut report = end_migration(&api).await?;
+            if let Some(MigrationReport { status, .. }) = &report
+                && self.is_migration_over(status).await
+            {
+                report = None;
+            }
             self.has_no_migration = report.is_none();
             return Ok(report);
         };
@@ -502,6 +512,24 @@ impl Worker {
         continue_migration(&api, from, source, alias_problem, teams.as_ref())
             .await
             .map(Some)
+    }
+
+    /// Returns whether a migration is finished, and the objects of its teams have recorded that. After a forced finish, they
+    /// would otherwise stay with the lost source.
+    async fn is_migration_over(&self, status: &MigrationStatus) -> bool {
+        if status.phase != Some(MigrationPhase::Finished) {
+            return false;
+        }
+        for namespace in status.teams.iter().flat_map(|it| &it.namespaces) {
+            // After an error, the next check asks again.
+            if has_moving_object(&self.client, namespace, &self.queue)
+                .await
+                .unwrap_or(true)
+            {
+                return false;
+            }
+        }
+        true
     }
 
     /// Returns the source that `managementSecretRef` names, or the reason why it is unusable.
