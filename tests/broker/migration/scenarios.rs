@@ -539,3 +539,44 @@ fn repetitions_push_no_message_out_of_a_nearly_full_queue() -> Result<()> {
         check_numbers(&take_numbers(old.amqp, "jobs")?, 2_900).map(drop)
     })
 }
+
+#[test]
+fn queues_do_not_expire_at_the_source_while_an_undo_keeps_their_consumers_out() -> Result<()> {
+    const EXPIRES_MS: i32 = 20_000;
+    migrate(|old, broker| {
+        old.prepare(broker)?;
+        step(broker, "switch")?;
+        // The other arguments of this queue keep the undo from reopening the source.
+        old.put("queues/%2F/changed", json!({"durable": true}))?;
+        fill_queue(broker.address, "changed", CLASSIC, (1, 10))?;
+        fill_queue(
+            broker.address,
+            "jobs",
+            ("classic", "x-expires", EXPIRES_MS),
+            (10, 10),
+        )?;
+        broker.put(
+            MIGRATION,
+            &json!({"step": "undo", "max_pause_seconds": 3_600}),
+        )?;
+        wait_for(broker, |status| {
+            status["queues"][0]["state"] == "failed" && status["queues"][1]["state"] == "moved"
+        })?;
+        // A queue in another virtual host shows when the time is over.
+        old.put("vhosts/other", json!({}))?;
+        old.put(
+            "permissions/other/guest",
+            json!({"configure": ".*", "write": ".*", "read": ".*"}),
+        )?;
+        old.put(
+            "queues/other/clock",
+            json!({"durable": true, "arguments": {"x-expires": EXPIRES_MS}}),
+        )?;
+        wait_until(HANG, || {
+            Ok(old.get("queues/other?disable_stats=true")? == json!([]))
+        })?;
+        broker.put(MIGRATION, &json!({"step": "undo", "max_pause_seconds": 0}))?;
+        wait_for(broker, |status| status["serving"] == "source")?;
+        check_numbers(&take_numbers(old.amqp, "jobs")?, 10).map(drop)
+    })
+}

@@ -361,3 +361,17 @@ fn team_that_has_outgrown_its_earlier_limits_returns_completely() -> Result<()> 
     step(&new, "undo")?;
     Addresses::of(&old).get("queues/shop/more").map(drop)
 }
+
+#[test]
+fn forced_finish_leaves_the_migration_to_the_operator() -> Result<()> {
+    let (_old_directory, old) = broker()?;
+    let (_directory, new) = broker()?;
+    add_team(&old, "shop")?;
+    let request =
+        json!({"step": "switch", "source": source(&old, &["shop"]), "managed_by": "operator"});
+    new.put(MIGRATION, &request)?;
+    old.kill()?;
+    new.put(MIGRATION, &json!({"step": "finish", "force": true}))?;
+    assert_eq!(new.api(MIGRATION)?["managed_by"], "operator");
+    Ok(())
+}

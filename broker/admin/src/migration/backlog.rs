@@ -336,6 +336,12 @@ impl Run<'_> {
                 copy.id = u128::from(self.state.id) << 32 | u128::from(here.id.0);
             }
         }
+        // The source has no consumers yet, so queues that can expire there return last. Here, they cannot expire.
+        let is_lasting =
+            |entry: &&mut Entry| !source.expires(&entry.job.vhost, &entry.job.destination);
+        if self.state.phase == Phase::Returning && due.iter().any(is_lasting) {
+            due.retain(is_lasting);
+        }
         // The sort is stable, so movers seldom change their virtual host. Queues that have failed come last. One mover begins
         // at that end with the longest waiting one, so that neither kind keeps the other from moving.
         let retries = &self.memory.retries;
@@ -361,6 +367,12 @@ impl Run<'_> {
             let Job {
                 vhost, destination, ..
             } = &entry.job;
+            if entry.job.to == Side::Source && outcome.has_consumed {
+                self.state
+                    .switch
+                    .unmoved
+                    .insert((vhost.clone(), destination.clone()));
+            }
             if outcome.overflows {
                 self.state.warn(format!("with repeated or new messages, '{destination} in {vhost}' exceeds its length limit, and drops its oldest ones"));
             }

@@ -355,7 +355,10 @@ impl StepRequest {
             );
             state.settings = source.clone();
         }
-        state.managed_by.clone_from(&self.managed_by);
+        // After a person's forced finish, the operator still has to move the objects of its teams.
+        if self.managed_by.is_some() {
+            state.managed_by.clone_from(&self.managed_by);
+        }
         state.max_pause_seconds = self.max_pause_seconds.unwrap_or(state.max_pause_seconds);
         Ok(state)
     }

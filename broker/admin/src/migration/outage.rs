@@ -32,7 +32,9 @@ struct Node {
     running: bool,
 }
 
-#[derive(Deserialize)]
+/// RabbitMQ lists a virtual host without any field while it deletes it.
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct Vhost {
     name: String,
     /// The state on each running node.
@@ -74,11 +76,11 @@ impl Outage {
 }
 
 impl Run<'_> {
-    /// Checks the source during a switch or an undo. If it has messages, an outage leaves a lasting warning.
+    /// Checks the source during a switch or an undo. An outage leaves a lasting warning.
     pub(super) async fn find_outage(&mut self) -> Result<Option<Outage>> {
         let outage = Outage::find(&self.source, &self.state.vhosts).await?;
-        if outage.is_some() && !self.state.switch.unmoved.is_empty() {
-            let warning = "a node of the source failed while the source had messages. RabbitMQ may have lost some that this broker \
+        if outage.is_some() {
+            let warning = "a node of the source has failed. If it had messages, RabbitMQ may have lost some that this broker \
                            cannot count: transient ones, those that a mirror lacked, and all of a forgotten node";
             self.state.warn(warning.to_owned());
         }

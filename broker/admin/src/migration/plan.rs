@@ -400,7 +400,7 @@ impl Plan {
             |queue| topology.settings(queue).message_ttl.is_some(),
             "have a message TTL, which starts again when a message moves, and then also applies to messages from before its policy",
         );
-        self.warn_about(vhost, |queue| topology.settings(queue).expires.is_some(), "expire when they are unused; if the switch is interrupted for that long, the source deletes them with their messages");
+        self.warn_about(vhost, |queue| topology.settings(queue).expires.is_some(), "expire when they are unused; if a switch or an undo keeps their consumers away for that long, the source can delete them with their messages");
         self.warn_about(vhost, |queue| LengthLimit::of(&topology.settings(queue)).is_some(), "drop their oldest messages at a length limit; if they are nearly full, unacknowledged messages that return at the switch, and repetitions after a failure, push some out");
         self.warn_about(
             vhost,

@@ -151,6 +151,13 @@ impl Snapshot {
         })
     }
 
+    /// Returns whether the source deletes this queue when it is unused.
+    pub(super) fn expires(&self, vhost: &str, name: &str) -> bool {
+        self.topology
+            .queue(vhost, name)
+            .is_some_and(|it| self.topology.settings(it).expires.is_some())
+    }
+
     /// Returns the requests that create all objects.
     pub(super) async fn definitions(&self, source: &Source) -> Result<Definitions> {
         let memory = source.reserve(parsed_bytes(&self.document))?;

@@ -11,7 +11,7 @@ use warren_node::connections::ConnectionCommand;
 
 use super::backlog::{Backlog, Entry};
 use super::difference::is_same_queue;
-use super::movers::Side;
+use super::movers::{Side, renew};
 use super::run::Run;
 use super::snapshot::Snapshot;
 use super::source::{CLOSE_REASON, SourceQueue};
@@ -64,12 +64,12 @@ impl Run<'_> {
     /// Reads the definitions of the source.
     ///
     /// # Errors
-    /// The source has lost a virtual host, or would refuse the bindings that clients have added to the queues of a failed node.
+    /// The source has lost a virtual host, or would refuse bindings for the queues of a failed node.
     async fn read_snapshot_for_undo(&mut self) -> Result<Arc<Snapshot>> {
         let snapshot = self.read_snapshot().await?;
         match &snapshot.outage {
-            Some(outage) if self.state.switch.has_served => Err(outage.clone().into()),
-            _ => Ok(snapshot),
+            Some(outage) => Err(outage.clone().into()),
+            None => Ok(snapshot),
         }
     }
 
@@ -95,13 +95,12 @@ impl Run<'_> {
                 .read_snapshot_for_undo()
                 .await
                 .context("clients wait for the undo, unless you abandon it with the step switch")?;
-            if snapshot.outage.is_none() {
-                self.report_vanished_queues(|vhost, name| {
-                    snapshot.topology.queue(vhost, name).is_some()
-                });
-                // The next pass would find these queues declared again.
-                self.store().await?;
-            }
+            self.report_vanished_queues(|vhost, name| {
+                snapshot.topology.queue(vhost, name).is_some()
+            });
+            // The next pass would find these queues declared again.
+            self.store().await?;
+            self.renew_expiring_queues(&snapshot).await?;
             self.copy_back(&snapshot).await?;
         }
         let backlog = self.move_to_source().await?;
@@ -171,7 +170,6 @@ impl Run<'_> {
         if backlog.entries.iter().any(Entry::is_due) {
             let snapshot = self.read_snapshot().await?;
             self.check_destinations(&mut backlog, &snapshot).await?;
-            self.record_destinations(&backlog, &snapshot).await?;
             self.move_backlog(&mut backlog, &snapshot).await?;
         }
         for Entry { job, .. } in &backlog.entries {
@@ -187,19 +185,22 @@ impl Run<'_> {
         Ok(backlog)
     }
 
-    /// Records the queues of the source that are about to get messages.
-    async fn record_destinations(&mut self, backlog: &Backlog, source: &Snapshot) -> Result<()> {
-        for Entry { job, .. } in backlog.entries.iter().filter(|it| it.is_due()) {
-            if source
-                .topology
-                .queue(&job.vhost, &job.destination)
-                .is_some()
-            {
-                let queue = (job.vhost.clone(), job.destination.clone());
-                self.state.switch.unmoved.insert(queue);
+    /// Restarts the expiry time of the source's queues, because their consumers are locked out.
+    async fn renew_expiring_queues(&self, source: &Snapshot) -> Result<()> {
+        let brokers = self.brokers()?;
+        let mut link = brokers.link(Side::Source, "");
+        for queue in source.topology.vhosts().flat_map(Vhost::queues) {
+            if !source.expires(&queue.vhost, &queue.name) {
+                continue;
+            }
+            link.lead_to(Side::Source, &queue.vhost, "").await;
+            // If the queue has just expired, the next pass finds that.
+            if renew(link.client().await?, queue).await.is_err() {
+                link.abandon();
             }
         }
-        self.store().await
+        link.close().await;
+        Ok(())
     }
 
     /// Returns the entry for a queue of this broker.

@@ -23,7 +23,7 @@ use crate::shovel::{CloseGuard, Server, Stream, full_access, open_here, open_rem
 pub(super) use addresses::UNDO_EXCHANGE_PREFIX;
 pub(super) use length_limit::LengthLimit;
 pub(super) use mover::{Job, Mover, Outcome, StreamCopy};
-pub(super) use reader::{count, last_message};
+pub(super) use reader::{count, last_message, renew};
 
 /// The name of the movers' connections in the lists of both brokers.
 pub(super) const CONNECTION_NAME: &str = "Warren migration";
@@ -114,7 +114,7 @@ impl Link<'_> {
     }
 
     /// Lets the link lead to this virtual host. It keeps a connection that does so already.
-    async fn lead_to(&mut self, side: Side, vhost: &str, channel_options: &str) {
+    pub(super) async fn lead_to(&mut self, side: Side, vhost: &str, channel_options: &str) {
         if self.side != side || self.vhost != vhost || self.channel_options != channel_options {
             self.close().await;
             self.side = side;

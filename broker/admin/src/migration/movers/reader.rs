@@ -9,6 +9,7 @@ use anyhow::{Result, bail};
 use bytes::Bytes;
 use tokio::time::timeout;
 use warren_amqp::{Header, Table, TableBuilder, ToClient, ToServer, Value, basic, queue};
+use warren_core::topology::QueueRecord;
 use warren_platform::random::random;
 
 use super::{Client, in_time, no_answer};
@@ -74,7 +75,7 @@ pub(crate) struct Count {
     pub(crate) consumers: u32,
 }
 
-/// Counts the messages of a queue. This also restarts its expiry time.
+/// Counts the messages of a queue. This also restarts the expiry time of a classic queue.
 pub(crate) async fn count(client: &mut Client, queue: &str) -> Result<Count> {
     let is_ok = |answer: &ToClient<'_>| matches!(answer, ToClient::QueueDeclareOk(_));
     let answer = in_time(client.request(CHANNEL, find(queue), is_ok)).await?;
@@ -85,6 +86,17 @@ pub(crate) async fn count(client: &mut Client, queue: &str) -> Result<Count> {
         ready: found.message_count.into(),
         consumers: found.consumer_count,
     })
+}
+
+/// Restarts the expiry time of a queue. A quorum queue of RabbitMQ needs a consumer for that, and gets one only while it is
+/// empty. A delivery would count towards the limit of its message.
+pub(crate) async fn renew(client: &mut Client, queue: &QueueRecord) -> Result<()> {
+    if count(client, &queue.name).await?.ready == 0 && queue.queue_type() == "quorum" {
+        let mut round = Round::consume(client, &queue.name, 1, None).await?;
+        round.stop().await;
+        while round.next().await?.is_some() {}
+    }
+    Ok(())
 }
 
 fn find(queue: &str) -> ToServer<'_> {
