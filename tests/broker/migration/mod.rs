@@ -354,18 +354,8 @@ fn finish_that_is_repeated_until_it_succeeds_lets_the_switch_complete() -> Resul
 fn return_jobs(source: &Broker, new: &Broker) -> Result<()> {
     Addresses::of(source).prepare(new)?;
     step(new, "switch")?;
-    source.put("/api/queues/%2F/changed", &json!({"durable": true}))?;
-    for queue in ["changed", "jobs"] {
-        fill_queue(new.address, queue, CLASSIC, (1, 10))?;
-    }
-    new.put(
-        steps::MIGRATION,
-        &json!({"step": "undo", "max_pause_seconds": 3_600}),
-    )?;
-    wait_for(new, |status| {
-        status["queues"][0]["state"] == "failed" && status["queues"][1]["state"] == "moved"
-    })
-    .map(drop)
+    fill_queue(new.address, "jobs", CLASSIC, (1, 10))?;
+    steps::hold_undo(Addresses::of(source), new)
 }
 
 #[test]
@@ -392,5 +382,20 @@ fn forced_finish_of_an_undo_names_the_queues_that_have_returned() -> Result<()> 
         warnings.contains("had messages in the queues 'jobs in /'."),
         "{warnings}"
     );
+    Ok(())
+}
+
+#[test]
+fn plan_names_a_connection_limit_without_room_for_the_movers() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    source.put(
+        "/api/vhost-limits/%2F/max-connections",
+        &json!({"value": 4}),
+    )?;
+    let _client = Connection::with_channel(source.address)?;
+    Addresses::of(&source).prepare(&new)?;
+    let warnings = new.api(steps::MIGRATION)?["warnings"].to_string();
+    ensure!(warnings.contains("max-connections 4 left"), "{warnings}");
     Ok(())
 }

@@ -7,8 +7,9 @@ use warren_testkit::services::Switch;
 use warren_testkit::{Broker, Connection, DataDirectory, HANG, to_queue, wait_until};
 
 use super::steps::{
-    Addresses, CLASSIC, KINDS, MIGRATION, STREAM, check_numbers, check_stream, fill_queue,
-    publish_numbers, refusal, step, take_numbers, wait_for,
+    Addresses, CLASSIC, KINDS, MIGRATION, STREAM, check_backlog, check_numbers, check_stream,
+    fill_queue, hold_switch, hold_undo, publish_numbers, refusal, release_switch, release_undo,
+    step, take_numbers, wait_for,
 };
 use super::with_each_source;
 
@@ -217,6 +218,7 @@ fn backlog_moves_there_and_back_and_there_through_cuts_and_kills() -> Result<()>
             ..old
         }
         .prepare(&broker)?;
+        let mut warnings = String::new();
         for (round, name) in (1..).zip(["switch", "undo", "switch"]) {
             let start = link.forwarded_bytes();
             broker.put(
@@ -228,7 +230,9 @@ fn backlog_moves_there_and_back_and_there_through_cuts_and_kills() -> Result<()>
             wait_until(HANG, || Ok(link.forwarded_bytes() > start + PART * 300))?;
             broker.kill()?;
             broker = Broker::start(&directory)?;
-            wait_for(&broker, |status| status["complete"] == true)?;
+            let status = wait_for(&broker, |status| status["complete"] == true)?;
+            ensure!(!status.to_string().contains("disappeared"), "{status}");
+            warnings += &status["warnings"].to_string();
             let serving = if name == "undo" {
                 old.amqp
             } else {
@@ -249,8 +253,7 @@ fn backlog_moves_there_and_back_and_there_through_cuts_and_kills() -> Result<()>
             if kind == STREAM {
                 check_stream(&broker, &queue, 4 * PART)?;
             } else {
-                check_numbers(&take_numbers(broker.address, &queue)?, 4 * PART as usize)
-                    .context(queue)?;
+                check_backlog(&broker, &queue, 4 * PART, &warnings)?;
             }
         }
         Ok(())
@@ -546,22 +549,17 @@ fn queues_do_not_expire_at_the_source_while_an_undo_keeps_their_consumers_out() 
     migrate(|old, broker| {
         old.prepare(broker)?;
         step(broker, "switch")?;
-        // The other arguments of this queue keep the undo from reopening the source.
-        old.put("queues/%2F/changed", json!({"durable": true}))?;
-        fill_queue(broker.address, "changed", CLASSIC, (1, 10))?;
-        fill_queue(
-            broker.address,
-            "jobs",
-            ("classic", "x-expires", EXPIRES_MS),
-            (10, 10),
-        )?;
-        broker.put(
-            MIGRATION,
-            &json!({"step": "undo", "max_pause_seconds": 3_600}),
-        )?;
-        wait_for(broker, |status| {
-            status["queues"][0]["state"] == "failed" && status["queues"][1]["state"] == "moved"
-        })?;
+        for (queue, kind, messages) in [("jobs", "classic", 10), ("empty", "quorum", 0)] {
+            fill_queue(
+                broker.address,
+                queue,
+                (kind, "x-expires", EXPIRES_MS),
+                (messages, 10),
+            )?;
+        }
+        hold_undo(old, broker)?;
+        // The undo would declare an expired queue again.
+        Addresses::of(broker).call("DELETE", "queues/%2F/empty", Value::Null)?;
         // A queue in another virtual host shows when the time is over.
         old.put("vhosts/other", json!({}))?;
         old.put(
@@ -575,8 +573,92 @@ fn queues_do_not_expire_at_the_source_while_an_undo_keeps_their_consumers_out() 
         wait_until(HANG, || {
             Ok(old.get("queues/other?disable_stats=true")? == json!([]))
         })?;
-        broker.put(MIGRATION, &json!({"step": "undo", "max_pause_seconds": 0}))?;
-        wait_for(broker, |status| status["serving"] == "source")?;
+        release_undo(broker)?;
+        old.get("queues/%2F/empty")?;
         check_numbers(&take_numbers(old.amqp, "jobs")?, 10).map(drop)
+    })
+}
+
+#[test]
+fn messages_that_disappear_at_the_source_after_a_failure_are_a_loss() -> Result<()> {
+    migrate(|old, broker| {
+        for queue in ["jobs", "kept"] {
+            old.put(&format!("queues/%2F/{queue}"), json!({"durable": true}))?;
+            publish_numbers(old.amqp, queue, 0..10, 10)?;
+        }
+        fill_queue(old.amqp, "retries", CLASSIC, (10, 10))?;
+        old.prepare(broker)?;
+        hold_switch(broker)?;
+        drop_messages(old, "jobs")?;
+        drop_messages(old, "retries")?;
+        release_switch(broker)?;
+        let status = wait_for(broker, |status| status["complete"] == true)?;
+        // A queue with a time to live has another explanation.
+        for (list, queue) in [("losses", "jobs"), ("warnings", "retries")] {
+            let expected = format!("of '{queue} in /' have disappeared");
+            ensure!(status[list].to_string().contains(&expected), "{status}");
+        }
+        ensure!(
+            status.to_string().matches("disappeared").count() == 2,
+            "{status}"
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn returned_messages_that_disappear_at_the_source_are_counted() -> Result<()> {
+    migrate(|old, broker| {
+        old.put("queues/%2F/jobs", json!({"durable": true}))?;
+        publish_numbers(old.amqp, "jobs", 0..10, 10)?;
+        old.prepare(broker)?;
+        step(broker, "switch")?;
+        hold_undo(old, broker)?;
+        // The undo copies the policy to the source.
+        drop_messages(Addresses::of(broker), "jobs")?;
+        wait_until(HANG, || Ok(old.get("policies/%2F/jobs").is_ok()))?;
+        drop_messages(old, "jobs")?;
+        let status = release_undo(broker)?.to_string();
+        ensure!(
+            status.contains("at least 10 messages of 'jobs in /'"),
+            "{status}"
+        );
+        Ok(())
+    })
+}
+
+/// Empties a queue with a policy. A purge is refused to a user who is locked out.
+fn drop_messages(broker: Addresses, queue: &str) -> Result<()> {
+    let policy = json!({"pattern": queue, "definition": {"max-length": 0}});
+    broker.put(&format!("policies/%2F/{queue}"), policy)?;
+    let counts =
+        "queues/%2F?columns=name,messages_ready&disable_stats=true&enable_queue_totals=true";
+    let empty = json!({"name": queue, "messages_ready": 0});
+    wait_until(HANG, || {
+        Ok(broker
+            .get(counts)?
+            .as_array()
+            .is_some_and(|all| all.contains(&empty)))
+    })
+}
+
+#[test]
+fn queue_that_an_undo_declares_again_without_bindings_is_reported() -> Result<()> {
+    migrate(|old, broker| {
+        old.prepare(broker)?;
+        step(broker, "switch")?;
+        hold_undo(old, broker)?;
+        release_undo(broker)?;
+        let reason = refusal(broker, &json!({"step": "switch"}))?;
+        ensure!(reason.contains("messages still return"), "{reason}");
+        old.call("DELETE", "queues/%2F/changed", Value::Null)?;
+        let status = wait_for(broker, |status| status["complete"] == true)?;
+        ensure!(
+            status["warnings"]
+                .to_string()
+                .contains("lacked the queue 'changed in /'"),
+            "{status}"
+        );
+        check_numbers(&take_numbers(old.amqp, "changed")?, 1).map(drop)
     })
 }

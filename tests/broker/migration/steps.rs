@@ -11,6 +11,8 @@ use warren_testkit::{Broker, Connection, HANG, Message, request_as, to_queue, wa
 
 pub(super) const MIGRATION: &str = "/api/warren/migration";
 
+const RATE_LIMIT: &str = "/api/vhost-limits/%2F/max-published-bytes-per-second";
+
 /// The type of a queue, with the name and the value of an argument.
 pub(super) type Kind = (&'static str, &'static str, i32);
 
@@ -223,4 +225,64 @@ pub(super) fn check_numbers(numbers: &[(u64, bool)], expected: usize) -> Result<
         seen.len()
     );
     Ok(numbers.len() - expected)
+}
+
+/// Like [`check_numbers`] for the messages of a queue. If one of the `warnings` reports that RabbitMQ has reordered this queue,
+/// only messages with a flag may come late.
+pub(super) fn check_backlog(
+    broker: &Broker,
+    queue: &str,
+    expected: u64,
+    warnings: &str,
+) -> Result<()> {
+    let mut numbers = take_numbers(broker.address, queue)?;
+    if warnings.contains(&format!("'{queue} in /' may be out of order")) {
+        let mut highest = None;
+        for &(number, is_flagged) in &numbers {
+            ensure!(
+                is_flagged || highest < Some(number),
+                "{queue}: {number} comes after {highest:?} without a flag"
+            );
+            highest = highest.max(Some(number));
+        }
+        numbers.sort_by_key(|(number, _)| *number);
+    }
+    check_numbers(&numbers, expected as usize).context(queue.to_owned())?;
+    Ok(())
+}
+
+/// Begins a switch that counts the messages of the source, and moves none until [`release_switch`].
+pub(super) fn hold_switch(new: &Broker) -> Result<()> {
+    new.put(RATE_LIMIT, &json!({"value": 0}))?;
+    new.put(
+        MIGRATION,
+        &json!({"step": "switch", "max_pause_seconds": 0}),
+    )?;
+    wait_for(new, |status| status["phase"] == "draining").map(drop)
+}
+
+pub(super) fn release_switch(new: &Broker) -> Result<()> {
+    new.put(RATE_LIMIT, &json!({"value": -1}))
+}
+
+/// Begins an undo that returns all messages, and stays in the phase `returning` for a queue with other arguments.
+pub(super) fn hold_undo(old: Addresses, new: &Broker) -> Result<()> {
+    old.put("queues/%2F/changed", json!({"durable": true}))?;
+    fill_queue(new.address, "changed", CLASSIC, (1, 10))?;
+    new.put(
+        MIGRATION,
+        &json!({"step": "undo", "max_pause_seconds": 3_600}),
+    )?;
+    wait_for(new, |status| {
+        let queues = status["queues"].as_array().into_iter().flatten();
+        let states = queues.map(|it| &it["state"]);
+        states.filter(|it| *it != "moved").eq(["failed"])
+    })
+    .map(drop)
+}
+
+/// Lets the source admit its clients after [`hold_undo`], and returns the status.
+pub(super) fn release_undo(new: &Broker) -> Result<Value> {
+    new.put(MIGRATION, &json!({"step": "undo", "max_pause_seconds": 0}))?;
+    wait_for(new, |status| status["serving"] == "source")
 }

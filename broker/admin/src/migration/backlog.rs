@@ -59,7 +59,7 @@ pub(super) struct Entry {
     listed: u64,
     /// Those among them that clients hold.
     unacked: u64,
-    consumers: u32,
+    pub(super) consumers: u32,
     /// The queue had ready messages when it was counted.
     pub(super) had_messages: bool,
     /// The reason why the messages do not move.
@@ -312,6 +312,9 @@ impl Run<'_> {
     ) -> Result<()> {
         let brokers = self.brokers()?;
         let topology = self.topology();
+        for entry in backlog.entries.iter().filter(|it| it.had_messages) {
+            self.memory.ledger.record_count(&entry.job);
+        }
         let mut due: Vec<&mut Entry> = backlog
             .entries
             .iter_mut()
@@ -364,24 +367,39 @@ impl Run<'_> {
             )
         });
         for (entry, outcome) in join_all(movers).await.into_iter().flatten() {
-            let Job {
-                vhost, destination, ..
-            } = &entry.job;
-            if entry.job.to == Side::Source && outcome.has_consumed {
-                self.state
-                    .switch
-                    .unmoved
-                    .insert((vhost.clone(), destination.clone()));
-            }
-            if outcome.overflows {
-                self.state.warn(format!("with repeated or new messages, '{destination} in {vhost}' exceeds its length limit, and drops its oldest ones"));
-            }
-            if outcome.refusal.is_some() {
-                self.state.warn(format!("messages of '{destination} in {vhost}' were set aside, and have lost their place in the queue"));
-            }
+            self.record_outcome(entry, &outcome);
             entry.record(outcome, &mut self.memory.retries);
         }
         Ok(())
+    }
+
+    /// Records where the messages of a job are, and warns of the effects that applications can notice.
+    fn record_outcome(&mut self, entry: &Entry, outcome: &Outcome) {
+        self.memory.ledger.record_move(&entry.job, outcome);
+        if outcome.error.is_some() {
+            self.memory.ledger.record_failure();
+        }
+        let Job {
+            vhost, destination, ..
+        } = &entry.job;
+        if entry.job.to == Side::Source && outcome.has_consumed {
+            self.state
+                .switch
+                .unmoved
+                .insert((vhost.clone(), destination.clone()));
+        }
+        if outcome.overflows {
+            self.state.warn(format!("with repeated or new messages, '{destination} in {vhost}' exceeds its length limit, and drops its oldest ones"));
+        }
+        if outcome.refusal.is_some() {
+            self.state.warn(format!("messages of '{destination} in {vhost}' were set aside, and have lost their place in the queue"));
+        }
+        if outcome.has_returned_twice && entry.kind == "quorum" {
+            self.state.warn(format!(
+                "messages of '{destination} in {vhost}' may be out of order: some had returned to that quorum queue twice, and \
+                 RabbitMQ puts them behind other returned ones. They have the header x-redelivered"
+            ));
+        }
     }
 
     /// Adds a warning for the queues whose backlog is no longer ahead of new messages.

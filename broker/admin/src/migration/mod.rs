@@ -10,7 +10,7 @@
 //! | [`snapshot`], [`difference`], [`copy`], [`copy_back`] | the definitions |
 //! | [`lockout`] | the clients of the source |
 //! | [`backlog`], [`movers`] | the messages |
-//! | [`outage`] | the nodes of the source that are down |
+//! | [`outage`], [`ledger`] | the nodes of the source that are down, and the messages that they lose |
 //! | [`teams`] | the virtual hosts that the operator manages |
 //! | [`run`], [`source`] | the access to this broker, and to the management API of the source |
 //! | [`settings`], [`state`], [`status`] | the input, the stored progress, and the output |
@@ -20,6 +20,7 @@ mod copy;
 mod copy_back;
 mod difference;
 mod finish;
+mod ledger;
 mod lockout;
 mod movers;
 mod outage;

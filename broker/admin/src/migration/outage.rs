@@ -80,8 +80,9 @@ impl Run<'_> {
     pub(super) async fn find_outage(&mut self) -> Result<Option<Outage>> {
         let outage = Outage::find(&self.source, &self.state.vhosts).await?;
         if outage.is_some() {
-            let warning = "a node of the source has failed. If it had messages, RabbitMQ may have lost some that this broker \
-                           cannot count: transient ones, those that a mirror lacked, and all of a forgotten node";
+            self.memory.ledger.record_failure();
+            let warning = "a node of the source has failed. If it had messages, RabbitMQ may have lost some: transient ones, \
+                           those that a mirror lacked, and all of a forgotten node. This broker cannot detect each such loss";
             self.state.warn(warning.to_owned());
         }
         Ok(outage)

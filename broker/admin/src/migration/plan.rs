@@ -18,7 +18,7 @@ use super::source::{Overview, SourceConnection, SourceQueue, has_status};
 use super::state::MOVER_PREFIX;
 use super::status::names;
 use crate::amqp_client::ClientError;
-use crate::limits::MIGRATION_NOTES;
+use crate::limits::{MIGRATION_MOVERS, MIGRATION_NOTES};
 use crate::shovel::open_remote;
 
 /// The rate for the estimate, in messages of 1 KiB per second. A classic queue of RabbitMQ is the slowest source.
@@ -109,7 +109,7 @@ impl Run<'_> {
             .filter_map(|name| snapshot.topology.vhost(name))
         {
             plan.count(vhost, &connections);
-            plan.check_vhost(vhost);
+            plan.check_connection_limit(vhost, &connections);
             plan.check_queues(snapshot, vhost, &overview);
             plan.check_routing(vhost);
             plan.check_federation(vhost);
@@ -365,11 +365,20 @@ impl Plan {
         }
     }
 
-    fn check_vhost(&mut self, vhost: &Vhost) {
+    fn check_connection_limit(&mut self, vhost: &Vhost, connections: &[SourceConnection]) {
+        let Some(limit) = vhost.record().limits.max_connections else {
+            return;
+        };
         let name = vhost.name();
-        if vhost.record().limits.max_connections == Some(0) {
+        let open = connections.iter().filter(|it| *it.vhost == **name).count();
+        if limit == 0 {
             self.blockers.push(format!(
                 "virtual host '{name}' has max-connections 0 at the source, as after a finished migration; select other virtual hosts, or remove the limit"
+            ));
+        } else if (open + MIGRATION_MOVERS) as u64 > u64::from(limit) {
+            self.warnings.push(format!(
+                "virtual host '{name}' has too few of its max-connections {limit} left for the {MIGRATION_MOVERS} movers, so the switch \
+                 may be refused; raise the limit at the source"
             ));
         }
     }

@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 use warren_core::queue::DeleteConditions;
 
+use super::ledger::Ledger;
 use super::run::Run;
 use super::snapshot::Snapshot;
 use super::state::{Phase, Step, SwitchState};
@@ -17,6 +18,7 @@ impl Run<'_> {
         self.delete_returned_streams().await?;
         self.state.phase = Phase::Prepared;
         self.state.switch = SwitchState::default();
+        self.memory.ledger = Ledger::default();
         self.follow_definitions(true).await
     }
 

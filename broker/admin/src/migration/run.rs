@@ -12,6 +12,7 @@ use warren_core::topology::{Action, Administration, Identity, QueueRecord, Reque
 use warren_core::{ConnectionId, Exception, QueueId};
 
 use super::backlog::Retries;
+use super::ledger::Ledger;
 use super::movers::Brokers;
 use super::settings::Settings;
 use super::snapshot::Snapshot;
@@ -31,6 +32,7 @@ pub(super) struct Memory {
     /// The names of closed connections that the source may still list, with the time of their closing.
     pub(super) closing: BTreeMap<String, Instant>,
     pub(super) retries: Retries,
+    pub(super) ledger: Ledger,
     /// Passes without a message that clients wait for.
     pub(super) quiet: Streak,
     /// Passes without any message in the wrong broker.
@@ -90,6 +92,7 @@ impl<'a> Run<'a> {
         if let Err(error) = result {
             self.report.problem = Some(format!("{error:#}"));
             self.memory.forget_checks();
+            self.memory.ledger.record_failure();
         }
     }
 

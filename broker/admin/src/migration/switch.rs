@@ -138,6 +138,8 @@ impl Run<'_> {
         self.store().await?;
         let is_empty = result? && self.report.is_empty() && self.report.problem.is_none();
         if self.memory.empty.record(is_empty) && is_quiet {
+            self.check_ledger_of_switch().await?;
+            self.store().await?;
             self.report.completed = Some(Step::Switch);
         }
         Ok(())
@@ -188,6 +190,14 @@ impl Run<'_> {
         let mut backlog = self.count_backlog(entries).await?;
         self.declare_missing(&mut backlog).await;
         self.move_backlog(&mut backlog, &snapshot).await?;
+        for entry in &backlog.entries {
+            // Clients and shovels of the source take messages, too.
+            if !clients.closed.is_empty() || !clients.internal.is_empty() && entry.consumers > 0 {
+                self.memory
+                    .ledger
+                    .forget(&entry.job.vhost, &entry.job.queue);
+            }
+        }
         self.record_streams(&backlog).await?;
         self.record_unmoved(&backlog);
         self.state.switch.are_streams_copied |= backlog.are_streams_copied();
@@ -235,6 +245,9 @@ impl Run<'_> {
         let vanished: Vec<_> = unmoved
             .extract_if(.., |(vhost, name)| !exists(vhost, name))
             .collect();
+        for (vhost, name) in &vanished {
+            self.memory.ledger.forget(vhost, name);
+        }
         // An auto-delete queue ends with its consumers, as in each restart.
         let topology = self.topology();
         let (ended, lost): (Vec<_>, Vec<_>) = vanished

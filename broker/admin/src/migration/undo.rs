@@ -112,6 +112,12 @@ impl Run<'_> {
             .record(was_quiet && self.report.is_empty());
         let is_late = self.state.is_pause_over() && backlog.are_streams_copied() && !was_quiet;
         if self.state.phase == Phase::Returning && (is_quiet || is_late) {
+            // One broken queue must not keep all clients out.
+            if let Err(error) = self.check_ledger_of_undo().await {
+                self.state.warn(format!(
+                    "the undo could not verify that the source has all messages: {error:#}"
+                ));
+            }
             if !is_quiet {
                 self.give_up_order();
             }
@@ -285,7 +291,17 @@ impl Run<'_> {
             };
             match source.topology.queue(&job.vhost, &job.destination) {
                 _ if !entry.is_due() => {}
-                None => self.copy_queue_back(ours).await?,
+                None => {
+                    // An application may have deleted the queue, and bindings would fill it for ever.
+                    if self.state.phase == Phase::Reopening {
+                        self.state.warn(format!(
+                            "the source lacked the queue '{} in {}' after it had admitted its clients. The undo declares it for the \
+                             remaining messages, without its earlier messages and its bindings; bind it again",
+                            job.destination, job.vhost
+                        ));
+                    }
+                    self.copy_queue_back(ours).await?;
+                }
                 Some(theirs) if !is_same_queue(ours, theirs) => {
                     let reason = "the queue has other arguments at the source; declare it there as it is in this broker";
                     entry.failure = Some(reason.to_owned());

@@ -13,8 +13,7 @@ use warren_testkit::{Broker, Cluster, Connection, HANG, wait_until};
 
 use super::programs::{LANGUAGES, Programs};
 use super::steps::{
-    Addresses, KINDS, MIGRATION, STREAM, check_numbers, check_stream, fill_queue, step,
-    take_numbers, wait_for,
+    Addresses, KINDS, MIGRATION, STREAM, check_backlog, check_stream, fill_queue, step, wait_for,
 };
 use super::{addresses, with_each_rabbitmq};
 
@@ -77,6 +76,8 @@ struct BothBrokers {
     movers: Switch,
     /// Number of queues with a backlog.
     queues: u64,
+    /// The warnings at the end of all steps.
+    warnings: String,
     old: Server,
     new: Cluster,
 }
@@ -108,6 +109,7 @@ impl BothBrokers {
             clients,
             movers: Switch::new(old.address)?,
             queues,
+            warnings: String::new(),
             old,
             new: Cluster::start(3)?,
         })
@@ -135,7 +137,9 @@ impl BothBrokers {
                 self.new.addresses()
             };
             self.clients.lead_to(&serving);
-            wait_for(self.leader()?, |status| status["complete"] == true)?;
+            let status = wait_for(self.leader()?, |status| status["complete"] == true)?;
+            ensure!(status["losses"] == json!([]), "{status}");
+            self.warnings += &status["warnings"].to_string();
             self.programs
                 .iter()
                 .try_for_each(Programs::wait_for_progress)?;
@@ -212,8 +216,7 @@ impl BothBrokers {
             if kind == STREAM {
                 check_stream(broker, &queue, BACKLOG).context(queue)?;
             } else {
-                check_numbers(&take_numbers(broker.address, &queue)?, BACKLOG as usize)
-                    .context(queue)?;
+                check_backlog(broker, &queue, BACKLOG, &self.warnings)?;
             }
         }
         Ok(())

@@ -5,7 +5,9 @@ use serde_json::json;
 use warren_testkit::services::RabbitmqCluster;
 use warren_testkit::{Broker, Connection, DataDirectory, HANG, wait_until};
 
-use super::steps::{Addresses, CLASSIC, MIGRATION, fill_queue, refusal, step, wait_for};
+use super::steps::{
+    Addresses, CLASSIC, MIGRATION, fill_queue, hold_switch, refusal, release_switch, step, wait_for,
+};
 use super::with_each_release;
 
 /// The node that has the queue `jobs`. The migration uses node 0.
@@ -64,16 +66,9 @@ fn switch_does_not_begin_while_a_node_is_down() -> Result<()> {
 #[test]
 fn queue_of_a_node_that_fails_during_the_switch_is_neither_empty_nor_lost() -> Result<()> {
     migrate_after(|cluster, new| {
-        // The limit keeps the messages at the source.
-        let limit = "/api/vhost-limits/%2F/max-published-bytes-per-second";
-        new.put(limit, &json!({"value": 0}))?;
-        new.put(
-            MIGRATION,
-            &json!({"step": "switch", "max_pause_seconds": 0}),
-        )?;
-        wait_for(new, |status| status["phase"] == "draining")?;
+        hold_switch(new)?;
         kill_home(cluster)?;
-        new.put(limit, &json!({"value": -1}))?;
+        release_switch(new)?;
         let status = wait_for(new, |status| status["queues"][0]["messages"].is_null())?;
         ensure!(status["queues"][0]["state"] == "failed", "{status}");
         wait_for(new, |status| {

@@ -4,6 +4,7 @@ mod applications;
 mod cluster;
 mod federation;
 mod programs;
+mod reports;
 #[path = "../../../broker/migration/scenarios.rs"]
 mod scenarios;
 mod speed;

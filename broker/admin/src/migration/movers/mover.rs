@@ -83,6 +83,12 @@ impl Job {
 pub(crate) struct Outcome {
     /// Messages may have returned to the queue.
     pub(crate) has_consumed: bool,
+    /// Messages that another queue has confirmed, including repetitions.
+    pub(crate) taken: u64,
+    /// A message has the property `expiration`.
+    pub(crate) has_expiration: bool,
+    /// RabbitMQ has delivered a message for the third time.
+    pub(crate) has_returned_twice: bool,
     /// A round is complete.
     pub(crate) has_progressed: bool,
     /// The destination gets more messages than its length limit keeps.
@@ -213,9 +219,7 @@ impl<'a> Mover<'a> {
 
     async fn move_round(&mut self, job: &mut Job, window: u16) -> Result<()> {
         let client = self.origin.client().await?;
-        // A queue with an ordering key delivers a message only after the acknowledgement of the one before. Warren does not
-        // count the deliveries that a cancellation returns.
-        let acknowledges_early = client.is_warren();
+        let is_from_warren = client.is_warren();
         let queue = job.queue.clone();
         let wanted = window.min(saturated(job.messages));
         let output = &mut self.output;
@@ -228,7 +232,7 @@ impl<'a> Mover<'a> {
             None if job.is_auto_delete => Round::get(client, &queue, wanted),
             None => Round::consume(client, &queue, wanted, None).await?,
         };
-        let received = output.receive(&mut round, job, acknowledges_early).await;
+        let received = output.receive(&mut round, job, is_from_warren).await;
         // Even if the origin is lost, its messages go on. They may be about to reach their delivery limit.
         let published = output.flush(job).await;
         if let Some(tag) = output.confirmed.take() {
@@ -278,10 +282,12 @@ impl<'a> Output<'a> {
         &mut self,
         round: &mut Round<'_>,
         job: &mut Job,
-        acknowledges_early: bool,
+        is_from_warren: bool,
     ) -> Result<()> {
         while let Some(message) = round.next().await? {
             self.largest_bytes = self.largest_bytes.max(message.body_bytes);
+            self.outcome.has_expiration |= message.has_expiration();
+            self.outcome.has_returned_twice |= !is_from_warren && message.has_returned_twice();
             if let Some(copy) = job.stream
                 && message.offset()? >= copy.last
             {
@@ -292,7 +298,9 @@ impl<'a> Output<'a> {
                 || !round.has_next_within(BATCH_TIME).await?
             {
                 self.flush(job).await?;
-                if acknowledges_early && let Some(tag) = self.confirmed.take() {
+                // A queue with an ordering key delivers a message only after the acknowledgement of the one before. Warren does
+                // not count the deliveries that a cancellation returns.
+                if is_from_warren && let Some(tag) = self.confirmed.take() {
                     round.acknowledge(tag).await;
                 }
             }
@@ -383,6 +391,7 @@ impl<'a> Output<'a> {
     /// Records that another queue has a message, and all before it.
     fn confirm(&mut self, message: &Message, job: &mut Job) -> Result<()> {
         self.confirmed = Some(message.tag);
+        self.outcome.taken += 1;
         job.messages = job.messages.saturating_sub(1);
         if let Some(copy) = &mut job.stream {
             copy.next = copy.next.max(message.offset()?.saturating_add(1));

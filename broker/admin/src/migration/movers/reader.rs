@@ -59,6 +59,20 @@ impl Message {
         headers.get(name).ok()?
     }
 
+    pub(super) fn has_expiration(&self) -> bool {
+        Header::decode(&self.header)
+            .is_ok_and(|it| matches!(it.properties.expiration(), Ok(Some(_))))
+    }
+
+    /// Returns whether a quorum queue has counted two or more returns. RabbitMQ 4.3 counts some only in `x-acquired-count`.
+    pub(super) fn has_returned_twice(&self) -> bool {
+        self.is_redelivered
+            && ["x-delivery-count", "x-acquired-count"]
+                .into_iter()
+                .filter_map(|name| self.header_value(name)?.as_integer())
+                .any(|returns| returns >= 2)
+    }
+
     /// Returns the offset of a message from a stream.
     pub(crate) fn offset(&self) -> Result<i64, ClientError> {
         self.header_value(STREAM_OFFSET)

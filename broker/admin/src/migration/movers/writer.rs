@@ -137,6 +137,11 @@ impl<'a> Writer<'a> {
                     .await?;
             }
         }
+        // A queue whose node stops refuses all messages. They have to wait in order instead of being set aside.
+        if answers.iter().any(|it| *it != Answer::Confirmed) {
+            self.is_declared = false;
+            self.open().await?;
+        }
         Ok(answers)
     }
 
