@@ -399,3 +399,20 @@ fn plan_names_a_connection_limit_without_room_for_the_movers() -> Result<()> {
     ensure!(warnings.contains("max-connections 4 left"), "{warnings}");
     Ok(())
 }
+
+#[test]
+fn undo_names_the_shovels_that_stay_behind() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    Addresses::of(&source).prepare(&new)?;
+    step(&new, "switch")?;
+    let shovel = json!({"src-uri": "amqp://", "src-queue": "in", "dest-uri": "amqp://", "dest-queue": "out"});
+    new.put(
+        "/api/parameters/shovel/%2F/relay",
+        &json!({"value": shovel}),
+    )?;
+    step(&new, "undo")?;
+    let warnings = new.api(steps::MIGRATION)?["warnings"].to_string();
+    ensure!(warnings.contains("shovels 'relay in /' stay"), "{warnings}");
+    Ok(())
+}

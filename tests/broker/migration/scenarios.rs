@@ -14,7 +14,7 @@ use super::steps::{
 use super::with_each_source;
 
 /// Runs a test with each source and an empty broker.
-fn migrate(test: impl Fn(Addresses, &Broker) -> Result<()>) -> Result<()> {
+pub(super) fn migrate(test: impl Fn(Addresses, &Broker) -> Result<()>) -> Result<()> {
     with_each_source(|old| {
         let directory = DataDirectory::new()?;
         test(old, &Broker::start(&directory)?)
@@ -660,5 +660,41 @@ fn queue_that_an_undo_declares_again_without_bindings_is_reported() -> Result<()
             "{status}"
         );
         check_numbers(&take_numbers(old.amqp, "changed")?, 1).map(drop)
+    })
+}
+
+#[test]
+fn undo_is_refused_while_the_source_would_route_otherwise() -> Result<()> {
+    migrate(|old, broker| {
+        let new = Addresses::of(broker);
+        let events = "exchanges/%2F/events";
+        old.put(events, json!({"type": "direct", "durable": true}))?;
+        old.prepare(broker)?;
+        step(broker, "switch")?;
+        new.call("DELETE", events, Value::Null)?;
+        new.put(events, json!({"type": "topic", "durable": true}))?;
+        let reason = refusal(broker, &json!({"step": "undo"}))?;
+        ensure!(reason.contains("refuses the exchange 'events'"), "{reason}");
+
+        fill_queue(new.amqp, "jobs", CLASSIC, (0, 0))?;
+        bind(new, "events", "jobs", "job.#")?;
+        old.call("DELETE", events, Value::Null)?;
+        step(broker, "undo")?;
+        old.publish("events", "job.new", json!({}))?;
+        check_numbers(&take_numbers(old.amqp, "jobs")?, 1).map(drop)
+    })
+}
+
+#[test]
+fn undo_admits_the_other_users_after_one_was_deleted() -> Result<()> {
+    migrate(|old, broker| {
+        add_user(old, "former", &["%2F"])?;
+        add_user(old, "shop", &["%2F"])?;
+        old.prepare(broker)?;
+        step(broker, "switch")?;
+        old.call("DELETE", "users/former", Value::Null)?;
+        step(broker, "undo")?;
+        ensure!(admits(old, "shop", "/"));
+        Ok(())
     })
 }

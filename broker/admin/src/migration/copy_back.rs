@@ -2,7 +2,7 @@
 //!
 //! Queues and exchanges are never deleted at the source.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use axum::http::StatusCode;
 use serde_json::json;
 use warren_amqp::{Table, ToServer, exchange, queue};
@@ -10,13 +10,47 @@ use warren_core::topology::{ExchangeRecord, Policy, QueueRecord};
 
 use super::difference::{Binding, Difference};
 use super::movers::{Side, UNDO_EXCHANGE_PREFIX, in_time};
+use super::policies::PolicyConflicts;
 use super::run::Run;
 use super::snapshot::Snapshot;
 use super::source::{has_status, path};
 use crate::amqp_client::{CHANNEL, ClientError, durable_queue};
+use crate::definitions::GENERATED_PREFIX;
 use crate::json::tables::of_table;
 
+/// Reasons in the refusal of an undo.
+const LISTED_REFUSALS: usize = 10;
+
 impl Run<'_> {
+    /// Gives the source the policies, exchanges and lasting queues while this broker still serves.
+    ///
+    /// # Errors
+    /// The source refuses one of them, or applies other policies. It would then drop messages that this broker keeps.
+    pub(super) async fn try_copy_back(&mut self, snapshot: &Snapshot) -> Result<()> {
+        let topology = self.topology();
+        let mut refusals = Vec::new();
+        for vhost in &self.state.vhosts {
+            let mut added = Difference::of(&topology, &snapshot.topology, vhost);
+            let removed = Difference::of(&snapshot.topology, &topology, vhost);
+            refusals.extend(self.copy_policies_back(&added, &removed).await?);
+            // Temporary queues end with their clients. The messages of a queue with other arguments wait in this broker.
+            added.queues.retain(|it| {
+                !it.auto_delete
+                    && !it.name.starts_with(GENERATED_PREFIX)
+                    && snapshot.topology.queue(vhost, &it.name).is_none()
+            });
+            refusals.extend(self.try_at_source(vhost, declarations(&added)).await?);
+        }
+        if refusals.is_empty() {
+            let snapshot = self.read_snapshot().await?;
+            let conflicts = PolicyConflicts::find(&topology, &self.source, &snapshot).await?;
+            refusals.extend(conflicts.into_texts());
+        }
+        refusals.truncate(LISTED_REFUSALS);
+        ensure!(refusals.is_empty(), refusals.join(". Also, "));
+        Ok(())
+    }
+
     /// Applies all changes to the source, whose definitions are `snapshot`. A change that it refuses becomes a warning.
     pub(super) async fn copy_back(&mut self, snapshot: &Snapshot) -> Result<()> {
         let topology = self.topology();
@@ -28,14 +62,11 @@ impl Run<'_> {
                 removed
                     .bindings
                     .retain(|it| !it.bind.source.starts_with(UNDO_EXCHANGE_PREFIX));
-                self.copy_policies_back(&added, &removed).await?;
+                for refusal in self.copy_policies_back(&added, &removed).await? {
+                    self.state.warn(refusal);
+                }
             }
-            let mut methods: Vec<_> = added
-                .exchanges
-                .iter()
-                .map(|it| declare_exchange(it))
-                .collect();
-            methods.extend(added.queues.iter().map(|it| declare_queue(it)));
+            let mut methods = declarations(&added);
             // In the other order, an auto-delete exchange could end with its last binding.
             methods.extend(added.bindings.iter().map(bind));
             methods.extend(removed.bindings.iter().map(unbind));
@@ -50,7 +81,13 @@ impl Run<'_> {
             .await
     }
 
-    async fn copy_policies_back(&mut self, added: &Difference, removed: &Difference) -> Result<()> {
+    /// Returns the refusals of the source.
+    async fn copy_policies_back(
+        &self,
+        added: &Difference,
+        removed: &Difference,
+    ) -> Result<Vec<String>> {
+        let mut refusals = Vec::new();
         for policy in &added.policies {
             let body = json!({
                 "pattern": policy.pattern.as_str(),
@@ -60,17 +97,23 @@ impl Run<'_> {
             });
             match self.source.put(&policy_path(policy), &body).await {
                 Err(error) if has_status(&error, StatusCode::BAD_REQUEST) => {
-                    self.state.warn(error.to_string())
+                    refusals.push(format!(
+                        "{error}; change or delete the policy in this broker"
+                    ));
                 }
                 result => result?,
             }
+        }
+        // A refused policy may be the replacement for a removed one.
+        if !refusals.is_empty() {
+            return Ok(refusals);
         }
         for path in removed.policies.iter().map(|it| policy_path(it)) {
             if !added.policies.iter().any(|it| policy_path(it) == path) {
                 self.source.delete(&path).await?;
             }
         }
-        Ok(())
+        Ok(refusals)
     }
 
     /// Sends methods in order. A refused one becomes a warning.
@@ -79,9 +122,23 @@ impl Run<'_> {
         vhost: &str,
         methods: Vec<ToServer<'_>>,
     ) -> Result<()> {
+        for refusal in self.try_at_source(vhost, methods).await? {
+            self.state.warn(refusal);
+        }
+        Ok(())
+    }
+
+    /// Sends methods in order, and returns the refusals.
+    async fn try_at_source(&self, vhost: &str, methods: Vec<ToServer<'_>>) -> Result<Vec<String>> {
+        let mut refusals = Vec::new();
         let brokers = self.brokers()?;
         let mut link = brokers.link(Side::Source, vhost);
         for method in methods {
+            let object = match &method {
+                ToServer::ExchangeDeclare(it) => format!("the exchange '{}'", it.exchange),
+                ToServer::QueueDeclare(it) => format!("the queue '{}'", it.queue),
+                _ => "a change".to_owned(),
+            };
             let Err(error) = in_time(link.client().await?.request(CHANNEL, method, |_| true)).await
             else {
                 continue;
@@ -93,13 +150,20 @@ impl Run<'_> {
             {
                 return Err(error);
             }
-            self.state.warn(format!(
-                "the source refuses a declaration from this broker: {error}"
+            refusals.push(format!(
+                "the source refuses {object} in virtual host '{vhost}': {error}; remove the cause there, or delete the object in \
+                 this broker"
             ));
         }
         link.close().await;
-        Ok(())
+        Ok(refusals)
     }
+}
+
+fn declarations(added: &Difference) -> Vec<ToServer<'_>> {
+    let exchanges = added.exchanges.iter().map(|it| declare_exchange(it));
+    let queues = added.queues.iter().map(|it| declare_queue(it));
+    exchanges.chain(queues).collect()
 }
 
 fn policy_path(policy: &Policy) -> String {

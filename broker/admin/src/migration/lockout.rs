@@ -235,8 +235,12 @@ impl Run<'_> {
     }
 
     pub(super) async fn restore_connection_limits(&self, before: &Lockout) -> Result<()> {
+        let current = connection_limits(&self.source).await?;
         for (user, limit) in &before.limits {
-            self.set_connection_limit(user, *limit).await?;
+            // RabbitMQ 3 responds with status 500 for a deleted user, which would keep all further users locked out.
+            if current.contains_key(user) {
+                self.set_connection_limit(user, *limit).await?;
+            }
         }
         Ok(())
     }

@@ -7,7 +7,7 @@
 //! | modules | contain |
 //! | --- | --- |
 //! | [`plan`], [`prepare`], [`switch`], [`undo`], [`finish`] | the steps |
-//! | [`snapshot`], [`difference`], [`copy`], [`copy_back`] | the definitions |
+//! | [`snapshot`], [`difference`], [`policies`], [`copy`], [`copy_back`] | the definitions |
 //! | [`lockout`] | the clients of the source |
 //! | [`backlog`], [`movers`] | the messages |
 //! | [`outage`], [`ledger`] | the nodes of the source that are down, and the messages that they lose |
@@ -25,6 +25,7 @@ mod lockout;
 mod movers;
 mod outage;
 mod plan;
+mod policies;
 mod prepare;
 mod run;
 mod settings;

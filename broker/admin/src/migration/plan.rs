@@ -12,6 +12,7 @@ use warren_core::topology::{ExchangeKind, QueueRecord, Vhost};
 use super::difference::{Difference, is_copied, is_declared};
 use super::lockout::{Permissions, connection_limits, users_of_other_vhosts};
 use super::movers::{CONNECTION_NAME, LengthLimit, in_time};
+use super::policies::PolicyConflicts;
 use super::run::Run;
 use super::snapshot::{Parameter, Snapshot};
 use super::source::{Overview, SourceConnection, SourceQueue, has_status};
@@ -96,9 +97,12 @@ impl Run<'_> {
         self.check_lockout(snapshot, &mut plan).await?;
         self.check_own_vhosts(snapshot, &mut plan).await;
         self.check_resources(snapshot, &mut plan).await?;
+        let conflicts = PolicyConflicts::find(&snapshot.topology, &self.source, snapshot).await?;
+        plan.blockers.extend(conflicts.into_texts());
         self.check_own_users(snapshot, &mut plan);
         plan.check_connections(snapshot, &connections);
         plan.check_locked_users(snapshot);
+        plan.check_passive_declarations(snapshot, &overview);
         plan.check_failed_queues();
         if !connections.is_empty() && self.source.has_alarm().await? {
             plan.blockers.push("the source has a memory or disk alarm, so messages without confirms may wait in blocked connections, and the switch would lose them; end the alarm, or stop the clients".to_owned());
@@ -111,6 +115,7 @@ impl Run<'_> {
             plan.count(vhost, &connections);
             plan.check_connection_limit(vhost, &connections);
             plan.check_queues(snapshot, vhost, &overview);
+            plan.check_old_messages(snapshot, vhost);
             plan.check_routing(vhost);
             plan.check_federation(vhost);
         }
@@ -121,8 +126,9 @@ impl Run<'_> {
             .extend(snapshot.parameters.iter().map(plugin_warning));
         for skipped in &snapshot.skipped {
             if skipped.is_error {
-                plan.blockers
-                    .push(format!("{skipped}; change or delete it at the source"));
+                plan.blockers.push(format!(
+                    "{skipped}; remove this cause at the source, or delete the object there"
+                ));
             } else {
                 plan.warnings.push(skipped.to_string());
             }
@@ -365,6 +371,31 @@ impl Plan {
         }
     }
 
+    /// RabbitMQ checks the permissions for passive declarations since 4.2.6.
+    fn check_passive_declarations(&mut self, snapshot: &Snapshot, overview: &Overview) {
+        let version = overview.rabbitmq_version.split(['.', '+', '-']);
+        if version.map_while(|it| it.parse::<u32>().ok()).ge([4, 2, 6]) {
+            return;
+        }
+        let restricted: BTreeSet<_> = snapshot
+            .topology
+            .permissions()
+            .filter(|it| {
+                [&it.configure, &it.write, &it.read]
+                    .iter()
+                    .all(|pattern| !matches!(pattern.as_str(), ".*" | "^.*" | "^.*$"))
+            })
+            .map(|it| &it.user)
+            .collect();
+        if !restricted.is_empty() {
+            self.warnings.push(format!(
+                "the users {} will need a permission for each queue and exchange that they declare passively, as in RabbitMQ 4.3; \
+                 otherwise they get the error 403",
+                names(restricted)
+            ));
+        }
+    }
+
     fn check_connection_limit(&mut self, vhost: &Vhost, connections: &[SourceConnection]) {
         let Some(limit) = vhost.record().limits.max_connections else {
             return;
@@ -407,7 +438,7 @@ impl Plan {
         self.warn_about(
             vhost,
             |queue| topology.settings(queue).message_ttl.is_some(),
-            "have a message TTL, which starts again when a message moves, and then also applies to messages from before its policy",
+            "have a message TTL, which starts again when a message moves",
         );
         self.warn_about(vhost, |queue| topology.settings(queue).expires.is_some(), "expire when they are unused; if a switch or an undo keeps their consumers away for that long, the source can delete them with their messages");
         self.warn_about(vhost, |queue| LengthLimit::of(&topology.settings(queue)).is_some(), "drop their oldest messages at a length limit; if they are nearly full, unacknowledged messages that return at the switch, and repetitions after a failure, push some out");
@@ -427,6 +458,39 @@ impl Plan {
             "are not durable; a restart of the broker that has their messages deletes them",
         );
         self.warn_about(vhost, |queue| topology.settings(queue).delivery_limit.is_some_and(|limit| limit < LOW_DELIVERY_LIMIT), "have a low delivery limit; the switch and each lost connection of a mover count as one failed delivery");
+    }
+
+    /// Warns of messages that the source keeps although the settings of their queue do not ask for it.
+    fn check_old_messages(&mut self, snapshot: &Snapshot, vhost: &Vhost) {
+        let topology = &snapshot.topology;
+        let with_backlog: BTreeSet<String> = self
+            .queues
+            .iter()
+            .filter(|it| *it.vhost == **vhost.name() && it.messages != Some(0))
+            .map(|it| it.name.clone())
+            .collect();
+        self.warn_about(
+            vhost,
+            |queue| {
+                with_backlog.contains(&*queue.name)
+                    && topology.policy_of(queue).get("message-ttl").is_some()
+            },
+            "have a backlog and a policy with message-ttl. Messages that are older than this policy do not expire at the source, \
+             but will expire here; consume them first, or change the policy",
+        );
+        if snapshot.is_of_warren {
+            return;
+        }
+        self.warn_about(
+            vhost,
+            |queue| {
+                let settings = topology.settings(queue);
+                settings.kind == QueueKind::Stream
+                    && (settings.max_age.is_some() || settings.max_length_bytes.is_some())
+            },
+            "are streams with a retention limit, beyond which this broker deletes each message. RabbitMQ keeps up to a further \
+             segment, by default 500 MB; if consumers need that history, raise the limit first",
+        );
     }
 
     /// Adds a warning if the virtual host has queues of some kind.

@@ -8,7 +8,7 @@ use warren_core::queue::DeleteConditions;
 use warren_core::topology::Vhost;
 
 use super::backlog::{Backlog, Entry};
-use super::movers::{Side, last_message};
+use super::movers::{Side, count, last_message};
 use super::run::Run;
 use super::snapshot::Snapshot;
 use super::source::DELAYED_PREFIX;
@@ -377,6 +377,16 @@ impl Run<'_> {
                 && let Some(last) = last_message(link.client().await?, &job.queue).await?
             {
                 offsets.copied_until = last.offset()? + 1;
+            }
+            if job.is_done() && !self.state.switch.has_served {
+                let kept = count(link.client().await?, &job.queue).await?.ready;
+                if kept < offsets.copied_until.unsigned_abs() {
+                    self.state.warn(format!(
+                        "the retention of the stream '{} in {}' keeps only the last {kept} of {} messages. The source still has \
+                         all; to get them, undo the switch, and raise the limit",
+                        job.queue, job.vhost, offsets.copied_until
+                    ));
+                }
             }
             link.close().await;
             *self.state.switch.stream_mut(&job.vhost, &job.queue) = offsets;

@@ -12,11 +12,12 @@ use warren_node::connections::ConnectionCommand;
 use super::backlog::{Backlog, Entry};
 use super::difference::is_same_queue;
 use super::movers::{Side, renew};
+use super::policies::PolicyConflicts;
 use super::run::Run;
 use super::snapshot::Snapshot;
 use super::source::{CLOSE_REASON, SourceQueue};
 use super::state::Phase;
-use super::status::{QueueStatus, Report};
+use super::status::{QueueStatus, Report, names};
 
 impl Run<'_> {
     pub(super) async fn undo(&mut self) -> Result<()> {
@@ -38,8 +39,25 @@ impl Run<'_> {
             let queues = self.state.switch.unmoved_names();
             self.state.warn(format!("the queues {queues} had not moved completely; messages that return go behind those that stayed at the source"));
         }
+        self.warn_about_own_shovels();
         self.report = Report::default();
         self.store().await
+    }
+
+    fn warn_about_own_shovels(&mut self) {
+        let topology = self.topology();
+        let shovels: Vec<_> = topology
+            .vhosts()
+            .flat_map(Vhost::shovels)
+            .filter(|it| self.state.vhosts.contains(&*it.vhost))
+            .map(|it| format!("{} in {}", it.name, it.vhost))
+            .collect();
+        if !shovels.is_empty() {
+            self.state.warn(format!(
+                "the shovels {} stay in this broker, and cannot use its closed virtual hosts; create them at the source",
+                names(shovels)
+            ));
+        }
     }
 
     /// Checks the source, and enters the phase in which messages return.
@@ -49,7 +67,7 @@ impl Run<'_> {
                 "it has a memory or disk alarm, and would accept no message; end the alarm first"
             );
         }
-        self.read_snapshot_for_undo().await?;
+        let snapshot = self.read_snapshot_for_undo().await?;
         if self.has_source_taken_teams_back().await? {
             // The source has clients again, and its definitions may be newer than those here. Only messages return.
             self.state.phase = Phase::Reopening;
@@ -57,6 +75,10 @@ impl Run<'_> {
         }
         self.try_movers().await?;
         self.lift_limits_of_teams().await?;
+        // In the phase `Moving`, a refusal would leave the clients without a broker.
+        if self.state.phase != Phase::Moving {
+            self.try_copy_back(&snapshot).await?;
+        }
         self.state.begin_pause(Phase::Returning);
         Ok(())
     }
@@ -284,6 +306,7 @@ impl Run<'_> {
     /// Declares missing queues at the source, and keeps messages out of queues that could drop them.
     async fn check_destinations(&mut self, backlog: &mut Backlog, source: &Snapshot) -> Result<()> {
         let topology = self.topology();
+        let mut conflicts = PolicyConflicts::find(&topology, &self.source, source).await?;
         for entry in &mut backlog.entries {
             let job = &entry.job;
             let Some(ours) = topology.queue(&job.vhost, &job.destination) else {
@@ -306,7 +329,11 @@ impl Run<'_> {
                     let reason = "the queue has other arguments at the source; declare it there as it is in this broker";
                     entry.failure = Some(reason.to_owned());
                 }
-                Some(_) => {}
+                Some(_) => {
+                    entry.failure = conflicts
+                        .queues
+                        .remove(&(job.vhost.clone(), job.destination.clone()));
+                }
             }
         }
         Ok(())

@@ -2,6 +2,7 @@
 
 mod applications;
 mod cluster;
+mod definitions;
 mod federation;
 mod programs;
 mod reports;

@@ -1,0 +1,179 @@
+//! Finds queues and exchanges to which the two brokers apply different policies.
+//!
+//! Equal definitions do not guarantee equal settings. RabbitMQ chooses any of the policies with the highest priority, and its
+//! releases differ in the keys that a type of queue supports. A lower limit or a missing dead-letter exchange would drop messages.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anyhow::Result;
+use serde::{Deserialize, Deserializer};
+use warren_amqp::Value;
+use warren_core::topology::{EffectivePolicy, Policy, Topology, Vhost, policy_key_applies};
+
+use super::snapshot::Snapshot;
+use super::source::Source;
+
+/// The keys that decide whether a queue keeps a message, and where the message goes otherwise.
+const QUEUE_KEYS: [&str; 10] = [
+    "max-length",
+    "max-length-bytes",
+    "max-age",
+    "overflow",
+    "message-ttl",
+    "expires",
+    "delivery-limit",
+    "dead-letter-exchange",
+    "dead-letter-routing-key",
+    "dead-letter-strategy",
+];
+
+const EXCHANGE_KEYS: [&str; 1] = ["alternate-exchange"];
+
+/// The descriptions of all conflicts.
+#[derive(Default)]
+pub(super) struct PolicyConflicts {
+    /// By virtual host and name.
+    pub(super) queues: BTreeMap<(String, String), String>,
+    exchanges: Vec<String>,
+}
+
+/// A queue or an exchange, with the names of the policies that the source applies.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Listed {
+    vhost: String,
+    name: String,
+    policy: Option<String>,
+    /// Empty if there is none. `None`: the source does not report it.
+    #[serde(deserialize_with = "null_as_empty")]
+    operator_policy: Option<String>,
+}
+
+impl PolicyConflicts {
+    /// Compares the policies that this broker selects in `ours` with those that the source reports.
+    pub(super) async fn find(ours: &Topology, source: &Source, theirs: &Snapshot) -> Result<Self> {
+        let mut conflicts = Self::default();
+        let has_policies = |it: &Topology| it.vhosts().flat_map(Vhost::policies).next().is_some();
+        if theirs.is_of_warren || !has_policies(ours) && !has_policies(&theirs.topology) {
+            return Ok(conflicts);
+        }
+        for listed in list_queues(source).await? {
+            let Some(queue) = ours.queue(&listed.vhost, &listed.name) else {
+                continue;
+            };
+            let keys = QUEUE_KEYS
+                .into_iter()
+                .filter(|key| policy_key_applies(key, queue.queue_type()));
+            if let Some(text) = listed.conflict("queue", keys, &ours.policy_of(queue), theirs) {
+                conflicts.queues.insert((listed.vhost, listed.name), text);
+            }
+        }
+        let path = "/api/exchanges?disable_stats=true&columns=vhost,name,policy";
+        for listed in source.list::<Listed>(path).await? {
+            if let Some(vhost) = ours.vhost(&listed.vhost)
+                && !listed.name.is_empty()
+                && vhost.exchange(&listed.name).is_some()
+            {
+                let here = vhost.policy_of_exchange(&listed.name);
+                conflicts.exchanges.extend(listed.conflict(
+                    "exchange",
+                    EXCHANGE_KEYS,
+                    &here,
+                    theirs,
+                ));
+            }
+        }
+        Ok(conflicts)
+    }
+
+    pub(super) fn into_texts(self) -> impl Iterator<Item = String> {
+        self.queues.into_values().chain(self.exchanges)
+    }
+}
+
+impl Listed {
+    /// Describes the conflict if one of the `keys` has another value `here` than at the source.
+    fn conflict(
+        &self,
+        kind: &str,
+        keys: impl IntoIterator<Item = &'static str>,
+        here: &EffectivePolicy,
+        source: &Snapshot,
+    ) -> Option<String> {
+        let vhost = source.topology.vhost(source.vhosts.get(&self.vhost)?)?;
+        let there = EffectivePolicy {
+            policy: self.policy.as_ref().and_then(|it| named(vhost, it, false)),
+            operator: match &self.operator_policy {
+                Some(name) => named(vhost, name, true),
+                None => here.operator.clone(),
+            },
+        };
+        let different: Vec<_> = keys
+            .into_iter()
+            .filter(|key| here.get(key).map(comparable) != there.get(key).map(comparable))
+            .collect();
+        if different.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "the {kind} '{} in {}' has {} at the source and {} in this broker, with other values for {}; give its policies \
+             different priorities, and remove keys that only one broker applies to its type",
+            self.name,
+            self.vhost,
+            describe(&there),
+            describe(here),
+            different.join(", ")
+        ))
+    }
+}
+
+/// Returns the queues of the source. RabbitMQ 3 has some policies only in its statistics, which can be five seconds old.
+async fn list_queues(source: &Source) -> Result<Vec<Listed>> {
+    let path = "/api/queues?columns=vhost,name,policy,operator_policy";
+    let mut current: Vec<Listed> = source.list(&format!("{path}&disable_stats=true")).await?;
+    if current.iter().all(|it| it.operator_policy.is_some()) {
+        return Ok(current);
+    }
+    let statistics: Vec<Listed> = source.list(path).await?;
+    if current.iter().all(|it| it.policy.is_none()) {
+        return Ok(statistics);
+    }
+    let mut operator_policies: BTreeMap<_, _> = statistics
+        .into_iter()
+        .filter_map(|it| Some(((it.vhost, it.name), it.operator_policy?)))
+        .collect();
+    for queue in current.iter_mut().filter(|it| it.operator_policy.is_none()) {
+        queue.operator_policy =
+            operator_policies.remove(&(queue.vhost.clone(), queue.name.clone()));
+    }
+    Ok(current)
+}
+
+fn named(vhost: &Vhost, name: &str, is_operator: bool) -> Option<Arc<Policy>> {
+    vhost
+        .policies()
+        .find(|it| it.operator == is_operator && *it.name == *name)
+        .cloned()
+}
+
+/// Returns a value without the width of its number.
+fn comparable(value: Value<'_>) -> (Option<i64>, Option<&str>) {
+    (value.as_integer(), value.as_str())
+}
+
+fn describe(effective: &EffectivePolicy) -> String {
+    match (&effective.policy, &effective.operator) {
+        (None, None) => "no policy".to_owned(),
+        (Some(policy), None) => format!("the policy '{}'", policy.name),
+        (None, Some(operator)) => format!("the operator policy '{}'", operator.name),
+        (Some(policy), Some(operator)) => format!(
+            "the policy '{}' with the operator policy '{}'",
+            policy.name, operator.name
+        ),
+    }
+}
+
+fn null_as_empty<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
+    Ok(Some(Option::deserialize(input)?.unwrap_or_default()))
+}
