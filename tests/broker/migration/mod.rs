@@ -396,7 +396,7 @@ fn plan_names_a_connection_limit_without_room_for_the_movers() -> Result<()> {
     let _client = Connection::with_channel(source.address)?;
     Addresses::of(&source).prepare(&new)?;
     let warnings = new.api(steps::MIGRATION)?["warnings"].to_string();
-    ensure!(warnings.contains("max-connections 4 left"), "{warnings}");
+    ensure!(warnings.contains("has max-connections 4"), "{warnings}");
     Ok(())
 }
 

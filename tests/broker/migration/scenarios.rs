@@ -587,10 +587,18 @@ fn messages_that_disappear_at_the_source_after_a_failure_are_a_loss() -> Result<
             publish_numbers(old.amqp, queue, 0..10, 10)?;
         }
         fill_queue(old.amqp, "retries", CLASSIC, (10, 10))?;
-        old.prepare(broker)?;
+        let link = Switch::new(old.amqp)?;
+        Addresses {
+            amqp: link.address,
+            ..old
+        }
+        .prepare(broker)?;
         hold_switch(broker)?;
+        link.lead_to(&[]);
+        wait_for(broker, |status| status["problem"].is_string())?;
         drop_messages(old, "jobs")?;
         drop_messages(old, "retries")?;
+        link.lead_to(&[old.amqp]);
         release_switch(broker)?;
         let status = wait_for(broker, |status| status["complete"] == true)?;
         // A queue with a time to live has another explanation.

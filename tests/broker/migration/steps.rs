@@ -258,7 +258,10 @@ pub(super) fn hold_switch(new: &Broker) -> Result<()> {
         MIGRATION,
         &json!({"step": "switch", "max_pause_seconds": 0}),
     )?;
-    wait_for(new, |status| status["phase"] == "draining").map(drop)
+    wait_for(new, |status| {
+        status["phase"] == "draining" && status["queues"][0]["state"] == "failed"
+    })
+    .map(drop)
 }
 
 pub(super) fn release_switch(new: &Broker) -> Result<()> {

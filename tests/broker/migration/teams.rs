@@ -234,6 +234,29 @@ fn undo_refuses_to_cut_a_subscription_that_has_begun_since_the_switch() -> Resul
     Ok(())
 }
 
+#[test]
+fn exchange_with_a_new_type_blocks_an_undo_until_the_source_deletes_its_own() -> Result<()> {
+    let (_old_directory, old) = broker()?;
+    let (_directory, new) = broker()?;
+    let path = "exchanges/shop/orders";
+    add_team(&old, "shop")?;
+    Addresses::of(&old).put(path, json!({"type": "direct"}))?;
+    prepare(&old, &new, &["shop"])?;
+    step(&new, "switch")?;
+    Addresses::of(&new).call("DELETE", path, Value::Null)?;
+    Addresses::of(&new).put(path, json!({"type": "topic"}))?;
+    wait_for(&new, |status| {
+        status["undo_blocker"]
+            .to_string()
+            .contains("'orders in shop'")
+    })?;
+    Addresses::of(&old).call("DELETE", path, Value::Null)?;
+    wait_for(&new, |status| status["undo_blocker"].is_null())?;
+    step(&new, "undo")?;
+    ensure!(Addresses::of(&old).get(path)?["type"] == "topic");
+    Ok(())
+}
+
 fn end_lockout_by_hand(old: &Broker) -> Result<()> {
     let users = old.api("/api/users")?;
     let mut names = users

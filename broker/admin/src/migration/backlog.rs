@@ -282,6 +282,12 @@ impl Run<'_> {
             .buffer_unordered(MIGRATION_MOVERS)
             .try_collect::<()>()
             .await?;
+        if entries
+            .iter()
+            .any(|it| it.job.from == Side::Source && it.failure.is_some())
+        {
+            self.memory.ledger.record_failure();
+        }
         for entry in entries.iter_mut().filter(|it| it.is_due()) {
             if let Some(retry) = self.memory.retries.get(&entry.key())
                 && retry.at.is_none_or(|at| Instant::now() < at)
@@ -376,7 +382,8 @@ impl Run<'_> {
     /// Records where the messages of a job are, and warns of the effects that applications can notice.
     fn record_outcome(&mut self, entry: &Entry, outcome: &Outcome) {
         self.memory.ledger.record_move(&entry.job, outcome);
-        if outcome.error.is_some() {
+        // A mover that stops for an alarm of this broker takes no message.
+        if outcome.error.is_some() && outcome.has_consumed {
             self.memory.ledger.record_failure();
         }
         let Job {

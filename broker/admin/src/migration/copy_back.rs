@@ -2,9 +2,12 @@
 //!
 //! Queues and exchanges are never deleted at the source.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use axum::http::StatusCode;
 use serde_json::json;
+use tokio::time::sleep;
 use warren_amqp::{Table, ToServer, exchange, queue};
 use warren_core::topology::{ExchangeRecord, Policy, QueueRecord};
 
@@ -18,11 +21,14 @@ use crate::amqp_client::{CHANNEL, ClientError, durable_queue};
 use crate::definitions::GENERATED_PREFIX;
 use crate::json::tables::of_table;
 
+/// Time after which the statistics of RabbitMQ show a new operator policy.
+const STATISTICS_TIME: Duration = Duration::from_secs(6);
+
 /// Reasons in the refusal of an undo.
 const LISTED_REFUSALS: usize = 10;
 
 impl Run<'_> {
-    /// Gives the source the policies, exchanges and lasting queues while this broker still serves.
+    /// Gives the source the new policies, exchanges and queues while this broker still serves.
     ///
     /// # Errors
     /// The source refuses one of them, or applies other policies. It would then drop messages that this broker keeps.
@@ -43,7 +49,11 @@ impl Run<'_> {
         }
         if refusals.is_empty() {
             let snapshot = self.read_snapshot().await?;
-            let conflicts = PolicyConflicts::find(&topology, &self.source, &snapshot).await?;
+            let mut conflicts = PolicyConflicts::find(&topology, &self.source, &snapshot).await?;
+            if !conflicts.queues.is_empty() {
+                sleep(STATISTICS_TIME).await;
+                conflicts = PolicyConflicts::find(&topology, &self.source, &snapshot).await?;
+            }
             refusals.extend(conflicts.into_texts());
         }
         refusals.truncate(LISTED_REFUSALS);
@@ -62,7 +72,7 @@ impl Run<'_> {
                 removed
                     .bindings
                     .retain(|it| !it.bind.source.starts_with(UNDO_EXCHANGE_PREFIX));
-                for refusal in self.copy_policies_back(&added, &removed).await? {
+                if let Some(refusal) = self.copy_policies_back(&added, &removed).await? {
                     self.state.warn(refusal);
                 }
             }
@@ -81,13 +91,13 @@ impl Run<'_> {
             .await
     }
 
-    /// Returns the refusals of the source.
+    /// Stops at the first refusal, and returns it. Policies have descending priorities, so a later one could take the place of the
+    /// refused one, and drop messages that are still at the source.
     async fn copy_policies_back(
         &self,
         added: &Difference,
         removed: &Difference,
-    ) -> Result<Vec<String>> {
-        let mut refusals = Vec::new();
+    ) -> Result<Option<String>> {
         for policy in &added.policies {
             let body = json!({
                 "pattern": policy.pattern.as_str(),
@@ -97,23 +107,19 @@ impl Run<'_> {
             });
             match self.source.put(&policy_path(policy), &body).await {
                 Err(error) if has_status(&error, StatusCode::BAD_REQUEST) => {
-                    refusals.push(format!(
+                    return Ok(Some(format!(
                         "{error}; change or delete the policy in this broker"
-                    ));
+                    )));
                 }
                 result => result?,
             }
-        }
-        // A refused policy may be the replacement for a removed one.
-        if !refusals.is_empty() {
-            return Ok(refusals);
         }
         for path in removed.policies.iter().map(|it| policy_path(it)) {
             if !added.policies.iter().any(|it| policy_path(it) == path) {
                 self.source.delete(&path).await?;
             }
         }
-        Ok(refusals)
+        Ok(None)
     }
 
     /// Sends methods in order. A refused one becomes a warning.

@@ -34,11 +34,7 @@ impl Run<'_> {
             Phase::Undone => self.remove_copy().await,
             Phase::Finished => Ok(()),
             Phase::Switched => {
-                let known_losses = self.state.switch.losses.len();
                 self.check_source_is_empty().await?;
-                if let Some(loss) = self.state.switch.losses.get(known_losses) {
-                    bail!("{loss}. Repeat this step to accept the loss");
-                }
                 if self.state.settings.message_queue.is_some() {
                     return self.finish_teams().await;
                 }

@@ -6,10 +6,13 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
+use tokio::time::{Instant, timeout_at};
 
 use super::movers::{Job, Outcome, Side, count};
 use super::run::Run;
 use super::snapshot::Snapshot;
+use super::status::names;
+use crate::limits::MIGRATION_TIMEOUT;
 
 /// The messages that the queues of the source should have, by virtual host and name.
 ///
@@ -24,6 +27,8 @@ struct Balance {
     has_failed: bool,
     /// Some messages of the queue have their own time to live.
     has_expiration: bool,
+    /// Clients may have taken messages.
+    had_clients: bool,
 }
 
 impl Ledger {
@@ -53,10 +58,17 @@ impl Ledger {
         }
     }
 
-    /// Records an outage, or the failure of a pass or a mover. A whole restart of the source fits into one timeout.
+    /// Records an outage, or the failure of a pass or a mover. The source may have restarted during any timeout.
     pub(super) fn record_failure(&mut self) {
         for balance in self.0.values_mut() {
             balance.has_failed |= balance.messages > 0;
+        }
+    }
+
+    /// Records that clients have passed the lockout.
+    pub(super) fn record_clients(&mut self) {
+        for balance in self.0.values_mut() {
+            balance.had_clients |= balance.messages > 0;
         }
     }
 
@@ -87,19 +99,41 @@ impl Run<'_> {
         let source = self.snapshot().await?;
         let brokers = self.brokers()?;
         let mut link = brokers.link(Side::Source, "");
+        let until = Instant::now() + MIGRATION_TIMEOUT;
+        let mut uncounted = Vec::new();
         for ((vhost, queue), mut balance) in std::mem::take(&mut self.memory.ledger).0 {
             if balance.messages == 0 {
                 continue;
             }
-            link.lead_to(Side::Source, &vhost, "").await;
-            let count = count(link.client().await?, &queue).await?;
+            let request = async {
+                link.lead_to(Side::Source, &vhost, "").await;
+                count(link.client().await?, &queue).await
+            };
+            // Clients wait, so neither a broken queue nor many slow ones may keep them out.
+            let Ok(Ok(count)) = timeout_at(until, request).await else {
+                link.abandon();
+                uncounted.push(format!("{queue} in {vhost}"));
+                continue;
+            };
+            // RabbitMQ also counts 0 for a quorum queue that does not answer within 250 ms.
+            let is_doubtful = count.ready == 0
+                && source
+                    .topology
+                    .queue(&vhost, &queue)
+                    .is_some_and(|it| it.queue_type() == "quorum");
             // A shovel of the source may consume the queue.
-            if count.consumers == 0 {
+            if count.consumers == 0 && !is_doubtful {
                 balance.messages = balance.messages.saturating_sub(count.ready);
                 self.report_missing(&source, &vhost, &queue, &balance);
             }
         }
         link.close().await;
+        if !uncounted.is_empty() {
+            self.state.warn(format!(
+                "the undo could not verify that the queues {} have all messages at the source",
+                names(uncounted)
+            ));
+        }
         Ok(())
     }
 
@@ -115,18 +149,22 @@ impl Run<'_> {
             "at least {} messages of '{queue} in {vhost}' have disappeared at the source",
             missing.messages
         );
-        match (missing.has_failed, has_ttl || missing.has_expiration) {
-            (true, false) => self.state.report_loss(format!(
+        let explanation = if has_ttl || missing.has_expiration {
+            Some("messages of this queue have a time to live, so they may have expired")
+        } else if missing.had_clients {
+            Some("clients have connected to the source, and may have consumed them")
+        } else {
+            None
+        };
+        match (missing.has_failed, explanation) {
+            (true, None) => self.state.report_loss(format!(
                 "{fact} after a failure; they are lost, unless they have expired or become dead letters"
             )),
-            (true, true) => self.state.warn(format!(
-                "{fact} after a failure; messages of this queue have a time to live, so they may have expired"
-            )),
-            (false, false) => self.state.warn(format!(
+            (true, Some(reason)) => self.state.warn(format!("{fact} after a failure; {reason}")),
+            (false, None) => self.state.warn(format!(
                 "{fact}; they have expired, or were purged or dropped for a limit"
             )),
-            // Each retry queue does that.
-            (false, true) => {}
+            (false, Some(_)) => {}
         }
     }
 }

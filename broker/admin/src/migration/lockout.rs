@@ -309,6 +309,9 @@ impl Run<'_> {
                 }
             }
         }
+        if !clients.closed.is_empty() {
+            self.memory.ledger.record_clients();
+        }
         Ok(clients)
     }
 

@@ -408,8 +408,8 @@ impl Plan {
             ));
         } else if (open + MIGRATION_MOVERS) as u64 > u64::from(limit) {
             self.warnings.push(format!(
-                "virtual host '{name}' has too few of its max-connections {limit} left for the {MIGRATION_MOVERS} movers, so the switch \
-                 may be refused; raise the limit at the source"
+                "virtual host '{name}' has max-connections {limit}, and its clients and the {MIGRATION_MOVERS} movers need more, so the \
+                 switch may be refused; raise the limit at the source"
             ));
         }
     }

@@ -117,8 +117,8 @@ impl Listed {
             return None;
         }
         Some(format!(
-            "the {kind} '{} in {}' has {} at the source and {} in this broker, with other values for {}; give its policies \
-             different priorities, and remove keys that only one broker applies to its type",
+            "the {kind} '{} in {}' has {} at the source and {} in this broker, with other values for {}; both brokers need \
+             the same policies, with different priorities, and without keys that only one applies to this type of {kind}",
             self.name,
             self.vhost,
             describe(&there),
@@ -128,7 +128,7 @@ impl Listed {
     }
 }
 
-/// Returns the queues of the source. RabbitMQ 3 has some policies only in its statistics, which can be five seconds old.
+/// Returns the queues of the source. Older releases have some policies only in their statistics, which can be five seconds old.
 async fn list_queues(source: &Source) -> Result<Vec<Listed>> {
     let path = "/api/queues?columns=vhost,name,policy,operator_policy";
     let mut current: Vec<Listed> = source.list(&format!("{path}&disable_stats=true")).await?;

@@ -132,7 +132,7 @@ pub(super) struct SwitchState {
     pub(super) is_counted: bool,
     /// Clients could connect to this broker.
     pub(super) has_served: bool,
-    /// Descriptions of messages that are known to be lost.
+    /// Descriptions of messages that have disappeared with their queue, or after a failure.
     pub(super) losses: Vec<String>,
 }
 

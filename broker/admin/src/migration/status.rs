@@ -109,7 +109,7 @@ pub(crate) struct Status {
     partial: bool,
     /// The source of teams no longer admits the movers, so it may serve again.
     lockout_ended: bool,
-    /// A connection between virtual hosts that an undo would cut, and for which it is refused.
+    /// A reason against an undo, such as a connection between virtual hosts that it would cut.
     undo_blocker: Option<String>,
     managed_by: Option<String>,
     step: Step,
@@ -119,7 +119,7 @@ pub(crate) struct Status {
     complete: bool,
     problem: Option<String>,
     warnings: Vec<String>,
-    /// Messages that are known to be lost.
+    /// Messages that have disappeared with their queue, or after a failure.
     losses: Vec<String>,
     queues: Vec<QueueStatus>,
 }

@@ -115,10 +115,7 @@ impl Run<'_> {
     }
 
     pub(super) async fn switch_pass(&mut self) -> Result<()> {
-        self.report.undo_blocker = self
-            .check_undo_separates_none()
-            .err()
-            .map(|it| it.to_string());
+        self.report.undo_blocker = self.check_teams_can_return().err().map(|it| it.to_string());
         let result = self.move_to_this_broker().await;
         let is_quiet = self.memory.quiet.record(matches!(result, Ok(true)));
         // Clients get their broker in time even if the source has failed.
@@ -191,8 +188,8 @@ impl Run<'_> {
         self.declare_missing(&mut backlog).await;
         self.move_backlog(&mut backlog, &snapshot).await?;
         for entry in &backlog.entries {
-            // Clients and shovels of the source take messages, too.
-            if !clients.closed.is_empty() || !clients.internal.is_empty() && entry.consumers > 0 {
+            // Shovels of the source take messages, too.
+            if !clients.internal.is_empty() && entry.consumers > 0 {
                 self.memory
                     .ledger
                     .forget(&entry.job.vhost, &entry.job.queue);

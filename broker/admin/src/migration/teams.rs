@@ -5,11 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use warren_core::topology::{MigrationStage, Topology, Vhost};
 
+use super::difference::Difference;
 use super::lockout::{Lockout, Permissions};
 use super::run::Run;
 use super::snapshot::{Snapshot, separated_subscriptions};
@@ -92,6 +93,34 @@ impl Run<'_> {
         let is_of_team =
             |namespace| user.starts_with(&format!("system:serviceaccount:{namespace}:"));
         settings.message_queue.is_some() && !settings.vhosts.iter().any(is_of_team)
+    }
+
+    /// Checks the conditions for an undo that the operator has to know before pods leave this broker.
+    pub(super) fn check_teams_can_return(&mut self) -> Result<()> {
+        self.check_undo_separates_none()?;
+        if self.state.settings.message_queue.is_none() {
+            return Ok(());
+        }
+        // The rest of the pass reads a missing snapshot.
+        let Some(source) = self.memory.snapshot.clone() else {
+            return Ok(());
+        };
+        let topology = self.topology();
+        for theirs in source.topology.vhosts() {
+            let vhost = theirs.name();
+            for ours in Difference::of(&topology, &source.topology, vhost).exchanges {
+                if theirs.exchange(&ours.name).is_some() && source.vhosts.contains(&**vhost) {
+                    // The next check has to notice the deletion.
+                    self.memory.snapshot = None;
+                    bail!(
+                        "the exchange '{} in {vhost}' has other settings at the source, and would route messages otherwise; delete \
+                         it there",
+                        ours.name
+                    );
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Checks that an undo separates no virtual hosts of this broker that have begun to exchange messages since the switch.

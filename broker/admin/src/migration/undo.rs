@@ -75,8 +75,9 @@ impl Run<'_> {
         }
         self.try_movers().await?;
         self.lift_limits_of_teams().await?;
-        // In the phase `Moving`, a refusal would leave the clients without a broker.
-        if self.state.phase != Phase::Moving {
+        // In the phase `Moving`, a refusal would leave the clients without a broker. So it would for teams, whose pods
+        // change their broker before the request; see `check_teams_can_return`.
+        if self.state.phase != Phase::Moving && self.state.settings.message_queue.is_none() {
             self.try_copy_back(&snapshot).await?;
         }
         self.state.begin_pause(Phase::Returning);
@@ -134,12 +135,7 @@ impl Run<'_> {
             .record(was_quiet && self.report.is_empty());
         let is_late = self.state.is_pause_over() && backlog.are_streams_copied() && !was_quiet;
         if self.state.phase == Phase::Returning && (is_quiet || is_late) {
-            // One broken queue must not keep all clients out.
-            if let Err(error) = self.check_ledger_of_undo().await {
-                self.state.warn(format!(
-                    "the undo could not verify that the source has all messages: {error:#}"
-                ));
-            }
+            self.check_ledger_of_undo().await?;
             if !is_quiet {
                 self.give_up_order();
             }
