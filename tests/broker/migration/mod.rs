@@ -4,8 +4,11 @@ mod scenarios;
 mod steps;
 mod teams;
 
+use std::process::Command;
+
 use anyhow::{Result, ensure};
 use serde_json::json;
+use warren_testkit::command::output_of;
 use warren_testkit::machine::reserved_port::ReservedPort;
 use warren_testkit::{Broker, Connection, DataDirectory, HANG, PodFiles, wait_until};
 
@@ -113,6 +116,11 @@ fn commands_perform_all_steps() -> Result<()> {
         (&["finish"], true, "The copy is deleted"),
         (&["prepare", &from], true, "Phase: prepared"),
         (&["switch"], true, "the source is empty"),
+        (
+            &["plan", &from],
+            false,
+            "switch of these virtual hosts has begun",
+        ),
         (
             &["set-source", &format!("{from}/")],
             true,
@@ -222,13 +230,7 @@ fn abandoned_undo_returns_the_messages_that_it_has_set_aside() -> Result<()> {
     Addresses::of(&source).prepare(&new)?;
     step(&new, "switch")?;
     fill_queue(new.address, "jobs", CLASSIC, (1, 2_000))?;
-    // The other arguments of this queue keep the undo from reopening the source.
-    source.put("/api/queues/%2F/changed", &json!({"durable": true}))?;
-    fill_queue(new.address, "changed", CLASSIC, (1, 10))?;
-    new.put(
-        steps::MIGRATION,
-        &json!({"step": "undo", "max_pause_seconds": 3_600}),
-    )?;
+    steps::hold_undo(Addresses::of(&source), &new)?;
     wait_for(&new, |status| status["queues"][2]["state"] == "set-aside")?;
     step(&new, "switch")?;
     check_numbers(&take_numbers(new.address, "jobs")?, 1).map(drop)
@@ -414,5 +416,28 @@ fn undo_names_the_shovels_that_stay_behind() -> Result<()> {
     step(&new, "undo")?;
     let warnings = new.api(steps::MIGRATION)?["warnings"].to_string();
     ensure!(warnings.contains("shovels 'relay in /' stay"), "{warnings}");
+    Ok(())
+}
+
+#[test]
+fn broker_with_a_volume_from_before_its_switch_reports_the_lockout() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (directory, new) = broker()?;
+    Addresses::of(&source).prepare(&new)?;
+    new.stop()?;
+    let snapshot = DataDirectory::new()?;
+    output_of(
+        Command::new("cp")
+            .arg("-a")
+            .arg(directory.path().join("."))
+            .arg(snapshot.path()),
+    )?;
+    let new = Broker::start(&directory)?;
+    step(&new, "switch")?;
+    new.kill()?;
+    let restored = Broker::start(&snapshot)?;
+    wait_for(&restored, |status| status["problem"].is_string())?;
+    let reason = refusal(&restored, &json!({"step": "switch"}))?;
+    ensure!(reason.contains("this broker has forgotten"), "{reason}");
     Ok(())
 }

@@ -672,21 +672,26 @@ fn queue_that_an_undo_declares_again_without_bindings_is_reported() -> Result<()
 }
 
 #[test]
-fn undo_is_refused_while_the_source_would_route_otherwise() -> Result<()> {
+fn undo_is_refused_while_objects_have_other_settings_at_the_source() -> Result<()> {
     migrate(|old, broker| {
         let new = Addresses::of(broker);
         let events = "exchanges/%2F/events";
+        let jobs = "queues/%2F/jobs";
         old.put(events, json!({"type": "direct", "durable": true}))?;
+        old.put(jobs, json!({"durable": true}))?;
         old.prepare(broker)?;
         step(broker, "switch")?;
         new.call("DELETE", events, Value::Null)?;
+        new.call("DELETE", jobs, Value::Null)?;
         new.put(events, json!({"type": "topic", "durable": true}))?;
-        let reason = refusal(broker, &json!({"step": "undo"}))?;
-        ensure!(reason.contains("refuses the exchange 'events'"), "{reason}");
-
         fill_queue(new.amqp, "jobs", CLASSIC, (0, 0))?;
         bind(new, "events", "jobs", "job.#")?;
-        old.call("DELETE", events, Value::Null)?;
+        for (path, object) in [(events, "exchange events"), (jobs, "queue jobs")] {
+            let reason = refusal(broker, &json!({"step": "undo"}))?;
+            ensure!(reason.contains(object), "{reason}");
+            Connection::open(new.amqp)?.close()?;
+            old.call("DELETE", path, Value::Null)?;
+        }
         step(broker, "undo")?;
         old.publish("events", "job.new", json!({}))?;
         check_numbers(&take_numbers(old.amqp, "jobs")?, 1).map(drop)
@@ -703,6 +708,26 @@ fn undo_admits_the_other_users_after_one_was_deleted() -> Result<()> {
         old.call("DELETE", "users/former", Value::Null)?;
         step(broker, "undo")?;
         ensure!(admits(old, "shop", "/"));
+        Ok(())
+    })
+}
+
+#[test]
+fn locked_user_can_use_a_virtual_host_that_it_gets_later() -> Result<()> {
+    migrate(|old, broker| {
+        for user in ["early", "late"] {
+            add_user(old, user, &["%2F"])?;
+        }
+        old.prepare(broker)?;
+        step(broker, "switch")?;
+        let all = json!({"configure": ".*", "write": ".*", "read": ".*"});
+        old.put("vhosts/other", json!({}))?;
+        old.put("permissions/other/early", all.clone())?;
+        wait_until(HANG, || Ok(admits(old, "early", "other")))?;
+        ensure!(!admits(old, "early", "/"));
+        step(broker, "finish")?;
+        old.put("permissions/other/late", all)?;
+        ensure!(admits(old, "late", "other") && !admits(old, "late", "/"));
         Ok(())
     })
 }

@@ -268,10 +268,15 @@ pub(super) fn release_switch(new: &Broker) -> Result<()> {
     new.put(RATE_LIMIT, &json!({"value": -1}))
 }
 
-/// Begins an undo that returns all messages, and stays in the phase `returning` for a queue with other arguments.
+/// Begins an undo that returns or sets aside all messages, and stays in the phase `returning` for a queue with other arguments.
 pub(super) fn hold_undo(old: Addresses, new: &Broker) -> Result<()> {
     old.put("queues/%2F/changed", json!({"durable": true}))?;
-    fill_queue(new.address, "changed", CLASSIC, (1, 10))?;
+    // An undo checks all other queues before it begins.
+    new.put(
+        "/api/queues/%2F/changed",
+        &json!({"durable": true, "auto_delete": true}),
+    )?;
+    publish_numbers(new.address, "changed", 0..1, 10)?;
     new.put(
         MIGRATION,
         &json!({"step": "undo", "max_pause_seconds": 3_600}),
@@ -279,7 +284,9 @@ pub(super) fn hold_undo(old: Addresses, new: &Broker) -> Result<()> {
     wait_for(new, |status| {
         let queues = status["queues"].as_array().into_iter().flatten();
         let states = queues.map(|it| &it["state"]);
-        states.filter(|it| *it != "moved").eq(["failed"])
+        states
+            .filter(|it| *it != "moved" && *it != "set-aside")
+            .eq(["failed"])
     })
     .map(drop)
 }

@@ -248,7 +248,7 @@ fn exchange_with_a_new_type_blocks_an_undo_until_the_source_deletes_its_own() ->
     wait_for(&new, |status| {
         status["undo_blocker"]
             .to_string()
-            .contains("'orders in shop'")
+            .contains("'exchange orders in shop'")
     })?;
     Addresses::of(&old).call("DELETE", path, Value::Null)?;
     wait_for(&new, |status| status["undo_blocker"].is_null())?;

@@ -38,7 +38,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 const WAITING: &str = "the queue counts messages that it does not deliver: unacknowledged or delayed ones, or dead letters \
-                       whose target is missing in its broker";
+                       whose target is missing or was full. RabbitMQ repeats dead letters after some minutes";
 
 /// The queues with messages for the other broker.
 #[derive(Default)]

@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use serde_json::json;
 use tokio::time::sleep;
 use warren_amqp::{Table, ToServer, exchange, queue};
-use warren_core::topology::{ExchangeRecord, Policy, QueueRecord};
+use warren_core::topology::{ExchangeRecord, Policy, QueueRecord, Topology};
 
 use super::difference::{Binding, Difference};
 use super::movers::{Side, UNDO_EXCHANGE_PREFIX, in_time};
@@ -17,6 +17,7 @@ use super::policies::PolicyConflicts;
 use super::run::Run;
 use super::snapshot::Snapshot;
 use super::source::{has_status, path};
+use super::status::names;
 use crate::amqp_client::{CHANNEL, ClientError, durable_queue};
 use crate::definitions::GENERATED_PREFIX;
 use crate::json::tables::of_table;
@@ -34,17 +35,13 @@ impl Run<'_> {
     /// The source refuses one of them, or applies other policies. It would then drop messages that this broker keeps.
     pub(super) async fn try_copy_back(&mut self, snapshot: &Snapshot) -> Result<()> {
         let topology = self.topology();
+        check_none_is_redeclared(&topology, snapshot)?;
         let mut refusals = Vec::new();
         for vhost in &self.state.vhosts {
             let mut added = Difference::of(&topology, &snapshot.topology, vhost);
             let removed = Difference::of(&snapshot.topology, &topology, vhost);
             refusals.extend(self.copy_policies_back(&added, &removed).await?);
-            // Temporary queues end with their clients. The messages of a queue with other arguments wait in this broker.
-            added.queues.retain(|it| {
-                !it.auto_delete
-                    && !it.name.starts_with(GENERATED_PREFIX)
-                    && snapshot.topology.queue(vhost, &it.name).is_none()
-            });
+            added.queues.retain(|it| !is_temporary(it));
             refusals.extend(self.try_at_source(vhost, declarations(&added)).await?);
         }
         if refusals.is_empty() {
@@ -164,6 +161,39 @@ impl Run<'_> {
         link.close().await;
         Ok(refusals)
     }
+}
+
+/// Checks that no queue or exchange of this broker has other settings at the source, where a declaration cannot change them.
+pub(super) fn check_none_is_redeclared(ours: &Topology, source: &Snapshot) -> Result<()> {
+    let mut objects = Vec::new();
+    for vhost in &source.vhosts {
+        let Some(theirs) = source.topology.vhost(vhost) else {
+            continue;
+        };
+        let changed = Difference::of(ours, &source.topology, vhost);
+        for exchange in changed.exchanges {
+            if theirs.exchange(&exchange.name).is_some() {
+                objects.push(format!("exchange {} in {vhost}", exchange.name));
+            }
+        }
+        for queue in changed.queues {
+            if !is_temporary(&queue) && source.topology.queue(vhost, &queue.name).is_some() {
+                objects.push(format!("queue {} in {vhost}", queue.name));
+            }
+        }
+    }
+    ensure!(
+        objects.is_empty(),
+        "the objects {} have other settings at the source. When the switch is complete, delete them there; the undo declares \
+         them with their bindings",
+        names(objects)
+    );
+    Ok(())
+}
+
+/// Returns whether a queue probably ends with its clients.
+fn is_temporary(queue: &QueueRecord) -> bool {
+    queue.auto_delete || queue.name.starts_with(GENERATED_PREFIX)
 }
 
 fn declarations(added: &Difference) -> Vec<ToServer<'_>> {

@@ -38,12 +38,13 @@ impl Run<'_> {
                 if self.state.settings.message_queue.is_some() {
                     return self.finish_teams().await;
                 }
+                let lockout = self.state.switch.lockout.clone();
                 self.remove_movers().await?;
                 self.forget_source().await?;
                 // The limit comes last, because it would keep the movers out if a restart continued the migration.
-                if let Err(error) = self.close_source_for_good().await {
+                if let Err(error) = self.close_source_for_good(&lockout).await {
                     self.state.warn(format!(
-                        "the source may admit new users to the virtual hosts: {error:#}"
+                        "the source may admit new users to the virtual hosts, and the others may keep max-connections 0: {error:#}"
                     ));
                 }
                 self.store().await

@@ -216,6 +216,13 @@ impl Run<'_> {
         for path in to_remove {
             unless_unknown(self.source.delete(&path).await.map(drop))?;
         }
+        // A user can get another virtual host after the switch, for example by the undo of another migration.
+        for user in shared {
+            if let Some(&limit) = self.state.switch.lockout.limits.get(user) {
+                self.set_connection_limit(user, limit).await?;
+                self.state.switch.lockout.limits.remove(user);
+            }
+        }
         Ok(())
     }
 
@@ -254,12 +261,13 @@ impl Run<'_> {
     }
 
     /// Refuses all connections to the virtual hosts of the source, including those of users from LDAP or OAuth.
-    pub(super) async fn close_source_for_good(&self) -> Result<()> {
+    /// The users get their earlier limits, which they need if they get other virtual hosts.
+    pub(super) async fn close_source_for_good(&self, lockout: &Lockout) -> Result<()> {
         for vhost in &self.state.vhosts {
             let path = path("vhost-limits", &[vhost, CONNECTION_LIMIT]);
             self.source.put(&path, &json!({"value": 0})).await?;
         }
-        Ok(())
+        self.restore_connection_limits(lockout).await
     }
 
     /// Closes the connections of applications until a check finds no new one. Their unacknowledged messages return to the queues.

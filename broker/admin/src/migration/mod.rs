@@ -155,6 +155,15 @@ impl Migration {
         let run = self.begin_run(state, &mut memory);
         run.source.check_is_other_broker(self.instance).await?;
         let snapshot = Snapshot::read(&run.source, &run.state.settings.vhosts).await?;
+        if let Some(state) = self.state()
+            && !state.phase.is_source_unchanged()
+            && state.phase != Phase::Finished
+        {
+            ensure!(
+                state.vhosts.is_disjoint(&snapshot.vhosts),
+                "the switch of these virtual hosts has begun; see the status of the migration, or select other virtual hosts"
+            );
+        }
         run.plan(&snapshot, true).await
     }
 

@@ -45,9 +45,6 @@ pub(crate) struct Plan {
     pub(super) queues: Vec<SourceQueue>,
     #[serde(skip)]
     pub(super) amqp_uri: String,
-    /// The source has the user of this migration's movers.
-    #[serde(skip)]
-    pub(super) has_movers: bool,
 }
 
 /// The numbers of objects in a virtual host of the source.
@@ -120,7 +117,7 @@ impl Run<'_> {
             plan.check_federation(vhost);
         }
         if !snapshot.outside_shovels.is_empty() {
-            plan.warnings.push(format!("the shovels {} stay at the source, and name a virtual host that moves; give them the address of this broker at the switch", names(&snapshot.outside_shovels)));
+            plan.warnings.push(format!("the shovels {} stay at the source, and name a virtual host that moves; give them the address of this broker at the switch. If one has a src-exchange, first give it a durable src-queue instead, or it misses messages meanwhile", names(&snapshot.outside_shovels)));
         }
         plan.warnings
             .extend(snapshot.parameters.iter().map(plugin_warning));
@@ -184,7 +181,13 @@ impl Run<'_> {
         }
         let all: Vec<Permissions> = self.source.list("/api/permissions").await?;
         let mover = self.state.mover();
-        plan.has_movers = all.iter().any(|it| it.user == mover);
+        if !self.state.is_trying_movers && all.iter().any(|it| it.user == mover) {
+            plan.blockers.push(format!(
+                "the source is locked by a switch that this broker has forgotten, as after a restore of its volume, and the messages \
+                 that had moved are missing. Give the source's users their earlier connection limits and permissions, and then \
+                 delete the user and the policy '{mover}' there"
+            ));
+        }
         if snapshot.is_of_warren {
             plan.blockers
                 .extend(self.blockers_of_warren(snapshot, &all).await?);
@@ -438,7 +441,8 @@ impl Plan {
         self.warn_about(
             vhost,
             |queue| topology.settings(queue).message_ttl.is_some(),
-            "have a message TTL, which starts again when a message moves",
+            "have a message TTL, which starts again when a message moves. Unacknowledged messages that are older, such as Celery's tasks \
+             with a countdown, expire when a switch or an undo closes their consumer, as in a restart",
         );
         self.warn_about(vhost, |queue| topology.settings(queue).expires.is_some(), "expire when they are unused; if a switch or an undo keeps their consumers away for that long, the source can delete them with their messages");
         self.warn_about(vhost, |queue| LengthLimit::of(&topology.settings(queue)).is_some(), "drop their oldest messages at a length limit; if they are nearly full, unacknowledged messages that return at the switch, and repetitions after a failure, push some out");
@@ -450,7 +454,8 @@ impl Plan {
         self.warn_about(
             vhost,
             |queue| topology.settings(queue).deduplication.is_some(),
-            "will not recognise duplicates of messages from before the switch",
+            "will drop messages with a repeated x-deduplication-header, also from the backlog, even if the source lacks the plugin \
+             for that. They will not recognise duplicates of messages that were consumed before the switch",
         );
         self.warn_about(
             vhost,

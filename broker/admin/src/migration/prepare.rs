@@ -27,9 +27,10 @@ impl Run<'_> {
         self.source.check_is_other_broker(self.instance).await?;
         let snapshot = Snapshot::read(&self.source, &self.state.settings.vhosts).await?;
         let plan = self.plan(&snapshot, tries_amqp).await?;
-        // A switch that has failed at its start can leave them behind.
-        if plan.has_movers {
+        // A switch that has failed at its start can leave the movers' user behind.
+        if self.state.is_trying_movers {
             self.remove_movers().await?;
+            self.state.is_trying_movers = false;
         }
         ensure!(plan.blockers.is_empty(), plan.blockers.join(". Also, "));
         ensure!(

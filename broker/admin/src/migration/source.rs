@@ -32,8 +32,8 @@ const RESPONSE_COPIES: u64 = 6;
 /// Maximum length of the response to a change, in bytes.
 const CHANGE_RESPONSE_BYTES: u64 = 64 << 10;
 
-/// Pause after a source has refused a request for its rate limit.
-const RATE_LIMIT_PAUSE: Duration = Duration::from_secs(1);
+/// Pause before a request is repeated after a rate limit or an internal error.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The start of the name of the queue in which Warren keeps the messages of a delayed exchange.
 pub(super) const DELAYED_PREFIX: &str = "amq.delayed.";
@@ -277,8 +277,12 @@ impl Source {
 
     async fn request(&self, method: Method, path: &str, body: Bytes, limit: u64) -> Result<Bytes> {
         match self.request_once(&method, path, body.clone(), limit).await {
-            Err(error) if has_status(&error, StatusCode::TOO_MANY_REQUESTS) => {
-                tokio::time::sleep(RATE_LIMIT_PAUSE).await;
+            // RabbitMQ 3 can fail to list its connections while one of them closes.
+            Err(error)
+                if has_status(&error, StatusCode::TOO_MANY_REQUESTS)
+                    || has_status(&error, StatusCode::INTERNAL_SERVER_ERROR) =>
+            {
+                tokio::time::sleep(RETRY_PAUSE).await;
                 self.request_once(&method, path, body, limit).await
             }
             result => result,

@@ -103,6 +103,8 @@ pub(super) struct State {
     /// The AMQP port of the source, from `settings` or from its management API.
     pub(super) amqp_uri: String,
     pub(super) mover_password: String,
+    /// A switch may have created the movers' user, and has not yet locked out any client.
+    pub(super) is_trying_movers: bool,
     pub(super) vhosts: BTreeSet<String>,
     pub(super) phase: Phase,
     /// Time for which clients wait for the backlog. After it, new messages may overtake old ones.

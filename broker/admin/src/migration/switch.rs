@@ -20,6 +20,8 @@ impl Run<'_> {
         match self.state.phase {
             Phase::Prepared | Phase::Undone => {
                 self.prepare().await?;
+                self.state.is_trying_movers = true;
+                self.store().await?;
                 if let Err(error) = self.try_switch().await {
                     // The first error is the cause.
                     let _ = self.remove_movers().await;
@@ -29,6 +31,7 @@ impl Run<'_> {
                 self.state.switch.unmoved = with_messages
                     .map(|it| (it.vhost.clone(), it.name.clone()))
                     .collect();
+                self.state.is_trying_movers = false;
                 self.state.begin_pause(Phase::Closing);
             }
             Phase::Reopening if self.state.does_source_serve() => {

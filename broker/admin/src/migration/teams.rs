@@ -5,12 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use warren_core::topology::{MigrationStage, Topology, Vhost};
 
-use super::difference::Difference;
+use super::copy_back::check_none_is_redeclared;
 use super::lockout::{Lockout, Permissions};
 use super::run::Run;
 use super::snapshot::{Snapshot, separated_subscriptions};
@@ -105,22 +105,12 @@ impl Run<'_> {
         let Some(source) = self.memory.snapshot.clone() else {
             return Ok(());
         };
-        let topology = self.topology();
-        for theirs in source.topology.vhosts() {
-            let vhost = theirs.name();
-            for ours in Difference::of(&topology, &source.topology, vhost).exchanges {
-                if theirs.exchange(&ours.name).is_some() && source.vhosts.contains(&**vhost) {
-                    // The next check has to notice the deletion.
-                    self.memory.snapshot = None;
-                    bail!(
-                        "the exchange '{} in {vhost}' has other settings at the source, and would route messages otherwise; delete \
-                         it there",
-                        ours.name
-                    );
-                }
-            }
+        let result = check_none_is_redeclared(&self.topology(), &source);
+        if result.is_err() {
+            // The next check has to notice the remedy.
+            self.memory.snapshot = None;
         }
-        Ok(())
+        result
     }
 
     /// Checks that an undo separates no virtual hosts of this broker that have begun to exchange messages since the switch.

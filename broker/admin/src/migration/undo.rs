@@ -322,7 +322,7 @@ impl Run<'_> {
                     self.copy_queue_back(ours).await?;
                 }
                 Some(theirs) if !is_same_queue(ours, theirs) => {
-                    let reason = "the queue has other arguments at the source; declare it there as it is in this broker";
+                    let reason = "the queue has other arguments at the source; when it is empty there, delete it there";
                     entry.failure = Some(reason.to_owned());
                 }
                 Some(_) => {
