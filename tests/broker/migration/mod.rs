@@ -437,7 +437,9 @@ fn broker_with_a_volume_from_before_its_switch_reports_the_lockout() -> Result<(
     new.kill()?;
     let restored = Broker::start(&snapshot)?;
     wait_for(&restored, |status| status["problem"].is_string())?;
-    let reason = refusal(&restored, &json!({"step": "switch"}))?;
-    ensure!(reason.contains("this broker has forgotten"), "{reason}");
+    for name in ["switch", "undo"] {
+        let reason = refusal(&restored, &json!({"step": name}))?;
+        ensure!(reason.contains("this broker has forgotten"), "{reason}");
+    }
     Ok(())
 }

@@ -731,3 +731,53 @@ fn locked_user_can_use_a_virtual_host_that_it_gets_later() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn stream_that_the_source_has_deleted_returns_with_its_history() -> Result<()> {
+    migrate(|old, broker| {
+        fill_queue(old.amqp, "events", STREAM, (20, 10))?;
+        old.prepare(broker)?;
+        step(broker, "switch")?;
+        publish_numbers(broker.address, "events", 20..30, 10)?;
+        old.call("DELETE", "queues/%2F/events", Value::Null)?;
+        step(broker, "undo")?;
+        step(broker, "switch")?;
+        check_stream(broker, "events", 30)
+    })
+}
+
+#[test]
+fn virtual_hosts_that_change_after_the_switch_are_reported() -> Result<()> {
+    migrate(|old, broker| {
+        let new = Addresses::of(broker);
+        let wait_for_problem = |text| {
+            wait_for(broker, |status| {
+                status["problem"].to_string().contains(text)
+            })
+        };
+        old.put("vhosts/junk", json!({}))?;
+        add_user(old, "app", &["%2F"])?;
+        old.prepare(broker)?;
+        step(broker, "switch")?;
+        old.call("DELETE", "vhosts/junk", Value::Null)?;
+        wait_for_problem("has deleted virtual host 'junk'")?;
+        old.put("vhosts/junk", json!({}))?;
+
+        old.put("vhosts/later", json!({}))?;
+        add_user(old, "late", &["later"])?;
+        let mut client = Connection::open_as(old.amqp, "late", "secret", "later")?;
+        client.declare_queue("jobs", true, false)?;
+        client.publish_all([(to_queue("jobs"), true, b"0".to_vec())])?;
+        wait_for_problem("'later' is new at the source")?;
+        refusal(broker, &json!({"step": "finish"}))?;
+
+        new.put("vhosts/own", json!({}))?;
+        add_user(new, "app", &["own"])?;
+        step(broker, "undo")?;
+        let warnings = broker.api(MIGRATION)?["warnings"].to_string();
+        ensure!(warnings.contains("'own', which stays"), "{warnings}");
+        broker.put(MIGRATION, &json!({"step": "finish"}))?;
+        ensure!(admits(new, "app", "own") && !admits(new, "app", "/"));
+        Ok(())
+    })
+}

@@ -172,8 +172,20 @@ impl Run<'_> {
         self.store().await
     }
 
+    /// Returns each copied user with each of its virtual hosts that is not part of the migration.
+    pub(super) fn access_outside_of_copy(&self) -> Vec<(Arc<str>, Arc<str>)> {
+        self.topology()
+            .permissions()
+            .filter(|it| {
+                self.state.copied_users.contains(&*it.user)
+                    && !self.state.vhosts.contains(&*it.vhost)
+            })
+            .map(|it| (Arc::clone(&it.user), Arc::clone(&it.vhost)))
+            .collect()
+    }
+
     /// Removes the permissions that copied users have lost at the source.
-    async fn remove_permissions(&self, source: &Topology) -> Result<()> {
+    pub(super) async fn remove_permissions(&self, source: &Topology) -> Result<()> {
         let topology = self.topology();
         let mut changes = Vec::new();
         let kept: BTreeSet<_> = source

@@ -113,6 +113,19 @@ impl Run<'_> {
         if missing.is_empty() {
             return Ok(());
         }
+        for vhost in &missing {
+            if let Err(error) = self
+                .source
+                .get(&(path("vhosts", &[vhost]) + "?disable_stats=true"))
+                .await
+                && has_status(&error, StatusCode::NOT_FOUND)
+            {
+                bail!(
+                    "the source has deleted virtual host '{vhost}', which stops the whole migration; create it there again, \
+                     and delete it only after the finish"
+                );
+            }
+        }
         // The tag permits messages with the `user_id` of others.
         let user = json!({"password": self.state.mover_password, "tags": "impersonator"});
         self.source.put(&path("users", &[&mover]), &user).await?;
@@ -145,6 +158,19 @@ impl Run<'_> {
             self.state.mover()
         );
         Ok(())
+    }
+
+    /// Describes a lockout by this migration, if the source has one before the switch. `all`: the permissions of all its users.
+    pub(super) fn forgotten_lockout(&self, all: &[Permissions]) -> Option<String> {
+        let mover = self.state.mover();
+        if self.state.is_trying_movers || all.iter().all(|it| it.user != mover) {
+            return None;
+        }
+        Some(format!(
+            "the source is locked by a switch that this broker has forgotten, as after a restore of its volume, and the messages \
+             that had moved are missing. Give the source's users their earlier connection limits and permissions, and then \
+             delete the user and the policy '{mover}' there"
+        ))
     }
 
     /// Returns whether the source of teams has lost the movers' user since the switch.

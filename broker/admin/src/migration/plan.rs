@@ -181,13 +181,7 @@ impl Run<'_> {
         }
         let all: Vec<Permissions> = self.source.list("/api/permissions").await?;
         let mover = self.state.mover();
-        if !self.state.is_trying_movers && all.iter().any(|it| it.user == mover) {
-            plan.blockers.push(format!(
-                "the source is locked by a switch that this broker has forgotten, as after a restore of its volume, and the messages \
-                 that had moved are missing. Give the source's users their earlier connection limits and permissions, and then \
-                 delete the user and the policy '{mover}' there"
-            ));
-        }
+        plan.blockers.extend(self.forgotten_lockout(&all));
         if snapshot.is_of_warren {
             plan.blockers
                 .extend(self.blockers_of_warren(snapshot, &all).await?);

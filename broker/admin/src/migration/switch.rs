@@ -11,7 +11,7 @@ use super::backlog::{Backlog, Entry};
 use super::movers::{Side, count, last_message};
 use super::run::Run;
 use super::snapshot::Snapshot;
-use super::source::DELAYED_PREFIX;
+use super::source::{DELAYED_PREFIX, SourceQueue};
 use super::state::{Phase, Step};
 use super::status::{QueueStatus, names};
 
@@ -166,6 +166,7 @@ impl Run<'_> {
         // A message that becomes due between the two counts is then part of both.
         let mut delayed = self.delayed_at_source(&snapshot).await?;
         let mut queues = self.source.queues().await?;
+        self.report_new_vhosts(&queues);
         queues.retain(|it| self.state.vhosts.contains(&it.vhost));
         let existing: BTreeSet<(&str, &str)> =
             queues.iter().map(|it| (&*it.vhost, &*it.name)).collect();
@@ -204,6 +205,29 @@ impl Run<'_> {
         self.report.queues = backlog.statuses();
         self.report.queues.extend(delayed);
         Ok(backlog.was_quiet(!clients.internal.is_empty()))
+    }
+
+    /// Reports queues in virtual hosts that the source has got since the switch of a whole broker.
+    fn report_new_vhosts(&mut self, queues: &[SourceQueue]) {
+        if !self.state.settings.vhosts.is_empty() {
+            return;
+        }
+        for SourceQueue {
+            vhost, messages, ..
+        } in queues
+        {
+            if self.state.vhosts.contains(vhost) {
+                continue;
+            }
+            let fact = format!("virtual host '{vhost}' is new at the source, and does not move");
+            if *messages > Some(0) {
+                self.report.problem = Some(format!(
+                    "{fact}; consume or move its messages, or undo and switch again"
+                ));
+            }
+            self.state
+                .warn(format!("{fact}; migrate it before you remove the source"));
+        }
     }
 
     /// Returns the queues of this broker with messages that an abandoned undo has set aside. A stream still has its messages.

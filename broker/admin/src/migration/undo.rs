@@ -16,13 +16,21 @@ use super::policies::PolicyConflicts;
 use super::run::Run;
 use super::snapshot::Snapshot;
 use super::source::{CLOSE_REASON, SourceQueue};
-use super::state::Phase;
+use super::state::{Phase, StreamOffsets};
 use super::status::{QueueStatus, Report, names};
 
 impl Run<'_> {
     pub(super) async fn undo(&mut self) -> Result<()> {
         match self.state.phase {
-            Phase::Prepared => self.state.phase = Phase::Undone,
+            Phase::Prepared => {
+                // A preparation can be abandoned without its source.
+                if let Ok(all) = self.source.list("/api/permissions").await
+                    && let Some(reason) = self.forgotten_lockout(&all)
+                {
+                    bail!(reason);
+                }
+                self.state.phase = Phase::Undone;
+            }
             Phase::Closing => self.state.phase = Phase::Reopening,
             Phase::Moving | Phase::Draining | Phase::Switched => {
                 self.check_undo_separates_none()?;
@@ -40,6 +48,12 @@ impl Run<'_> {
             self.state.warn(format!("the queues {queues} had not moved completely; messages that return go behind those that stayed at the source"));
         }
         self.warn_about_own_shovels();
+        for (user, vhost) in self.access_outside_of_copy() {
+            self.state.warn(format!(
+                "the user '{user}' also has virtual host '{vhost}', which stays in this broker with its messages; its \
+                 applications still need the address of this broker"
+            ));
+        }
         self.report = Report::default();
         self.store().await
     }
@@ -68,6 +82,7 @@ impl Run<'_> {
             );
         }
         let snapshot = self.read_snapshot_for_undo().await?;
+        self.rewind_deleted_streams(&snapshot).await?;
         if self.has_source_taken_teams_back().await? {
             // The source has clients again, and its definitions may be newer than those here. Only messages return.
             self.state.phase = Phase::Reopening;
@@ -82,6 +97,20 @@ impl Run<'_> {
         }
         self.state.begin_pause(Phase::Returning);
         Ok(())
+    }
+
+    /// Lets the undo return the whole history of the streams that the source has deleted since the switch.
+    async fn rewind_deleted_streams(&mut self, source: &Snapshot) -> Result<()> {
+        let topology = self.topology();
+        for queue in self.own_queues(&topology) {
+            if queue.queue_type() == "stream"
+                && source.topology.queue(&queue.vhost, &queue.name).is_none()
+            {
+                *self.state.switch.stream_mut(&queue.vhost, &queue.name) = StreamOffsets::default();
+            }
+        }
+        // After a refusal, the next undo would find these streams declared again.
+        self.store().await
     }
 
     /// Reads the definitions of the source.
