@@ -747,28 +747,18 @@ fn stream_that_the_source_has_deleted_returns_with_its_history() -> Result<()> {
 }
 
 #[test]
-fn virtual_hosts_that_change_after_the_switch_are_reported() -> Result<()> {
+fn virtual_hosts_that_are_new_after_the_switch_are_reported() -> Result<()> {
     migrate(|old, broker| {
         let new = Addresses::of(broker);
-        let wait_for_problem = |text| {
-            wait_for(broker, |status| {
-                status["problem"].to_string().contains(text)
-            })
-        };
-        old.put("vhosts/junk", json!({}))?;
         add_user(old, "app", &["%2F"])?;
         old.prepare(broker)?;
         step(broker, "switch")?;
-        old.call("DELETE", "vhosts/junk", Value::Null)?;
-        wait_for_problem("has deleted virtual host 'junk'")?;
-        old.put("vhosts/junk", json!({}))?;
-
-        old.put("vhosts/later", json!({}))?;
-        add_user(old, "late", &["later"])?;
-        let mut client = Connection::open_as(old.amqp, "late", "secret", "later")?;
-        client.declare_queue("jobs", true, false)?;
-        client.publish_all([(to_queue("jobs"), true, b"0".to_vec())])?;
-        wait_for_problem("'later' is new at the source")?;
+        add_vhost_with_job(old, "later")?;
+        wait_for(broker, |status| {
+            status["problem"]
+                .to_string()
+                .contains("'later' is new at the source")
+        })?;
         refusal(broker, &json!({"step": "finish"}))?;
 
         new.put("vhosts/own", json!({}))?;
@@ -779,5 +769,113 @@ fn virtual_hosts_that_change_after_the_switch_are_reported() -> Result<()> {
         broker.put(MIGRATION, &json!({"step": "finish"}))?;
         ensure!(admits(new, "app", "own") && !admits(new, "app", "/"));
         Ok(())
+    })
+}
+
+#[test]
+fn stream_that_the_source_has_declared_again_returns_with_its_history() -> Result<()> {
+    migrate(|old, broker| {
+        fill_queue(old.amqp, "events", STREAM, (20, 10))?;
+        old.prepare(broker)?;
+        step(broker, "switch")?;
+        publish_numbers(broker.address, "events", 20..30, 10)?;
+        old.call("DELETE", "queues/%2F/events", Value::Null)?;
+        let (kind, argument, value) = STREAM;
+        old.put(
+            "queues/%2F/events",
+            json!({"durable": true, "arguments": {"x-queue-type": kind, argument: value}}),
+        )?;
+        step(broker, "undo")?;
+        let warnings = broker.api(MIGRATION)?["warnings"].to_string();
+        ensure!(warnings.contains("its whole history"), "{warnings}");
+        step(broker, "switch")?;
+        check_stream(broker, "events", 30)
+    })
+}
+
+/// Gives the source a virtual host with a message in the queue `jobs`, and a user of the same name.
+fn add_vhost_with_job(old: Addresses, name: &str) -> Result<()> {
+    old.put(&format!("vhosts/{name}"), json!({}))?;
+    add_user(old, name, &[name])?;
+    let mut client = Connection::open_as(old.amqp, name, "secret", name)?;
+    client.declare_queue("jobs", true, false)?;
+    client.confirm_select()?;
+    client.publish_all([(to_queue("jobs"), true, b"0".to_vec())])?;
+    client.wait_for_confirms_after(0, 1)?;
+    client.close()
+}
+
+#[test]
+fn stream_that_the_source_deletes_before_any_client_has_moved_returns() -> Result<()> {
+    migrate(|old, broker| {
+        fill_queue(old.amqp, "events", STREAM, (20, 10))?;
+        add_vhost_with_job(old, "held")?;
+        old.prepare(broker)?;
+        let rate_limit = "/api/vhost-limits/held/max-published-bytes-per-second";
+        broker.put(rate_limit, &json!({"value": 0}))?;
+        broker.put(
+            MIGRATION,
+            &json!({"step": "switch", "max_pause_seconds": 3_600}),
+        )?;
+        wait_for(broker, |status| {
+            status["queues"].to_string().contains("failed")
+        })?;
+        old.call("DELETE", "queues/%2F/events", Value::Null)?;
+        step(broker, "undo")?;
+        broker.put(rate_limit, &json!({"value": -1}))?;
+        step(broker, "switch")?;
+        check_stream(broker, "events", 20)
+    })
+}
+
+#[test]
+fn virtual_host_that_the_source_deletes_stops_no_other() -> Result<()> {
+    migrate(|old, broker| {
+        // This name sorts before `/`.
+        old.put("vhosts/-junk", json!({}))?;
+        fill_queue(old.amqp, "jobs", CLASSIC, (20, 10))?;
+        old.prepare(broker)?;
+        hold_switch(broker)?;
+        old.call("DELETE", "vhosts/-junk", Value::Null)?;
+        release_switch(broker)?;
+        step(broker, "switch")?;
+        step(broker, "finish")?;
+        let warnings = broker.api(MIGRATION)?["warnings"].to_string();
+        ensure!(
+            warnings.contains("has deleted virtual host '-junk'"),
+            "{warnings}"
+        );
+        ensure!(Connection::with_channel(old.amqp).is_err());
+        check_backlog(broker, "jobs", 20, "")
+    })
+}
+
+#[test]
+fn undo_needs_each_virtual_host_on_both_brokers_or_on_none() -> Result<()> {
+    migrate(|old, broker| {
+        add_vhost_with_job(old, "junk")?;
+        add_vhost_with_job(old, "shop")?;
+        old.prepare(broker)?;
+        step(broker, "switch")?;
+        old.call("DELETE", "vhosts/junk", Value::Null)?;
+        old.call("DELETE", "vhosts/shop", Value::Null)?;
+        Addresses::of(broker).call("DELETE", "vhosts/junk", Value::Null)?;
+        let reason = refusal(broker, &json!({"step": "undo"}))?;
+        ensure!(
+            reason.contains("has deleted virtual host 'shop'"),
+            "{reason}"
+        );
+
+        old.put("vhosts/shop", json!({}))?;
+        step(broker, "undo")?;
+        let warnings = broker.api(MIGRATION)?["warnings"].to_string();
+        ensure!(
+            warnings.contains("users 'shop in shop' have no permissions"),
+            "{warnings}"
+        );
+        add_user(old, "shop", &["shop"])?;
+        let mut client = Connection::open_as(old.amqp, "shop", "secret", "shop")?;
+        ensure!(client.declare_queue("jobs", true, true)?.0 == 1);
+        broker.put(MIGRATION, &json!({"step": "finish"}))
     })
 }

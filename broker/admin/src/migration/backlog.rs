@@ -38,7 +38,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 const WAITING: &str = "the queue counts messages that it does not deliver: unacknowledged or delayed ones, or dead letters \
-                       whose target is missing or was full. RabbitMQ repeats dead letters after some minutes";
+                       whose target is missing or was full. RabbitMQ repeats dead letters after some minutes, \
+                       and also counts the messages of a queue that has just lost its node";
 
 /// The queues with messages for the other broker.
 #[derive(Default)]
@@ -399,7 +400,7 @@ impl Run<'_> {
             self.state.warn(format!("with repeated or new messages, '{destination} in {vhost}' exceeds its length limit, and drops its oldest ones"));
         }
         if outcome.refusal.is_some() {
-            self.state.warn(format!("messages of '{destination} in {vhost}' were set aside, and have lost their place in the queue"));
+            self.state.warn(format!("the destination has refused messages of '{destination} in {vhost}'; those that are set aside lose their place in the queue"));
         }
         if outcome.has_returned_twice && entry.kind == "quorum" {
             self.state.warn(format!(

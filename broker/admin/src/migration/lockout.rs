@@ -14,8 +14,10 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::run::Run;
+use super::snapshot::Snapshot;
 use super::source::{Source, SourceConnection, has_status, path};
 use super::state::MOVER_PREFIX;
+use super::status::names;
 
 const CONNECTION_LIMIT: &str = "max-connections";
 
@@ -109,22 +111,9 @@ impl Run<'_> {
     /// Creates the user of the movers, unless it exists, and the policy for messages that they set aside.
     pub(super) async fn admit_movers(&self) -> Result<()> {
         let mover = self.state.mover();
-        let missing = self.vhosts_without_movers().await?;
+        let missing = &self.vhosts_without_movers().await? & &self.vhosts_at_source().await?;
         if missing.is_empty() {
             return Ok(());
-        }
-        for vhost in &missing {
-            if let Err(error) = self
-                .source
-                .get(&(path("vhosts", &[vhost]) + "?disable_stats=true"))
-                .await
-                && has_status(&error, StatusCode::NOT_FOUND)
-            {
-                bail!(
-                    "the source has deleted virtual host '{vhost}', which stops the whole migration; create it there again, \
-                     and delete it only after the finish"
-                );
-            }
         }
         // The tag permits messages with the `user_id` of others.
         let user = json!({"password": self.state.mover_password, "tags": "impersonator"});
@@ -252,6 +241,33 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// Names the copied users whom the source will refuse after the lockout, for example in a virtual host that was created again.
+    pub(super) fn warn_about_missing_permissions(&mut self, source: &Snapshot) {
+        let removed = self.state.switch.lockout.permissions.iter();
+        let permitted: BTreeSet<(&str, &str)> = source
+            .topology
+            .permissions()
+            .map(|it| (&*it.user, &*it.vhost))
+            .chain(removed.map(|it| (&*it.user, &*it.vhost)))
+            .collect();
+        let missing: Vec<_> = self
+            .topology()
+            .permissions()
+            .filter(|it| {
+                self.state.copied_users.contains(&*it.user)
+                    && self.state.vhosts.contains(&*it.vhost)
+                    && !permitted.contains(&(&*it.user, &*it.vhost))
+            })
+            .map(|it| format!("{} in {}", it.user, it.vhost))
+            .collect();
+        if !missing.is_empty() {
+            self.state.warn(format!(
+                "the users {} have no permissions at the source, which refuses their applications; set them there",
+                names(missing)
+            ));
+        }
+    }
+
     /// Gives the users of the source their earlier limits and permissions.
     pub(super) async fn end_lockout(&mut self) -> Result<()> {
         let before = &self.state.switch.lockout;
@@ -289,7 +305,7 @@ impl Run<'_> {
     /// Refuses all connections to the virtual hosts of the source, including those of users from LDAP or OAuth.
     /// The users get their earlier limits, which they need if they get other virtual hosts.
     pub(super) async fn close_source_for_good(&self, lockout: &Lockout) -> Result<()> {
-        for vhost in &self.state.vhosts {
+        for vhost in &self.vhosts_at_source().await? {
             let path = path("vhost-limits", &[vhost, CONNECTION_LIMIT]);
             self.source.put(&path, &json!({"value": 0})).await?;
         }
@@ -364,7 +380,7 @@ impl Clients {
     pub(super) fn complaint(&self) -> String {
         format!(
             "clients still connect to the source, with the users {}; stop them, or give them the address of this broker",
-            super::status::names(&self.closed)
+            names(&self.closed)
         )
     }
 }

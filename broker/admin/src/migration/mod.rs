@@ -10,7 +10,7 @@
 //! | [`snapshot`], [`difference`], [`policies`], [`copy`], [`copy_back`] | the definitions |
 //! | [`lockout`] | the clients of the source |
 //! | [`backlog`], [`movers`] | the messages |
-//! | [`outage`], [`ledger`] | the nodes of the source that are down, and the messages that they lose |
+//! | [`outage`], [`deletions`], [`ledger`] | the nodes of the source that are down, and the objects and messages that it loses |
 //! | [`teams`] | the virtual hosts that the operator manages |
 //! | [`run`], [`source`] | the access to this broker, and to the management API of the source |
 //! | [`settings`], [`state`], [`status`] | the input, the stored progress, and the output |
@@ -18,6 +18,7 @@
 mod backlog;
 mod copy;
 mod copy_back;
+mod deletions;
 mod difference;
 mod finish;
 mod ledger;

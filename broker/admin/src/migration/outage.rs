@@ -81,7 +81,7 @@ impl Run<'_> {
         let outage = Outage::find(&self.source, &self.state.vhosts).await?;
         if outage.is_some() {
             self.memory.ledger.record_failure();
-            let warning = "a node of the source has failed. If it had messages, RabbitMQ may have lost some: transient ones, \
+            let warning = "a node or a virtual host of the source was down. If it had messages, RabbitMQ may have lost some: transient ones, \
                            those that a mirror lacked, and all of a forgotten node. This broker cannot detect each such loss";
             self.state.warn(warning.to_owned());
         }

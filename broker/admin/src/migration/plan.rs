@@ -62,6 +62,7 @@ struct VhostPlan {
 impl Run<'_> {
     /// Returns the plan for the source, whose definitions are `snapshot`.
     pub(super) async fn plan(&self, snapshot: &Snapshot, tries_amqp: bool) -> Result<Plan> {
+        snapshot.check_has(&self.state.settings.vhosts)?;
         let overview = self.source.overview().await?;
         let mut queues = self.source.queues().await?;
         queues.retain(|it| snapshot.vhosts.contains(&it.vhost));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail};
 use serde_json::{Value as Json, json};
 use warren_core::topology::{SET_ASIDE_PREFIX, SOURCE_VHOST, SUBSCRIBERS, Topology};
 use warren_platform::blocking;
@@ -65,7 +65,7 @@ pub(super) struct Parameter {
 }
 
 impl Snapshot {
-    /// Reads the definitions of the `selected` virtual hosts, or of all if there is none.
+    /// Reads the definitions of those `selected` virtual hosts that exist, or of all if none is selected.
     pub(super) async fn read(source: &Source, selected: &BTreeSet<String>) -> Result<Self> {
         // A node can return or fail while the lists are read.
         let earlier_outage = Outage::find(source, selected).await?;
@@ -104,12 +104,6 @@ impl Snapshot {
         let vhosts: BTreeSet<String> = entries(&export, "vhosts")
             .map(|it| text(it, "name").to_owned())
             .collect();
-        for name in selected {
-            ensure!(
-                vhosts.contains(name),
-                "the source has no virtual host '{name}'"
-            );
-        }
         let outside_shovels = entries(&export, "parameters")
             .filter(|it| !vhosts.contains(text(it, "vhost")) && names_vhost(&it["value"], &vhosts))
             .map(|it| format!("{} in {}", text(it, "name"), text(it, "vhost")))
@@ -149,6 +143,14 @@ impl Snapshot {
             is_of_warren,
             outage: None,
         })
+    }
+
+    /// Checks that the source has all these virtual hosts.
+    pub(super) fn check_has(&self, vhosts: &BTreeSet<String>) -> Result<()> {
+        match vhosts.difference(&self.vhosts).next() {
+            Some(name) => bail!("the source has no virtual host '{name}'"),
+            None => Ok(()),
+        }
     }
 
     /// Returns whether the source deletes this queue when it is unused.

@@ -15,6 +15,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value as Json;
+use warren_core::topology::QueueRecord;
 use warren_node::alarms::memory_shares::MemoryReservation;
 use warren_node::alarms::{Alarms, MemoryLevel};
 use warren_platform::https_client::{HttpsClient, HttpsError, PlainHttp};
@@ -87,6 +88,17 @@ pub(super) struct SourceQueue {
 }
 
 impl SourceQueue {
+    /// Describes a queue without its messages.
+    pub(super) fn of(queue: &QueueRecord) -> Self {
+        Self {
+            vhost: queue.vhost.to_string(),
+            name: queue.name.to_string(),
+            kind: queue.queue_type().to_owned(),
+            auto_delete: queue.auto_delete,
+            ..Self::default()
+        }
+    }
+
     /// Returns the state if the queue cannot be counted. Over AMQP, RabbitMQ reports 0 messages for such a queue, or does not answer.
     pub(super) fn failed_state(&self) -> Option<&str> {
         self.state

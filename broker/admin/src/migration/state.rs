@@ -140,6 +140,7 @@ pub(super) struct SwitchState {
 
 /// The progress of a stream.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct StreamOffsets {
     /// The offset at the source at which the switch continues.
     pub(super) at_source: i64,
@@ -147,6 +148,8 @@ pub(super) struct StreamOffsets {
     pub(super) here: i64,
     /// The offset in this broker from which the messages are those of its clients.
     pub(super) copied_until: i64,
+    /// The source lacks the messages that have come from there, so an undo returns them, too.
+    pub(super) returns_history: bool,
     /// The stream of this broker that the offsets refer to.
     pub(super) queue_id: u32,
 }

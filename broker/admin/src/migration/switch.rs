@@ -13,7 +13,7 @@ use super::run::Run;
 use super::snapshot::Snapshot;
 use super::source::{DELAYED_PREFIX, SourceQueue};
 use super::state::{Phase, Step};
-use super::status::{QueueStatus, names};
+use super::status::QueueStatus;
 
 impl Run<'_> {
     pub(super) async fn switch(&mut self) -> Result<()> {
@@ -81,7 +81,7 @@ impl Run<'_> {
     pub(super) async fn try_movers(&self) -> Result<()> {
         self.source.check_is_other_broker(self.instance).await?;
         self.admit_movers().await?;
-        for vhost in &self.state.vhosts {
+        for vhost in &self.vhosts_at_source().await? {
             self.try_link(vhost).await?;
         }
         Ok(())
@@ -105,6 +105,10 @@ impl Run<'_> {
         self.close_all_clients().await?;
         // The users were copied before the lockout changed them.
         let snapshot = self.read_snapshot().await?;
+        // A source that has lost its volume must not empty the copy.
+        snapshot
+            .check_has(&self.state.vhosts)
+            .context("clients wait until you undo the switch")?;
         self.copy_objects(&snapshot).await?;
         if snapshot.outage.is_some() {
             self.state.warn("a node of the source failed while its clients were closed, so their last changes of queues and bindings may be missing".to_owned());
@@ -159,8 +163,10 @@ impl Run<'_> {
             self.report.problem = Some(outage.to_string());
         }
         let snapshot = self.snapshot().await?;
+        let vhosts = self.vhosts_at_source().await?;
+        self.report_deleted_vhosts(&vhosts);
         // Without movers, the count below would only put dead letters at risk.
-        if let Some(vhost) = self.state.vhosts.first() {
+        if let Some(vhost) = vhosts.first() {
             self.try_link(vhost).await?;
         }
         // A message that becomes due between the two counts is then part of both.
@@ -200,6 +206,7 @@ impl Run<'_> {
             }
         }
         self.record_streams(&backlog).await?;
+        self.report_emptied_streams(&backlog);
         self.record_unmoved(&backlog);
         self.state.switch.are_streams_copied |= backlog.are_streams_copied();
         self.report.queues = backlog.statuses();
@@ -261,38 +268,6 @@ impl Run<'_> {
             }
         }
         switch.is_counted = true;
-    }
-
-    /// Reports the queues that the source has deleted with their messages. `exists` gets a virtual host and a name.
-    pub(super) fn report_vanished_queues(&mut self, exists: impl Fn(&str, &str) -> bool) {
-        let unmoved = &mut self.state.switch.unmoved;
-        let vanished: Vec<_> = unmoved
-            .extract_if(.., |(vhost, name)| !exists(vhost, name))
-            .collect();
-        for (vhost, name) in &vanished {
-            self.memory.ledger.forget(vhost, name);
-        }
-        // An auto-delete queue ends with its consumers, as in each restart.
-        let topology = self.topology();
-        let (ended, lost): (Vec<_>, Vec<_>) = vanished
-            .iter()
-            .partition(|(vhost, name)| topology.queue(vhost, name).is_none_or(|it| it.auto_delete));
-        let describe = |queues: &[&(String, String)]| {
-            let queues = names(
-                queues
-                    .iter()
-                    .map(|(vhost, name)| format!("{name} in {vhost}")),
-            );
-            format!(
-                "the source has deleted the queues {queues}, so the messages that they had there are lost"
-            )
-        };
-        if !ended.is_empty() {
-            self.state.warn(describe(&ended));
-        }
-        if !lost.is_empty() {
-            self.state.report_loss(describe(&lost));
-        }
     }
 
     /// Deletes the copies of auto-delete queues that have ended with their consumers. They would never get another one, and fill.

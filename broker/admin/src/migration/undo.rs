@@ -3,24 +3,26 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use warren_amqp::{ToServer, queue};
 use warren_core::queue::Contents;
 use warren_core::topology::{QueueRecord, Topology, Vhost};
 use warren_node::connections::ConnectionCommand;
 
 use super::backlog::{Backlog, Entry};
+use super::deletions::deleted_vhost;
 use super::difference::is_same_queue;
 use super::movers::{Side, renew};
 use super::policies::PolicyConflicts;
 use super::run::Run;
 use super::snapshot::Snapshot;
 use super::source::{CLOSE_REASON, SourceQueue};
-use super::state::{Phase, StreamOffsets};
+use super::state::Phase;
 use super::status::{QueueStatus, Report, names};
 
 impl Run<'_> {
     pub(super) async fn undo(&mut self) -> Result<()> {
+        let warnings_of_switch = self.state.warnings.len();
         match self.state.phase {
             Phase::Prepared => {
                 // A preparation can be abandoned without its source.
@@ -42,7 +44,7 @@ impl Run<'_> {
                 return self.store().await;
             }
         }
-        self.state.warnings.clear();
+        self.state.warnings.drain(..warnings_of_switch);
         if self.state.phase == Phase::Returning && !self.state.switch.unmoved.is_empty() {
             let queues = self.state.switch.unmoved_names();
             self.state.warn(format!("the queues {queues} had not moved completely; messages that return go behind those that stayed at the source"));
@@ -82,7 +84,9 @@ impl Run<'_> {
             );
         }
         let snapshot = self.read_snapshot_for_undo().await?;
-        self.rewind_deleted_streams(&snapshot).await?;
+        self.rewind_deleted_streams(&snapshot);
+        // After a refusal, the next undo would find these streams declared again.
+        self.store().await?;
         if self.has_source_taken_teams_back().await? {
             // The source has clients again, and its definitions may be newer than those here. Only messages return.
             self.state.phase = Phase::Reopening;
@@ -95,22 +99,9 @@ impl Run<'_> {
         if self.state.phase != Phase::Moving && self.state.settings.message_queue.is_none() {
             self.try_copy_back(&snapshot).await?;
         }
+        self.warn_about_missing_permissions(&snapshot);
         self.state.begin_pause(Phase::Returning);
         Ok(())
-    }
-
-    /// Lets the undo return the whole history of the streams that the source has deleted since the switch.
-    async fn rewind_deleted_streams(&mut self, source: &Snapshot) -> Result<()> {
-        let topology = self.topology();
-        for queue in self.own_queues(&topology) {
-            if queue.queue_type() == "stream"
-                && source.topology.queue(&queue.vhost, &queue.name).is_none()
-            {
-                *self.state.switch.stream_mut(&queue.vhost, &queue.name) = StreamOffsets::default();
-            }
-        }
-        // After a refusal, the next undo would find these streams declared again.
-        self.store().await
     }
 
     /// Reads the definitions of the source.
@@ -119,6 +110,10 @@ impl Run<'_> {
     /// The source has lost a virtual host, or would refuse bindings for the queues of a failed node.
     async fn read_snapshot_for_undo(&mut self) -> Result<Arc<Snapshot>> {
         let snapshot = self.read_snapshot().await?;
+        let topology = self.topology();
+        for vhost in self.state.vhosts.difference(&snapshot.vhosts) {
+            ensure!(topology.vhost(vhost).is_none(), deleted_vhost(vhost));
+        }
         match &snapshot.outage {
             Some(outage) => Err(outage.clone().into()),
             None => Ok(snapshot),
@@ -150,10 +145,13 @@ impl Run<'_> {
             self.report_vanished_queues(|vhost, name| {
                 snapshot.topology.queue(vhost, name).is_some()
             });
+            self.rewind_deleted_streams(&snapshot);
             // The next pass would find these queues declared again.
             self.store().await?;
             self.renew_expiring_queues(&snapshot).await?;
             self.copy_back(&snapshot).await?;
+            self.rewind_emptied_streams(&snapshot).await?;
+            self.store().await?;
         }
         let backlog = self.move_to_source().await?;
         let was_quiet = backlog.was_quiet(false);
@@ -264,13 +262,9 @@ impl Run<'_> {
         to: Side,
     ) -> Entry {
         let listed = SourceQueue {
-            vhost: queue.vhost.to_string(),
-            name: queue.name.to_string(),
-            kind: queue.queue_type().to_owned(),
             messages: messages.map(|it| it.total()),
             messages_unacknowledged: messages.map(|it| it.unacked),
-            auto_delete: queue.auto_delete,
-            ..SourceQueue::default()
+            ..SourceQueue::of(queue)
         };
         let mut entry = Entry::new(listed, Side::Here, to, &self.state);
         if let Some(copy) = &mut entry.job.stream {
@@ -281,7 +275,9 @@ impl Run<'_> {
                 .of_queue(queue.id);
             // Dead letters can lie between the messages from the source, so an undo reads the whole stream.
             copy.next = offsets.here;
-            if self.state.switch.has_served {
+            if offsets.returns_history {
+                copy.own_from = 0;
+            } else if self.state.switch.has_served {
                 copy.own_from = offsets.copied_until;
             }
         }
@@ -339,6 +335,9 @@ impl Run<'_> {
             };
             match source.topology.queue(&job.vhost, &job.destination) {
                 _ if !entry.is_due() => {}
+                None if !source.vhosts.contains(&job.vhost) => {
+                    entry.failure = Some(deleted_vhost(&job.vhost));
+                }
                 None => {
                     // An application may have deleted the queue, and bindings would fill it for ever.
                     if self.state.phase == Phase::Reopening {

@@ -64,6 +64,13 @@ pub(crate) struct StreamCopy {
     pub(crate) own_from: i64,
 }
 
+impl StreamCopy {
+    /// Returns whether the stream ends before messages that were copied already.
+    pub(crate) fn has_shrunk(&self) -> bool {
+        self.last.saturating_add(1) < self.next
+    }
+}
+
 impl Job {
     /// Returns whether the messages were set aside before.
     pub(crate) fn is_set_aside(&self) -> bool {
