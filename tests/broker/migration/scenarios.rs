@@ -879,3 +879,21 @@ fn undo_needs_each_virtual_host_on_both_brokers_or_on_none() -> Result<()> {
         broker.put(MIGRATION, &json!({"step": "finish"}))
     })
 }
+
+#[test]
+fn stream_that_the_source_deletes_during_an_undo_returns_again() -> Result<()> {
+    migrate(|old, broker| {
+        fill_queue(old.amqp, "events", STREAM, (20, 10))?;
+        old.prepare(broker)?;
+        step(broker, "switch")?;
+        publish_numbers(broker.address, "events", 20..30, 10)?;
+        hold_undo(old, broker)?;
+        old.call("DELETE", "queues/%2F/events", Value::Null)?;
+        old.call("DELETE", "queues/%2F/changed", Value::Null)?;
+        step(broker, "undo")?;
+        let losses = &broker.api(MIGRATION)?["losses"];
+        ensure!(*losses == json!([]), "{losses}");
+        step(broker, "switch")?;
+        check_stream(broker, "events", 30)
+    })
+}

@@ -390,7 +390,8 @@ impl Run<'_> {
         let Job {
             vhost, destination, ..
         } = &entry.job;
-        if entry.job.to == Side::Source && outcome.has_consumed {
+        // A stream keeps its messages in this broker until the undo is complete.
+        if entry.job.to == Side::Source && entry.job.stream.is_none() && outcome.has_consumed {
             self.state
                 .switch
                 .unmoved

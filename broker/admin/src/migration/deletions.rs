@@ -20,7 +20,7 @@ use super::status::names;
 /// Explains why the messages of a virtual host cannot return.
 pub(super) fn deleted_vhost(vhost: &str) -> String {
     format!(
-        "the source has deleted virtual host '{vhost}'; create it there again with the permissions of its users, or give up its \
+        "the source has deleted virtual host '{vhost}'; create it there again with its permissions and policies, or give up its \
          messages by deleting it in this broker"
     )
 }
@@ -135,7 +135,9 @@ impl Run<'_> {
                 entries.push(Entry::new(listed, Side::Source, Side::Here, &self.state));
             }
         }
-        for Entry { job, failure, .. } in self.count_backlog(entries).await?.entries {
+        let backlog = self.count_backlog(entries).await?;
+        self.report_emptied_streams(&backlog);
+        for Entry { job, failure, .. } in backlog.entries {
             if let Some(reason) = failure {
                 bail!(
                     "cannot read the stream '{} in {}' at the source: {reason}",
@@ -143,7 +145,15 @@ impl Run<'_> {
                     job.vhost
                 );
             }
-            if job.stream.is_some_and(|it| it.last < 0 || it.has_shrunk())
+            // A stream that refuses all messages stays empty.
+            let is_rewound = self
+                .state
+                .switch
+                .stream(&job.vhost, &job.queue)
+                .returns_history;
+            if job
+                .stream
+                .is_some_and(|it| it.has_shrunk() || it.last < 0 && !is_rewound)
                 && let Some(queue) = topology.queue(&job.vhost, &job.queue)
             {
                 self.rewind(queue);
@@ -154,17 +164,26 @@ impl Run<'_> {
 
     fn rewind(&mut self, stream: &QueueRecord) {
         let offsets = self.state.switch.stream_mut(&stream.vhost, &stream.name);
-        let had_history = offsets.at_source > 0;
         *offsets = StreamOffsets {
+            at_source: 0,
+            here: 0,
             returns_history: true,
-            queue_id: stream.id.0,
-            ..StreamOffsets::default()
+            ..offsets.of_queue(stream.id)
         };
-        if had_history {
-            self.state.warn(format!(
-                "the source has lost messages of the stream '{} in {}'; an undo appends its whole history, possibly at other offsets",
-                stream.name, stream.vhost
-            ));
+    }
+
+    /// Names the streams whose history returns to the source.
+    pub(super) fn warn_about_rewound_streams(&mut self) {
+        let topology = self.topology();
+        for queue in self.own_queues(&topology) {
+            let offsets = self.state.switch.stream(&queue.vhost, &queue.name);
+            if offsets.returns_history && offsets.copied_until > 0 {
+                self.state.warn(format!(
+                    "the source has lost messages of the stream '{} in {}', so the undo appends its whole history. Offsets can \
+                     differ, and messages that the source has kept repeat",
+                    queue.name, queue.vhost
+                ));
+            }
         }
     }
 }

@@ -105,7 +105,7 @@ impl Run<'_> {
         self.close_all_clients().await?;
         // The users were copied before the lockout changed them.
         let snapshot = self.read_snapshot().await?;
-        // A source that has lost its volume must not empty the copy.
+        // The copy of a missing virtual host would lose all its objects.
         snapshot
             .check_has(&self.state.vhosts)
             .context("clients wait until you undo the switch")?;

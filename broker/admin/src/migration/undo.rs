@@ -22,7 +22,6 @@ use super::status::{QueueStatus, Report, names};
 
 impl Run<'_> {
     pub(super) async fn undo(&mut self) -> Result<()> {
-        let warnings_of_switch = self.state.warnings.len();
         match self.state.phase {
             Phase::Prepared => {
                 // A preparation can be abandoned without its source.
@@ -44,7 +43,7 @@ impl Run<'_> {
                 return self.store().await;
             }
         }
-        self.state.warnings.drain(..warnings_of_switch);
+        self.state.warnings.clear();
         if self.state.phase == Phase::Returning && !self.state.switch.unmoved.is_empty() {
             let queues = self.state.switch.unmoved_names();
             self.state.warn(format!("the queues {queues} had not moved completely; messages that return go behind those that stayed at the source"));
@@ -97,9 +96,9 @@ impl Run<'_> {
         // In the phase `Moving`, a refusal would leave the clients without a broker. So it would for teams, whose pods
         // change their broker before the request; see `check_teams_can_return`.
         if self.state.phase != Phase::Moving && self.state.settings.message_queue.is_none() {
+            self.rewind_emptied_streams(&snapshot).await?;
             self.try_copy_back(&snapshot).await?;
         }
-        self.warn_about_missing_permissions(&snapshot);
         self.state.begin_pause(Phase::Returning);
         Ok(())
     }
@@ -136,22 +135,9 @@ impl Run<'_> {
         }
         self.admit_movers().await?;
         if self.state.phase == Phase::Returning {
-            self.lock_out().await?;
-            self.close_clients(&BTreeSet::new()).await?;
-            let snapshot = self
-                .read_snapshot_for_undo()
+            self.update_source()
                 .await
                 .context("clients wait for the undo, unless you abandon it with the step switch")?;
-            self.report_vanished_queues(|vhost, name| {
-                snapshot.topology.queue(vhost, name).is_some()
-            });
-            self.rewind_deleted_streams(&snapshot);
-            // The next pass would find these queues declared again.
-            self.store().await?;
-            self.renew_expiring_queues(&snapshot).await?;
-            self.copy_back(&snapshot).await?;
-            self.rewind_emptied_streams(&snapshot).await?;
-            self.store().await?;
         }
         let backlog = self.move_to_source().await?;
         let was_quiet = backlog.was_quiet(false);
@@ -175,6 +161,23 @@ impl Run<'_> {
         }
         self.store().await?;
         self.delete_returned_streams().await
+    }
+
+    /// Keeps the clients out of the source, and gives it the definitions for the messages that return.
+    async fn update_source(&mut self) -> Result<()> {
+        self.lock_out().await?;
+        self.close_clients(&BTreeSet::new()).await?;
+        let snapshot = self.read_snapshot_for_undo().await?;
+        self.report_vanished_queues(|vhost, name| snapshot.topology.queue(vhost, name).is_some());
+        self.rewind_deleted_streams(&snapshot);
+        // The next pass would find these queues declared again.
+        self.store().await?;
+        self.renew_expiring_queues(&snapshot).await?;
+        self.copy_back(&snapshot).await?;
+        self.rewind_emptied_streams(&snapshot).await?;
+        self.warn_about_rewound_streams();
+        self.warn_about_missing_permissions(&snapshot);
+        self.store().await
     }
 
     /// Closes the connections to the virtual hosts in this broker.
