@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use warren_amqp::{Table, ToClient, ToServer, basic, queue};
 use warren_core::session::KEEP_ADDRESSES;
-use warren_core::topology::Shovel;
+use warren_core::topology::{MigrationStage, Shovel};
 
 use super::connect::{Connected, connect};
 use super::definition::{AckMode, Definition, DeleteAfter, Place};
@@ -78,7 +78,7 @@ impl Worker {
         let mut link = in_time(from.uri, self.prepare_source(from, to, progress)).await?;
         let result = self.run_link(&mut link, &running, progress).await;
         progress.record(&link);
-        if result.is_err() && link.transfer.has_redelivered() {
+        if result.is_err() && link.transfer.has_redelivered() && !self.is_closed_by_migration() {
             self.empty_link(&mut link, &running, progress).await?;
         }
         let refusal = result?;
@@ -263,19 +263,32 @@ impl Worker {
         );
         self.status.set(State::Terminated(reason));
         let connect = async {
-            loop {
+            while !self.is_closed_by_migration() {
                 sleep(delay).await;
                 match self.open_destination().await {
-                    Ok(to) => return to,
+                    Ok(to) => return Ok(to),
                     Err(reason) => self.status.set(State::Terminated(reason)),
                 }
             }
+            Err("a migration has closed the virtual host; see `warren-broker migration status`")
         };
         let to = tokio::select! {
-            to = connect => to,
+            to = connect => to?,
             reason = self.serve_source(link) => return Err(reason),
         };
         link.set_destination(to).map_err(|error| error.to_string())
+    }
+
+    /// Returns whether another broker serves the virtual host of the shovel or of its destination. A shovel there needs the messages.
+    fn is_closed_by_migration(&self) -> bool {
+        let topology = self.handles.topology.load();
+        let is_closed =
+            |vhost: &str| topology.migration_stage(vhost) == Some(MigrationStage::Closed);
+        let destinations = &self.definition.destination.uris;
+        is_closed(&self.shovel.vhost)
+            || destinations
+                .iter()
+                .any(|uri| uri.server.is_none() && is_closed(&uri.vhost))
     }
 
     /// Closes both connections, so that the source has handled all acknowledgements.
