@@ -6,6 +6,7 @@ mod histories;
 mod lost_cluster;
 mod lost_records;
 mod measure;
+mod migration;
 mod moments;
 mod queues;
 mod repairs;

@@ -225,6 +225,17 @@ impl Parameters {
         Some(value)
     }
 
+    /// Returns the name of this cluster in backups. A restore and a promotion create another cluster.
+    pub fn cluster(&self) -> String {
+        cluster_name(self.cluster_id)
+    }
+
+    /// Returns whether this cluster has taken over from a demoted one, and so has all its changes.
+    pub fn is_planned_successor(&self) -> bool {
+        self.origin()
+            .is_some_and(|it| matches!(it.takeover, Takeover::Planned))
+    }
+
     /// Returns whether the migration must not run. See [`Self::may_run`] for each shovel.
     pub fn are_shovels_stopped(&self) -> bool {
         let topology = self.topology.load();

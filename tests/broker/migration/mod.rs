@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 use warren_testkit::command::output_of;
 use warren_testkit::machine::reserved_port::ReservedPort;
-use warren_testkit::{Broker, Connection, DataDirectory, HANG, PodFiles, wait_until};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, PodFiles, to_queue, wait_until};
 
 use steps::{Addresses, CLASSIC, check_numbers, fill_queue, refusal, step, take_numbers, wait_for};
 
@@ -441,5 +441,73 @@ fn broker_with_a_volume_from_before_its_switch_reports_the_lockout() -> Result<(
         let reason = refusal(&restored, &json!({"step": name}))?;
         ensure!(reason.contains("this broker has forgotten"), "{reason}");
     }
+    Ok(())
+}
+
+#[test]
+fn shovel_leaves_its_source_between_an_undo_and_the_next_switch() -> Result<()> {
+    let (_site_directory, site) = broker()?;
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    fill_queue(site.address, "jobs", CLASSIC, (0, 0))?;
+    let mut client = Connection::with_channel(site.address)?;
+    let mut wait_for_consumers = |count| {
+        wait_until(HANG, || {
+            Ok(client.declare_queue("jobs", true, true)?.1 == count)
+        })
+    };
+    Addresses::of(&source).prepare(&new)?;
+    step(&new, "switch")?;
+    let shovel = json!({
+        "src-uri": format!("amqp://{}", site.address), "src-queue": "jobs",
+        "dest-uri": "amqp://", "dest-queue": "jobs", "reconnect-delay": 1,
+    });
+    new.put("/api/parameters/shovel/%2F/site", &json!({"value": shovel}))?;
+    wait_for_consumers(1)?;
+    step(&new, "undo")?;
+    wait_for_consumers(0)?;
+    step(&new, "switch")?;
+    wait_for_consumers(1)
+}
+
+#[test]
+fn message_that_is_too_large_for_the_memory_is_set_aside() -> Result<()> {
+    let config = "max_message_bytes = 134217728";
+    let (old_directory, directory) = (DataDirectory::new()?, DataDirectory::new()?);
+    let source = Broker::start_with_config(&old_directory, config)?;
+    let new = Broker::start_with_config(
+        &directory,
+        &format!("{config}\nmemory.limit_bytes = {}", 256 << 20),
+    )?;
+    fill_queue(source.address, "jobs", CLASSIC, (5, 10))?;
+    let mut publisher = Connection::with_channel(source.address)?;
+    publisher.confirm_select()?;
+    publisher.publish_all([(to_queue("jobs"), true, vec![0; 48 << 20])])?;
+    publisher.wait_for_confirms_after(0, 1)?;
+    steps::publish_numbers(source.address, "jobs", 5..10, 10)?;
+    Addresses::of(&source).prepare(&new)?;
+    new.put(steps::MIGRATION, &json!({"step": "switch"}))?;
+    wait_for(&new, |status| {
+        status["phase"] == "switched"
+            && status["queues"]
+                .to_string()
+                .contains("raise its memory limit")
+    })?;
+    assert_eq!(check_numbers(&take_numbers(new.address, "jobs")?, 10)?, 0);
+    Ok(())
+}
+
+#[test]
+fn movers_cannot_be_given_the_user_of_a_certificate() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    let mut settings = Addresses::of(&source).as_source();
+    settings["amqp_uri"] = format!(
+        "amqps://{}?certfile=a&keyfile=b&auth_mechanism=external",
+        source.address
+    )
+    .into();
+    let reason = refusal(&new, &json!({"step": "prepare", "source": settings}))?;
+    ensure!(reason.contains("need their own user"), "{reason}");
     Ok(())
 }

@@ -897,3 +897,44 @@ fn stream_that_the_source_deletes_during_an_undo_returns_again() -> Result<()> {
         check_stream(broker, "events", 30)
     })
 }
+
+#[test]
+fn undo_leaves_a_virtual_host_unchanged_that_this_broker_has_deleted() -> Result<()> {
+    migrate(|old, broker| {
+        fill_queue(old.amqp, "jobs", CLASSIC, (0, 0))?;
+        bind(old, "amq.direct", "jobs", "key")?;
+        old.put(
+            "policies/%2F/limit",
+            json!({"pattern": "^jobs$", "definition": {"max-length": 5}}),
+        )?;
+        old.prepare(broker)?;
+        step(broker, "switch")?;
+        Addresses::of(broker).call("DELETE", "vhosts/%2F", Value::Null)?;
+        step(broker, "undo")?;
+        old.get("policies/%2F/limit")?;
+        old.get("bindings/%2F/e/amq.direct/q/jobs/key")?;
+        let warnings = broker.api(MIGRATION)?["warnings"].to_string();
+        ensure!(warnings.contains("this broker has deleted"), "{warnings}");
+        Ok(())
+    })
+}
+
+#[test]
+fn undo_gives_the_remaining_backlog_of_the_source_no_new_limit() -> Result<()> {
+    migrate(|old, broker| {
+        fill_queue(old.amqp, "jobs", CLASSIC, (20, 10))?;
+        old.prepare(broker)?;
+        hold_switch(broker)?;
+        let new = Addresses::of(broker);
+        let definition = json!({"max-length": 5, "overflow": "reject-publish"});
+        new.put(
+            "policies/%2F/limit",
+            json!({"pattern": "^jobs$", "definition": definition}),
+        )?;
+        let reason = refusal(broker, &json!({"step": "undo"}))?;
+        ensure!(reason.contains("the policy 'limit' differs"), "{reason}");
+        new.call("DELETE", "policies/%2F/limit", Value::Null)?;
+        step(broker, "undo")?;
+        check_numbers(&take_numbers(old.amqp, "jobs")?, 20).map(drop)
+    })
+}

@@ -2,14 +2,15 @@
 //!
 //! Queues and exchanges are never deleted at the source.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use axum::http::StatusCode;
 use serde_json::json;
 use tokio::time::sleep;
 use warren_amqp::{Table, ToServer, exchange, queue};
-use warren_core::topology::{ExchangeRecord, Policy, QueueRecord, Topology};
+use warren_core::topology::{ApplyTo, ExchangeRecord, Policy, QueueRecord, Topology};
 
 use super::difference::{Binding, Difference};
 use super::movers::{Side, UNDO_EXCHANGE_PREFIX, in_time};
@@ -37,7 +38,8 @@ impl Run<'_> {
         let topology = self.topology();
         check_none_is_redeclared(&topology, snapshot)?;
         let mut refusals = Vec::new();
-        for vhost in &self.state.vhosts {
+        self.check_backlog_keeps_its_policies(&topology, snapshot)?;
+        for vhost in &self.vhosts_here() {
             let mut added = Difference::of(&topology, &snapshot.topology, vhost);
             let removed = Difference::of(&snapshot.topology, &topology, vhost);
             refusals.extend(self.copy_policies_back(&added, &removed).await?);
@@ -58,10 +60,31 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// Checks that no changed policy matches a queue with messages at the source. RabbitMQ cuts a classic queue to a new length
+    /// limit, even with `reject-publish`.
+    fn check_backlog_keeps_its_policies(&self, ours: &Topology, source: &Snapshot) -> Result<()> {
+        for vhost in &self.vhosts_here() {
+            let mut changed = Difference::of(ours, &source.topology, vhost).policies;
+            changed.extend(Difference::of(&source.topology, ours, vhost).policies);
+            changed.retain(|it| it.apply_to != ApplyTo::Exchanges);
+            let unmoved = self.state.switch.unmoved.iter();
+            for (_, queue) in unmoved.filter(|(of_queue, _)| of_queue == vhost) {
+                if let Some(policy) = changed.iter().find(|it| it.pattern.matches(queue)) {
+                    bail!(
+                        "the policy '{}' differs between the brokers, and its change could drop the messages that '{queue} in {vhost}' \
+                         still has at the source; wait until they have moved, or give this broker the source's policies",
+                        policy.name
+                    );
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Applies all changes to the source, whose definitions are `snapshot`. A change that it refuses becomes a warning.
     pub(super) async fn copy_back(&mut self, snapshot: &Snapshot) -> Result<()> {
         let topology = self.topology();
-        for vhost in self.state.vhosts.clone() {
+        for vhost in self.vhosts_here() {
             let added = Difference::of(&topology, &snapshot.topology, &vhost);
             let mut removed = Difference::default();
             if self.state.switch.has_served {
@@ -72,6 +95,18 @@ impl Run<'_> {
                 if let Some(refusal) = self.copy_policies_back(&added, &removed).await? {
                     self.state.warn(refusal);
                 }
+            }
+            let unbound: BTreeSet<_> = removed
+                .bindings
+                .iter()
+                .filter(|it| it.to_queue && topology.queue(&vhost, &it.bind.destination).is_none())
+                .map(|it| &it.bind.destination)
+                .collect();
+            if !unbound.is_empty() {
+                self.state.warn(format!(
+                    "in virtual host '{vhost}', this broker has deleted the queues {}, so they lose their bindings at the source",
+                    names(unbound)
+                ));
             }
             let mut methods = declarations(&added);
             // In the other order, an auto-delete exchange could end with its last binding.

@@ -44,9 +44,23 @@ impl Run<'_> {
             .collect())
     }
 
-    /// Warns of the virtual hosts of the migration that are not among the `remaining` ones of the source.
+    /// Returns the virtual hosts of the migration that this broker still has. An undo changes no others at the source.
+    pub(super) fn vhosts_here(&self) -> BTreeSet<String> {
+        let topology = self.topology();
+        let mut vhosts = self.state.vhosts.clone();
+        vhosts.retain(|it| topology.vhost(it).is_some());
+        vhosts
+    }
+
+    /// Warns of the virtual hosts that one of the brokers has deleted. `remaining`: those of the source.
     pub(super) fn report_deleted_vhosts(&mut self, remaining: &BTreeSet<String>) {
-        for vhost in &self.state.vhosts - remaining {
+        let here = self.vhosts_here();
+        for vhost in &self.state.vhosts - &here {
+            self.state.warn(format!(
+                "this broker has deleted virtual host '{vhost}', with the messages that had moved"
+            ));
+        }
+        for vhost in &here - remaining {
             self.state.warn(format!(
                 "the source has deleted virtual host '{vhost}'; this broker keeps its copy, with the messages that had moved"
             ));

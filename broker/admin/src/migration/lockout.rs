@@ -135,12 +135,18 @@ impl Run<'_> {
     /// Lets the movers into the source again during a switch. RabbitMQ can lose their user when it loads its definitions at a restart.
     ///
     /// # Errors
-    /// An administrator has deleted the user to give the teams back to the source, or the source was restored.
+    /// An administrator has deleted the user to give the teams back to the source, or one of the brokers was restored.
     pub(super) async fn readmit_movers(&mut self) -> Result<()> {
+        self.report.lockout_ended = self.has_lockout_ended().await?;
         if self.state.settings.message_queue.is_none() {
+            ensure!(
+                !self.report.lockout_ended,
+                "this broker was restored from a backup, and the source has ended its lockout since then. If the source serves the \
+                 clients, repeat the undo; messages can arrive twice. If the migration was finished, finish it by force. To lock \
+                 the clients out of the source again, repeat the switch"
+            );
             return self.admit_movers().await;
         }
-        self.report.lockout_ended = self.has_source_taken_teams_back().await?;
         ensure!(
             !self.report.lockout_ended,
             "the source no longer admits the user '{}', so it may serve the teams again; undo the migration to return the messages that have moved",
@@ -162,10 +168,18 @@ impl Run<'_> {
         ))
     }
 
-    /// Returns whether the source of teams has lost the movers' user since the switch.
-    pub(super) async fn has_source_taken_teams_back(&self) -> Result<bool> {
-        Ok(self.state.settings.message_queue.is_some()
-            && !self.vhosts_without_movers().await?.is_empty())
+    /// Returns whether the source has lost the movers' user for good, and may serve again.
+    ///
+    /// RabbitMQ can also lose that user in a restart, so this counts only for teams, and directly after a restore of this broker.
+    pub(super) async fn has_lockout_ended(&mut self) -> Result<bool> {
+        if self.state.settings.message_queue.is_some() {
+            return Ok(!self.vhosts_without_movers().await?.is_empty());
+        }
+        if self.state.switch.is_restored && self.vhosts_without_movers().await? != self.state.vhosts
+        {
+            self.state.switch.is_restored = false;
+        }
+        Ok(self.state.switch.is_restored)
     }
 
     async fn vhosts_without_movers(&self) -> Result<BTreeSet<String>> {

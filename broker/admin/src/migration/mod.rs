@@ -296,7 +296,9 @@ impl Migration {
         Some(state)
     }
 
-    fn begin_run<'a>(&'a self, state: State, memory: &'a mut Memory) -> Run<'a> {
+    fn begin_run<'a>(&'a self, mut state: State, memory: &'a mut Memory) -> Run<'a> {
+        let parameters = &self.handles.parameters;
+        state.record_cluster(parameters.cluster(), parameters.is_planned_successor());
         Run {
             handles: &self.handles,
             instance: self.instance,

@@ -68,7 +68,7 @@ impl Run<'_> {
         queues.retain(|it| snapshot.vhosts.contains(&it.vhost));
         let mut connections: Vec<SourceConnection> = self
             .source
-            .list("/api/connections?columns=name,vhost,user,protocol")
+            .list("/api/connections?columns=name,vhost,user,protocol,ssl")
             .await?;
         connections
             .retain(|it| snapshot.vhosts.contains(&it.vhost) && !it.user.starts_with(MOVER_PREFIX));
@@ -99,6 +99,9 @@ impl Run<'_> {
         plan.blockers.extend(conflicts.into_texts());
         self.check_own_users(snapshot, &mut plan);
         plan.check_connections(snapshot, &connections);
+        if self.state.settings.message_queue.is_none() {
+            plan.check_tls(&connections);
+        }
         plan.check_locked_users(snapshot);
         plan.check_passive_declarations(snapshot, &overview);
         plan.check_failed_queues();
@@ -117,8 +120,8 @@ impl Run<'_> {
             plan.check_routing(vhost);
             plan.check_federation(vhost);
         }
-        if !snapshot.outside_shovels.is_empty() {
-            plan.warnings.push(format!("the shovels {} stay at the source, and name a virtual host that moves; give them the address of this broker at the switch. If one has a src-exchange, first give it a durable src-queue instead, or it misses messages meanwhile", names(&snapshot.outside_shovels)));
+        if !snapshot.outside_links.is_empty() {
+            plan.warnings.push(format!("the shovels or federation upstreams {} stay at the source, and name a virtual host that moves; give them the address of this broker at the switch. If one has a src-exchange, first give it a durable src-queue instead, or it misses messages meanwhile", names(&snapshot.outside_links)));
         }
         plan.warnings
             .extend(snapshot.parameters.iter().map(plugin_warning));
@@ -342,6 +345,18 @@ impl Plan {
                 "the source does not store the users {}, so they are not copied, and the switch cannot refuse their connections. \
                  Configure their login in this broker, and change their address before the switch",
                 names(external_users)
+            ));
+        }
+    }
+
+    fn check_tls(&mut self, connections: &[SourceConnection]) {
+        let with_tls = connections.iter().filter(|it| it.ssl == Some(true));
+        let users: BTreeSet<_> = with_tls.map(|it| &it.user).collect();
+        if !users.is_empty() {
+            self.warnings.push(format!(
+                "the users {} connect with TLS, whose settings are not copied. Check that they trust the certificate of this \
+                 broker, and that it accepts their client certificates",
+                names(users)
             ));
         }
     }

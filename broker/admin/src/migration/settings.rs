@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use serde::{Deserialize, Serialize};
 use warren_platform::https_client::Authorities;
 
+use crate::amqp_client::Mechanism;
 use crate::shovel::{BrokerUri, Server};
 
 /// The source, as an administrator has named it.
@@ -60,6 +61,11 @@ impl Settings {
         let mut server = uri
             .server
             .context("the AMQP URI names no host; write amqp://host:5672")?;
+        ensure!(
+            server.mechanism != Mechanism::External,
+            "the AMQP URI has auth_mechanism=external, but the movers need their own user, because the switch locks out all \
+             others; remove this parameter, keep the certificate, and let the source accept PLAIN"
+        );
         if let Some(tls) = &mut server.tls {
             tls.authorities = self.authorities();
         }

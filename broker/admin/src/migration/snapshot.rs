@@ -45,8 +45,8 @@ pub(crate) struct Snapshot {
     pub(super) skipped: Vec<Skipped>,
     /// The parameters of plugins, such as shovels. They stay at the source.
     pub(super) parameters: Vec<Parameter>,
-    /// The shovels of other virtual hosts whose URIs name one of `vhosts`.
-    pub(super) outside_shovels: Vec<String>,
+    /// The shovels and federation upstreams of other virtual hosts whose URIs name one of `vhosts`.
+    pub(super) outside_links: Vec<String>,
     /// The virtual hosts and names of exchanges that are bound to other exchanges.
     pub(super) forwarding_exchanges: BTreeSet<(String, String)>,
     /// The virtual hosts of a publisher and its subscriber, if only one of them is in `vhosts`.
@@ -104,7 +104,7 @@ impl Snapshot {
         let vhosts: BTreeSet<String> = entries(&export, "vhosts")
             .map(|it| text(it, "name").to_owned())
             .collect();
-        let outside_shovels = entries(&export, "parameters")
+        let outside_links = entries(&export, "parameters")
             .filter(|it| !vhosts.contains(text(it, "vhost")) && names_vhost(&it["value"], &vhosts))
             .map(|it| format!("{} in {}", text(it, "name"), text(it, "vhost")))
             .collect();
@@ -137,7 +137,7 @@ impl Snapshot {
             topology,
             skipped,
             parameters,
-            outside_shovels,
+            outside_links,
             forwarding_exchanges,
             separated_subscriptions,
             is_of_warren,
@@ -237,11 +237,11 @@ pub(super) fn separated_subscriptions(
         .collect()
 }
 
-/// Returns whether a URI of a shovel names one of these virtual hosts, at any broker.
-fn names_vhost(shovel: &Json, vhosts: &BTreeSet<String>) -> bool {
+/// Returns whether a URI of a shovel or a federation upstream names one of these virtual hosts, at any broker.
+fn names_vhost(link: &Json, vhosts: &BTreeSet<String>) -> bool {
     let mut uris = Vec::new();
-    for field in ["src-uri", "dest-uri"] {
-        match &shovel[field] {
+    for field in ["src-uri", "dest-uri", "uri"] {
+        match &link[field] {
             Json::Array(several) => uris.extend(several),
             one => uris.push(one),
         }
@@ -326,10 +326,11 @@ mod tests {
     }
 
     #[test]
-    fn shovel_of_another_virtual_host_is_found_by_its_uris() {
+    fn link_of_another_virtual_host_is_found_by_its_uris() {
         let shovel = |name, uri| json!({"vhost": "b", "component": "shovel", "name": name, "value": {"src-uri": [uri]}});
-        let export = json!({"vhosts": [{"name": "a"}], "parameters": [shovel("from", "amqps://old/a?verify=verify_none"), shovel("other", "amqp://")]});
+        let upstream = json!({"vhost": "b", "component": "federation-upstream", "name": "up", "value": {"uri": "amqp:///a"}});
+        let export = json!({"vhosts": [{"name": "a"}], "parameters": [upstream, shovel("from", "amqps://old/a?verify=verify_none"), shovel("other", "amqp://")]});
         let snapshot = Snapshot::of_export(export, &["a".to_owned()].into()).unwrap();
-        assert_eq!(snapshot.outside_shovels, ["from in b"]);
+        assert_eq!(snapshot.outside_links, ["up in b", "from in b"]);
     }
 }

@@ -116,6 +116,8 @@ pub(super) struct SourceConnection {
     pub(super) user: String,
     /// Such as `AMQP 0-9-1`. Empty if the source does not report it.
     pub(super) protocol: String,
+    /// Whether the connection has TLS. `None`: the source does not report it.
+    pub(super) ssl: Option<bool>,
 }
 
 impl SourceConnection {

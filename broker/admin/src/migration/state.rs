@@ -97,6 +97,8 @@ impl Phase {
 pub(super) struct State {
     /// A random number for the names that belong to this migration.
     pub(super) id: u32,
+    /// The cluster of this broker at the last pass or request.
+    pub(super) cluster: Option<String>,
     pub(super) settings: Settings,
     /// The application that requests the steps. `None`: a person does.
     pub(super) managed_by: Option<String>,
@@ -124,6 +126,8 @@ pub(super) struct State {
 #[serde(default)]
 pub(super) struct SwitchState {
     pub(super) lockout: Lockout,
+    /// This state comes from a backup, and the source may have seen later steps. A pass that finds the lockout clears it.
+    pub(super) is_restored: bool,
     /// The streams by virtual host and name.
     streams: BTreeMap<String, BTreeMap<String, StreamOffsets>>,
     pub(super) are_streams_copied: bool,
@@ -240,6 +244,20 @@ impl State {
         match self.phase {
             Phase::Closing | Phase::Reopening => self.switch.lockout.is_empty(),
             phase => phase.is_source_unchanged(),
+        }
+    }
+
+    /// Records the present `cluster` of this broker. Another one than before has got this state from a backup.
+    /// `is_complete`: the earlier cluster has made no change after that backup.
+    pub(super) fn record_cluster(&mut self, cluster: String, is_complete: bool) {
+        let is_other = self.cluster.as_ref().is_some_and(|it| *it != cluster);
+        self.cluster = Some(cluster);
+        if !is_other || is_complete || self.phase.is_source_unchanged() {
+            return;
+        }
+        self.switch.is_restored = true;
+        if matches!(self.phase, Phase::Closing | Phase::Moving | Phase::Draining) {
+            self.report_loss("this broker was restored to a moment during the switch; messages that moved after this moment are lost, unless an undo has returned them".to_owned());
         }
     }
 

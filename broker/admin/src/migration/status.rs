@@ -107,7 +107,7 @@ pub(crate) struct Status {
     vhosts: BTreeSet<String>,
     /// Only selected virtual hosts move.
     partial: bool,
-    /// The source of teams no longer admits the movers, so it may serve again.
+    /// The source no longer admits the movers, so it may serve again.
     lockout_ended: bool,
     /// A reason against an undo, such as a connection between virtual hosts that it would cut.
     undo_blocker: Option<String>,

@@ -17,6 +17,7 @@ use super::status::QueueStatus;
 
 impl Run<'_> {
     pub(super) async fn switch(&mut self) -> Result<()> {
+        self.state.switch.is_restored = false;
         match self.state.phase {
             Phase::Prepared | Phase::Undone => {
                 self.prepare().await?;
@@ -126,7 +127,9 @@ impl Run<'_> {
         let result = self.move_to_this_broker().await;
         let is_quiet = self.memory.quiet.record(matches!(result, Ok(true)));
         // Clients get their broker in time even if the source has failed.
+        let is_outdated = self.state.switch.is_restored && self.report.lockout_ended;
         let is_late = self.state.is_pause_over()
+            && !is_outdated
             && self.state.switch.are_streams_copied
             && !matches!(result, Ok(true));
         if self.state.phase == Phase::Moving && (is_quiet || is_late) {
@@ -207,8 +210,15 @@ impl Run<'_> {
         }
         self.record_streams(&backlog).await?;
         self.report_emptied_streams(&backlog);
+        backlog.accept_inflow(&clients.internal, &self.state.switch.unmoved);
         self.record_unmoved(&backlog);
         self.state.switch.are_streams_copied |= backlog.are_streams_copied();
+        for vhost in &clients.internal {
+            self.state.warn(format!(
+                "shovels or federation links of the source were connected to virtual host '{vhost}' after the lockout. Until you \
+                 replace them, they bring their messages about five seconds later, and get none from this broker"
+            ));
+        }
         self.report.queues = backlog.statuses();
         self.report.queues.extend(delayed);
         Ok(backlog.was_quiet(!clients.internal.is_empty()))

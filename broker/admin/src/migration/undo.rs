@@ -83,10 +83,17 @@ impl Run<'_> {
             );
         }
         let snapshot = self.read_snapshot_for_undo().await?;
+        for vhost in snapshot.topology.vhosts() {
+            ensure!(
+                vhost.record().limits.max_connections != Some(0),
+                "its virtual host '{}' has max-connections 0, as after a finished migration; remove this limit",
+                vhost.name()
+            );
+        }
         self.rewind_deleted_streams(&snapshot);
         // After a refusal, the next undo would find these streams declared again.
         self.store().await?;
-        if self.has_source_taken_teams_back().await? {
+        if self.has_lockout_ended().await? {
             // The source has clients again, and its definitions may be newer than those here. Only messages return.
             self.state.phase = Phase::Reopening;
             return Ok(());
@@ -109,9 +116,8 @@ impl Run<'_> {
     /// The source has lost a virtual host, or would refuse bindings for the queues of a failed node.
     async fn read_snapshot_for_undo(&mut self) -> Result<Arc<Snapshot>> {
         let snapshot = self.read_snapshot().await?;
-        let topology = self.topology();
-        for vhost in self.state.vhosts.difference(&snapshot.vhosts) {
-            ensure!(topology.vhost(vhost).is_none(), deleted_vhost(vhost));
+        if let Some(vhost) = self.vhosts_here().difference(&snapshot.vhosts).next() {
+            bail!(deleted_vhost(vhost));
         }
         match &snapshot.outage {
             Some(outage) => Err(outage.clone().into()),
@@ -122,8 +128,8 @@ impl Run<'_> {
     pub(super) async fn undo_pass(&mut self) -> Result<()> {
         self.close_own_clients();
         self.source.check_is_other_broker(self.instance).await?;
-        if self.state.phase == Phase::Returning && self.has_source_taken_teams_back().await? {
-            // This broker was given up for lost during the undo, and must not lock the teams out again.
+        if self.state.phase == Phase::Returning && self.has_lockout_ended().await? {
+            // This broker was given up for lost during the undo, and must not lock the clients out again.
             self.state.phase = Phase::Reopening;
         }
         if self.state.phase == Phase::Reopening {
@@ -168,6 +174,7 @@ impl Run<'_> {
         self.lock_out().await?;
         self.close_clients(&BTreeSet::new()).await?;
         let snapshot = self.read_snapshot_for_undo().await?;
+        self.report_deleted_vhosts(&snapshot.vhosts);
         self.report_vanished_queues(|vhost, name| snapshot.topology.queue(vhost, name).is_some());
         self.rewind_deleted_streams(&snapshot);
         // The next pass would find these queues declared again.

@@ -11,6 +11,7 @@ use warren_amqp::{ToServer, Value, queue};
 use warren_core::limits::NAME_BYTES;
 use warren_node::alarms::memory_shares::MemoryReservation;
 use warren_node::limits::INPUT_MEMORY_PAUSE;
+use warren_node::overload::input_memory::InputMemory;
 
 use super::addresses::Addresses;
 use super::reader::{Message, Round, Withheld, count, last_message};
@@ -329,7 +330,7 @@ impl<'a> Output<'a> {
         if job.is_set_aside() {
             restore_address(&mut message);
         }
-        let limit = self.here.amqp.message_limits.body_bytes;
+        let (limit, setting) = self.largest_body();
         if message.body_bytes > limit {
             self.flush(job).await?;
             // A stream keeps the message, so an undo would repeat it there.
@@ -337,7 +338,7 @@ impl<'a> Output<'a> {
             let writer = match job.to {
                 Side::Source => &mut self.destination,
                 Side::Here => self.set_aside_for(job, format!(
-                    "a message has {} bytes, and this broker accepts {limit}; raise its max_message_bytes", message.body_bytes
+                    "a message has {} bytes, and this broker accepts {limit}; raise its {setting}", message.body_bytes
                 ))?,
             };
             require_confirm(&writer.relay(&message, round).await?)?;
@@ -353,6 +354,16 @@ impl<'a> Output<'a> {
         self.batch_bytes += message.header.len();
         self.batch.push(message);
         Ok(())
+    }
+
+    /// Returns the size of the largest body that this broker can receive, in bytes, and the setting that limits it.
+    fn largest_body(&self) -> (u64, &'static str) {
+        let configured = self.here.amqp.message_limits.body_bytes;
+        // The memory limit is 0 before the first measurement.
+        match InputMemory::limit(self.here.alarms.memory().limit) {
+            in_memory @ 1.. if in_memory < configured => (in_memory, "memory limit"),
+            _ => (configured, "max_message_bytes"),
+        }
     }
 
     async fn reserve(&mut self, bytes: u64) -> Result<MemoryReservation> {

@@ -181,6 +181,9 @@ impl<'a> Round<'a> {
         let arguments = TableBuilder::build(|table| {
             if let Some(offset) = offset {
                 table.put(STREAM_OFFSET, offset);
+            } else if !client.is_warren() {
+                // For a consumer with a higher priority, a federated queue would fetch the backlog of its upstream.
+                table.put("x-priority", -1);
             }
         });
         // A quorum queue would take the same tag for the consumer of the last round.
