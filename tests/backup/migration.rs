@@ -38,11 +38,13 @@ fn wait_for(node: &Node, field: &str, words: &str) -> Result<()> {
     .with_context(|| status.to_string())
 }
 
-/// Switches, and returns a broker that is restored to the moment before the `last_step`.
-fn restore_before(last_step: &str, source: &Node) -> Result<Node> {
+/// Returns a broker that is restored to the moment between the `steps` and the `last_step`.
+fn restore_between(steps: &[&str], last_step: &str, source: &Node) -> Result<Node> {
     let store = Store::in_directory()?;
     let original = prepare(source, &store)?;
-    step(&original, "switch")?;
+    for name in steps {
+        step(&original, name)?;
+    }
     archived(&original.broker)?;
     let restored = Node::start_on(store.restore(None)?.0, "")?;
     step(&original, last_step)?;
@@ -52,7 +54,7 @@ fn restore_before(last_step: &str, source: &Node) -> Result<Node> {
 #[test]
 fn broker_from_before_an_undo_closes_no_client_of_the_source() -> Result<()> {
     let source = Node::start("")?;
-    let restored = restore_before("undo", &source)?;
+    let restored = restore_between(&["switch"], "undo", &source)?;
     let mut client = Connection::with_channel(source.broker.address)?;
     restored.run(&["start-shovels"])?;
     wait_for(&restored, "problem", "has ended its lockout")?;
@@ -65,13 +67,21 @@ fn broker_from_before_an_undo_closes_no_client_of_the_source() -> Result<()> {
 #[test]
 fn broker_from_before_the_finish_keeps_its_clients() -> Result<()> {
     let source = Node::start("")?;
-    let restored = restore_before("finish", &source)?;
+    let restored = restore_between(&["switch"], "finish", &source)?;
     restored.run(&["start-shovels"])?;
     assert_fails(step(&restored, "undo"), "as after a finished migration");
     restored
         .broker
         .put(MIGRATION, &json!({"step": "finish", "force": true}))?;
     Connection::with_channel(restored.broker.address)?.close()
+}
+
+#[test]
+fn broker_from_before_a_second_switch_reports_the_lockout() -> Result<()> {
+    let source = Node::start("")?;
+    let restored = restore_between(&["switch", "undo"], "switch", &source)?;
+    restored.run(&["start-shovels"])?;
+    wait_for(&restored, "problem", "this broker has forgotten")
 }
 
 /// Returns a broker that is restored to the phase `moving`, after the original has completed the `last_step`.

@@ -511,3 +511,17 @@ fn movers_cannot_be_given_the_user_of_a_certificate() -> Result<()> {
     ensure!(reason.contains("need their own user"), "{reason}");
     Ok(())
 }
+
+#[test]
+fn abandoned_undo_names_the_queues_whose_order_changes() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    return_jobs(&source, &new)?;
+    step(&new, "switch")?;
+    let warnings = new.api(steps::MIGRATION)?["warnings"].to_string();
+    ensure!(
+        warnings.contains("abandoned; in the queues 'jobs in /'"),
+        "{warnings}"
+    );
+    Ok(())
+}

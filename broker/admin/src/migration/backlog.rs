@@ -3,7 +3,7 @@
 //! The lists of RabbitMQ's management API can be five seconds old, so a pass counts over AMQP.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -245,28 +245,6 @@ impl Backlog {
             let is_in_use = (entry.consumers > 0 || entry.unacked > 0) && !has_own_consumers;
             entry.job.is_set_aside() || !entry.had_messages && entry.failure.is_none() && !is_in_use
         })
-    }
-
-    /// Takes a queue of these virtual hosts for empty if its counted messages have moved. A shovel or a federation link of the
-    /// source can bring new ones for each pass, and clients must not wait for those.
-    ///
-    /// `unmoved`: the queues that the last pass has not emptied.
-    pub(super) fn accept_inflow(
-        &mut self,
-        vhosts: &BTreeSet<String>,
-        unmoved: &BTreeSet<(String, String)>,
-    ) {
-        for entry in &mut self.entries {
-            if vhosts.contains(&entry.job.vhost)
-                && entry.had_messages
-                && entry.job.is_done()
-                && entry.failure.is_none()
-                && !unmoved.contains(&(entry.job.vhost.clone(), entry.job.queue.clone()))
-            {
-                entry.had_messages = false;
-                entry.listed = 0;
-            }
-        }
     }
 
     pub(super) fn are_streams_copied(&self) -> bool {

@@ -146,7 +146,14 @@ impl Run<'_> {
                 result => result?,
             }
         }
-        for path in removed.policies.iter().map(|it| policy_path(it)) {
+        // These keys have no effect here, so their deletion was not meant for the source.
+        let is_for_rabbitmq = |it: &Policy| it.names_upstream() || it.get("ha-mode").is_some();
+        for path in removed
+            .policies
+            .iter()
+            .filter(|it| !is_for_rabbitmq(it))
+            .map(|it| policy_path(it))
+        {
             if !added.policies.iter().any(|it| policy_path(it) == path) {
                 self.source.delete(&path).await?;
             }

@@ -34,10 +34,7 @@ impl Run<'_> {
             Phase::Undone => self.remove_copy().await,
             Phase::Finished => Ok(()),
             Phase::Switched => {
-                // While a link is connected, a pass does not prove that the source is empty.
-                self.check_source_has_no_links().await?;
                 self.check_source_is_empty().await?;
-                self.check_source_has_no_clients().await?;
                 if self.state.settings.message_queue.is_some() {
                     return self.finish_teams().await;
                 }
@@ -112,11 +109,7 @@ impl Run<'_> {
             );
             sleep(CHECK_PAUSE).await;
         }
-        Ok(())
-    }
-
-    /// Checks that the source has no shovels and federation links. Nothing would move their further messages.
-    async fn check_source_has_no_links(&mut self) -> Result<()> {
+        // These could bring further messages, which nothing would move any more.
         let snapshot = self.read_snapshot().await?;
         let links: Vec<_> = snapshot
             .parameters
@@ -129,10 +122,6 @@ impl Run<'_> {
             "the source still has {}; replace them in this broker, and delete them there",
             names(links)
         );
-        Ok(())
-    }
-
-    async fn check_source_has_no_clients(&mut self) -> Result<()> {
         let clients = self.close_clients(&BTreeSet::new()).await?;
         ensure!(clients.closed.is_empty(), clients.complaint());
         ensure!(

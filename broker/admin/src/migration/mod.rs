@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | [`plan`], [`prepare`], [`switch`], [`undo`], [`finish`] | the steps |
 //! | [`snapshot`], [`difference`], [`policies`], [`copy`], [`copy_back`] | the definitions |
-//! | [`lockout`] | the clients of the source |
+//! | [`lockout`], [`links`] | the clients of the source, and its shovels and federation links |
 //! | [`backlog`], [`movers`] | the messages |
 //! | [`outage`], [`deletions`], [`ledger`] | the nodes of the source that are down, and the objects and messages that it loses |
 //! | [`teams`] | the virtual hosts that the operator manages |
@@ -22,6 +22,7 @@ mod deletions;
 mod difference;
 mod finish;
 mod ledger;
+mod links;
 mod lockout;
 mod movers;
 mod outage;
@@ -283,6 +284,15 @@ impl Migration {
     fn state(&self) -> Option<State> {
         let topology = self.handles.topology.load();
         let mut state = State::load(&topology)?;
+        let parameters = &self.handles.parameters;
+        if state
+            .cluster
+            .as_ref()
+            .is_some_and(|it| *it != parameters.cluster())
+            && !parameters.is_planned_successor()
+        {
+            state.record_restore();
+        }
         // A virtual host that has moved on since then can return with a new migration.
         if state.phase == Phase::Finished {
             let exists = |name: &String| topology.vhost(name).is_some();
@@ -297,8 +307,7 @@ impl Migration {
     }
 
     fn begin_run<'a>(&'a self, mut state: State, memory: &'a mut Memory) -> Run<'a> {
-        let parameters = &self.handles.parameters;
-        state.record_cluster(parameters.cluster(), parameters.is_planned_successor());
+        state.cluster = Some(self.handles.parameters.cluster());
         Run {
             handles: &self.handles,
             instance: self.instance,

@@ -14,7 +14,7 @@ use super::lockout::{Permissions, connection_limits, users_of_other_vhosts};
 use super::movers::{CONNECTION_NAME, LengthLimit, in_time};
 use super::policies::PolicyConflicts;
 use super::run::Run;
-use super::snapshot::{Parameter, Snapshot};
+use super::snapshot::Snapshot;
 use super::source::{Overview, SourceConnection, SourceQueue, has_status};
 use super::state::MOVER_PREFIX;
 use super::status::names;
@@ -118,13 +118,8 @@ impl Run<'_> {
             plan.check_queues(snapshot, vhost, &overview);
             plan.check_old_messages(snapshot, vhost);
             plan.check_routing(vhost);
-            plan.check_federation(vhost);
         }
-        if !snapshot.outside_links.is_empty() {
-            plan.warnings.push(format!("the shovels or federation upstreams {} stay at the source, and name a virtual host that moves; give them the address of this broker at the switch. If one has a src-exchange, first give it a durable src-queue instead, or it misses messages meanwhile", names(&snapshot.outside_links)));
-        }
-        plan.warnings
-            .extend(snapshot.parameters.iter().map(plugin_warning));
+        plan.check_links(snapshot, &connections);
         for skipped in &snapshot.skipped {
             if skipped.is_error {
                 plan.blockers.push(format!(
@@ -558,19 +553,6 @@ impl Plan {
             self.warnings.push(format!("in virtual host '{name}', bindings of the exchanges {} compare binary or nested headers, which the source does not export exactly. They may match no message until their applications declare them again", names(inexact)));
         }
     }
-
-    fn check_federation(&mut self, vhost: &Vhost) {
-        for policy in vhost.policies() {
-            if policy.names_upstream() {
-                self.warnings.push(format!(
-                    "the policy '{}' in virtual host '{}' will not federate. Replace each federated queue with a shovel from the upstream's queue. \
-                     For each federated exchange, bind a durable queue at the upstream, and shovel it to the exchange. \
-                     A shovel counts no hops, so messages would circle if the upstream also federates from here",
-                    policy.name, policy.vhost
-                ));
-            }
-        }
-    }
 }
 
 fn has_inexact_value(arguments: &[u8]) -> bool {
@@ -584,23 +566,6 @@ fn has_inexact_value(arguments: &[u8]) -> bool {
                 it.starts_with("Not UTF-8") || it.contains(char::REPLACEMENT_CHARACTER)
             }),
         })
-}
-
-fn plugin_warning(
-    Parameter {
-        vhost,
-        component,
-        name,
-    }: &Parameter,
-) -> String {
-    let remedy = match component.as_str() {
-        "shovel" => {
-            "after the switch, delete it there, and create it in this broker. If it has a src-exchange, first give it a durable src-queue instead, or it misses messages meanwhile"
-        }
-        "federation-upstream" => "delete it there when shovels have replaced it",
-        _ => "Warren lacks its plugin",
-    };
-    format!("the {component} '{name}' in virtual host '{vhost}' stays at the source; {remedy}")
 }
 
 fn shorten(notes: &mut Vec<String>) {

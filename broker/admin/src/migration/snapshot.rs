@@ -7,6 +7,7 @@ use serde_json::{Value as Json, json};
 use warren_core::topology::{SET_ASIDE_PREFIX, SOURCE_VHOST, SUBSCRIBERS, Topology};
 use warren_platform::blocking;
 
+use super::links::Links;
 use super::outage::Outage;
 use super::source::{DELAYED_PREFIX, Source, parse};
 use super::state::MOVER_PREFIX;
@@ -14,7 +15,6 @@ use crate::amqp_client::PRODUCT;
 use crate::definitions::check::trial_topology;
 use crate::definitions::{self, Definitions, GENERATED_PREFIX, Skipped};
 use crate::json::size::parsed_bytes;
-use crate::shovel::BrokerUri;
 
 const EXPORT: &str = "/api/definitions";
 const EXCHANGES: &str = "/api/exchanges?disable_stats=true&columns=vhost,name,type,durable,auto_delete,internal,arguments";
@@ -45,8 +45,7 @@ pub(crate) struct Snapshot {
     pub(super) skipped: Vec<Skipped>,
     /// The parameters of plugins, such as shovels. They stay at the source.
     pub(super) parameters: Vec<Parameter>,
-    /// The shovels and federation upstreams of other virtual hosts whose URIs name one of `vhosts`.
-    pub(super) outside_links: Vec<String>,
+    pub(super) links: Links,
     /// The virtual hosts and names of exchanges that are bound to other exchanges.
     pub(super) forwarding_exchanges: BTreeSet<(String, String)>,
     /// The virtual hosts of a publisher and its subscriber, if only one of them is in `vhosts`.
@@ -104,10 +103,7 @@ impl Snapshot {
         let vhosts: BTreeSet<String> = entries(&export, "vhosts")
             .map(|it| text(it, "name").to_owned())
             .collect();
-        let outside_links = entries(&export, "parameters")
-            .filter(|it| !vhosts.contains(text(it, "vhost")) && names_vhost(&it["value"], &vhosts))
-            .map(|it| format!("{} in {}", text(it, "name"), text(it, "vhost")))
-            .collect();
+        let links = Links::find(entries(&export, "parameters"), &vhosts);
         let separated_subscriptions = separated_subscriptions(&export, &vhosts);
         for list in IN_VHOST {
             retain(&mut export, list, |it| vhosts.contains(text(it, "vhost")));
@@ -137,7 +133,7 @@ impl Snapshot {
             topology,
             skipped,
             parameters,
-            outside_links,
+            links,
             forwarding_exchanges,
             separated_subscriptions,
             is_of_warren,
@@ -237,21 +233,6 @@ pub(super) fn separated_subscriptions(
         .collect()
 }
 
-/// Returns whether a URI of a shovel or a federation upstream names one of these virtual hosts, at any broker.
-fn names_vhost(link: &Json, vhosts: &BTreeSet<String>) -> bool {
-    let mut uris = Vec::new();
-    for field in ["src-uri", "dest-uri", "uri"] {
-        match &link[field] {
-            Json::Array(several) => uris.extend(several),
-            one => uris.push(one),
-        }
-    }
-    // RabbitMQ has more query parameters than Warren.
-    uris.iter()
-        .filter_map(|uri| BrokerUri::parse(uri.as_str()?.split('?').next()?).ok())
-        .any(|uri| vhosts.contains(&uri.vhost))
-}
-
 fn take_plugin_parameters(export: &mut Json) -> Vec<Parameter> {
     let mut taken = Vec::new();
     retain(export, "parameters", |parameter| {
@@ -290,7 +271,7 @@ fn retain(export: &mut Json, list: &str, keeps: impl FnMut(&Json) -> bool) {
     }
 }
 
-fn text<'a>(entry: &'a Json, field: &str) -> &'a str {
+pub(super) fn text<'a>(entry: &'a Json, field: &str) -> &'a str {
     entry[field].as_str().unwrap_or_default()
 }
 
@@ -323,14 +304,5 @@ mod tests {
             .next()
             .unwrap();
         assert_eq!(of_table(&binding.arguments), json!({"k": null}));
-    }
-
-    #[test]
-    fn link_of_another_virtual_host_is_found_by_its_uris() {
-        let shovel = |name, uri| json!({"vhost": "b", "component": "shovel", "name": name, "value": {"src-uri": [uri]}});
-        let upstream = json!({"vhost": "b", "component": "federation-upstream", "name": "up", "value": {"uri": "amqp:///a"}});
-        let export = json!({"vhosts": [{"name": "a"}], "parameters": [upstream, shovel("from", "amqps://old/a?verify=verify_none"), shovel("other", "amqp://")]});
-        let snapshot = Snapshot::of_export(export, &["a".to_owned()].into()).unwrap();
-        assert_eq!(snapshot.outside_links, ["up in b", "from in b"]);
     }
 }

@@ -247,12 +247,11 @@ impl State {
         }
     }
 
-    /// Records the present `cluster` of this broker. Another one than before has got this state from a backup.
-    /// `is_complete`: the earlier cluster has made no change after that backup.
-    pub(super) fn record_cluster(&mut self, cluster: String, is_complete: bool) {
-        let is_other = self.cluster.as_ref().is_some_and(|it| *it != cluster);
-        self.cluster = Some(cluster);
-        if !is_other || is_complete || self.phase.is_source_unchanged() {
+    /// Records that this state comes from a backup, which may lack later steps.
+    pub(super) fn record_restore(&mut self) {
+        if self.phase.is_source_unchanged() {
+            // The passes of this phase find the lockout of a later switch.
+            self.phase = Phase::Prepared;
             return;
         }
         self.switch.is_restored = true;

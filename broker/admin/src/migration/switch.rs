@@ -39,7 +39,15 @@ impl Run<'_> {
                 bail!("messages still return to the source; wait until the undo is complete")
             }
             // The source still refuses its clients.
-            Phase::Returning | Phase::Reopening => self.state.begin_pause(Phase::Moving),
+            Phase::Returning | Phase::Reopening => {
+                if !self.state.switch.unmoved.is_empty() {
+                    let queues = self.state.switch.unmoved_names();
+                    self.state.warn(format!(
+                        "the undo was abandoned; in the queues {queues}, messages that had returned go behind those that stayed here"
+                    ));
+                }
+                self.state.begin_pause(Phase::Moving);
+            }
             Phase::Closing
             | Phase::Moving
             | Phase::Draining
@@ -210,13 +218,12 @@ impl Run<'_> {
         }
         self.record_streams(&backlog).await?;
         self.report_emptied_streams(&backlog);
-        backlog.accept_inflow(&clients.internal, &self.state.switch.unmoved);
         self.record_unmoved(&backlog);
         self.state.switch.are_streams_copied |= backlog.are_streams_copied();
         for vhost in &clients.internal {
             self.state.warn(format!(
-                "shovels or federation links of the source were connected to virtual host '{vhost}' after the lockout. Until you \
-                 replace them, they bring their messages about five seconds later, and get none from this broker"
+                "shovels or federation links of the source were connected to virtual host '{vhost}' after the lockout. They get no \
+                 message from this broker, and messages that they publish can miss its queues; replace them now"
             ));
         }
         self.report.queues = backlog.statuses();

@@ -1,16 +1,13 @@
 //! A site moves to Warren while it has federation links to other sites.
 
-use std::thread;
-
-use anyhow::{Context, Result};
-use serde_json::json;
-use warren_amqp::basic;
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
 use warren_testkit::services::Switch;
 use warren_testkit::services::rabbitmq::{Chroot, Server};
-use warren_testkit::{Broker, Connection, DataDirectory, HANG, to_queue, wait_until};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, wait_until};
 
 use super::addresses;
-use super::steps::{Addresses, CLASSIC, MIGRATION, fill_queue, step, wait_for};
+use super::steps::{Addresses, CLASSIC, fill_queue, refusal, step};
 
 #[test]
 fn downstream_gets_each_event_of_a_migrated_upstream() -> Result<()> {
@@ -102,8 +99,6 @@ fn with_upstream(
             Server::start_with_federation(&chroot)?,
         ];
         let (upstream, old) = (addresses(&servers[0])?, addresses(&servers[1])?);
-        // Without a name, RabbitMQ's link can be as slow as ten messages a second.
-        old.put("cluster-name", json!({"name": "old"}))?;
         old.put(
             "parameters/federation-upstream/%2F/site",
             json!({"value": {"uri": format!("amqp://{}", upstream.amqp)}}),
@@ -135,47 +130,58 @@ fn movers_take_no_message_from_the_upstream_of_a_federated_queue() -> Result<()>
 }
 
 #[test]
-fn switch_completes_while_a_federation_link_brings_messages() -> Result<()> {
-    with_upstream("events", |upstream, old, broker| {
-        old.put(
-            "exchanges/%2F/events",
-            json!({"type": "topic", "durable": true}),
-        )?;
-        old.put("queues/%2F/audit", json!({"durable": true}))?;
-        subscribe(old, upstream, "early")?;
+fn undo_keeps_a_federation_policy_that_this_broker_has_deleted() -> Result<()> {
+    with_upstream("jobs", |_, old, broker| {
         old.prepare(broker)?;
-        let mut publisher = Connection::with_channel(upstream.amqp)?;
-        publisher.confirm_select()?;
-        let mut published = 0;
-        thread::scope(|scope| {
-            let switch = scope.spawn(|| {
-                broker.put(
-                    MIGRATION,
-                    &json!({"step": "switch", "max_pause_seconds": 3_600}),
-                )?;
-                wait_for(broker, |status| status["complete"] == true)
+        step(broker, "switch")?;
+        Addresses::of(broker).call("DELETE", "policies/%2F/site", Value::Null)?;
+        step(broker, "undo")?;
+        old.get("policies/%2F/site").map(drop)
+    })
+}
+
+#[test]
+fn federated_exchange_blocks_until_a_shovel_follows_the_applications() -> Result<()> {
+    with_upstream("amq.fanout", |upstream, old, broker| {
+        let prepare = json!({"step": "prepare", "source": old.as_source()});
+        let reason = refusal(broker, &prepare)?;
+        ensure!(
+            reason.contains("links of the exchanges 'amq.fanout'"),
+            "{reason}"
+        );
+
+        fill_queue(upstream.amqp, "export", CLASSIC, (0, 0))?;
+        upstream.call("POST", "bindings/%2F/e/amq.fanout/q/export", json!({}))?;
+        let shovel_to = |uri: &str| {
+            let shovel = json!({
+                "src-uri": format!("amqp://{}", upstream.amqp), "src-queue": "export",
+                "dest-uri": uri, "dest-exchange": "amq.fanout", "reconnect-delay": 1,
             });
-            while !switch.is_finished() {
-                let event = basic::Publish {
-                    exchange: "events",
-                    ..to_queue("early")
-                };
-                publisher.publish_all([(event, true, Vec::new())])?;
-                publisher.wait_for_confirms_after(published, published + 1)?;
-                published += 1;
-            }
-            switch.join().expect("the switch does not panic")
-        })?;
-        let mut client = Connection::with_channel(broker.address)?;
-        let mut arrived = 0;
-        wait_until(HANG, || {
-            arrived = client.declare_queue("audit", true, true)?.0.into();
-            Ok(arrived == published)
-        })
-        .with_context(|| {
-            let queues =
-                upstream.get("queues?columns=name,messages,messages_unacknowledged,consumers");
-            format!("{arrived} of {published} messages; the upstream has {queues:?}")
-        })
+            old.put("parameters/shovel/%2F/site", json!({"value": shovel}))
+        };
+        shovel_to("amqp://")?;
+        old.call("DELETE", "policies/%2F/site", Value::Null)?;
+        let reason = refusal(broker, &prepare)?;
+        ensure!(reason.contains("the shovels 'site in /'"), "{reason}");
+
+        let applications = Switch::new(old.amqp)?;
+        shovel_to(&format!("amqp://{}", applications.address))?;
+        old.prepare(broker)?;
+        for (name, serving) in [("switch", Addresses::of(broker)), ("undo", old)] {
+            step(broker, name)?;
+            applications.lead_to(&[serving.amqp]);
+            fill_queue(serving.amqp, name, CLASSIC, (0, 0))?;
+            serving.call(
+                "POST",
+                &format!("bindings/%2F/e/amq.fanout/q/{name}"),
+                json!({}),
+            )?;
+            upstream.publish("amq.fanout", name, json!({}))?;
+            let mut subscriber = Connection::with_channel(serving.amqp)?;
+            subscriber.consume(name, true, 0)?;
+            // The shovel can repeat the earlier event.
+            while subscriber.receive_message()?.routing_key != name {}
+        }
+        Ok(())
     })
 }

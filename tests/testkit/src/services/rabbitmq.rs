@@ -258,12 +258,12 @@ impl Server {
         )
     }
 
-    /// Starts RabbitMQ with its management API and federation.
+    /// Starts RabbitMQ with its management API, federation and shovels.
     ///
     /// # Errors
     /// As for [`Self::start`].
     pub fn start_with_federation(chroot: &Chroot) -> Result<Self> {
-        Self::start_with_plugins(chroot, "", "rabbitmq_federation_management")
+        Self::start_with_plugins(chroot, "", "rabbitmq_federation_management,rabbitmq_shovel")
     }
 
     fn start_with_plugins(chroot: &Chroot, config: &str, plugins: &str) -> Result<Self> {
