@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use axum::http::StatusCode;
-use serde_json::json;
+use serde_json::{Map, Value as Json, json};
 use tokio::time::sleep;
 use warren_amqp::{Table, ToServer, exchange, queue};
 use warren_core::topology::{ApplyTo, ExchangeRecord, Policy, QueueRecord, Topology};
@@ -42,7 +42,7 @@ impl Run<'_> {
         for vhost in &self.vhosts_here() {
             let mut added = Difference::of(&topology, &snapshot.topology, vhost);
             let removed = Difference::of(&snapshot.topology, &topology, vhost);
-            refusals.extend(self.copy_policies_back(&added, &removed).await?);
+            refusals.extend(self.copy_policies_back(&added, &removed, snapshot).await?);
             added.queues.retain(|it| !is_temporary(it));
             refusals.extend(self.try_at_source(vhost, declarations(&added)).await?);
         }
@@ -92,7 +92,7 @@ impl Run<'_> {
                 removed
                     .bindings
                     .retain(|it| !it.bind.source.starts_with(UNDO_EXCHANGE_PREFIX));
-                if let Some(refusal) = self.copy_policies_back(&added, &removed).await? {
+                if let Some(refusal) = self.copy_policies_back(&added, &removed, snapshot).await? {
                     self.state.warn(refusal);
                 }
             }
@@ -129,15 +129,22 @@ impl Run<'_> {
         &self,
         added: &Difference,
         removed: &Difference,
+        source: &Snapshot,
     ) -> Result<Option<String>> {
-        for policy in &added.policies {
-            let body = json!({
-                "pattern": policy.pattern.as_str(),
-                "apply-to": policy.apply_to.name(),
-                "definition": of_table(&policy.definition),
-                "priority": policy.priority,
-            });
-            match self.source.put(&policy_path(policy), &body).await {
+        let is_same = |a: &Policy, b: &Policy| a.name == b.name && a.operator == b.operator;
+        let changed = added.policies.iter().map(|it| (it, definition_of(it)));
+        let deleted = removed
+            .policies
+            .iter()
+            .filter(|theirs| !added.policies.iter().any(|it| is_same(it, theirs)))
+            .map(|it| (it, Map::new()));
+        let policies: Vec<_> = changed.chain(deleted).collect();
+        for (policy, ours) in policies {
+            let theirs = removed.policies.iter().find(|it| is_same(it, policy));
+            let mut definition = theirs.map(|it| definition_of(it)).unwrap_or_default();
+            definition.retain(|key, _| !source.is_of_warren && is_for_rabbitmq(key));
+            definition.extend(ours);
+            match self.set_policy_at_source(policy, definition).await {
                 Err(error) if has_status(&error, StatusCode::BAD_REQUEST) => {
                     return Ok(Some(format!(
                         "{error}; change or delete the policy in this broker"
@@ -146,19 +153,25 @@ impl Run<'_> {
                 result => result?,
             }
         }
-        // These keys have no effect here, so their deletion was not meant for the source.
-        let is_for_rabbitmq = |it: &Policy| it.names_upstream() || it.get("ha-mode").is_some();
-        for path in removed
-            .policies
-            .iter()
-            .filter(|it| !is_for_rabbitmq(it))
-            .map(|it| policy_path(it))
-        {
-            if !added.policies.iter().any(|it| policy_path(it) == path) {
-                self.source.delete(&path).await?;
-            }
-        }
         Ok(None)
+    }
+
+    /// An empty definition deletes the policy.
+    async fn set_policy_at_source(
+        &self,
+        policy: &Policy,
+        definition: Map<String, Json>,
+    ) -> Result<()> {
+        if definition.is_empty() {
+            return self.source.delete(&policy_path(policy)).await.map(drop);
+        }
+        let body = json!({
+            "pattern": policy.pattern.as_str(),
+            "apply-to": policy.apply_to.name(),
+            "definition": definition,
+            "priority": policy.priority,
+        });
+        self.source.put(&policy_path(policy), &body).await
     }
 
     /// Sends methods in order. A refused one becomes a warning.
@@ -242,6 +255,18 @@ fn declarations(added: &Difference) -> Vec<ToServer<'_>> {
     let exchanges = added.exchanges.iter().map(|it| declare_exchange(it));
     let queues = added.queues.iter().map(|it| declare_queue(it));
     exchanges.chain(queues).collect()
+}
+
+/// Returns whether a policy key is for mirrors or federation. It has no effect here, so its removal was not meant for the source.
+fn is_for_rabbitmq(key: &str) -> bool {
+    key.starts_with("ha-") || key.starts_with("federation-")
+}
+
+fn definition_of(policy: &Policy) -> Map<String, Json> {
+    match of_table(&policy.definition) {
+        Json::Object(keys) => keys,
+        _ => Map::new(),
+    }
 }
 
 fn policy_path(policy: &Policy) -> String {

@@ -95,6 +95,19 @@ impl Run<'_> {
     }
 
     async fn check_source_is_empty(&mut self) -> Result<()> {
+        // These could bring further messages, which nothing would move any more.
+        let snapshot = self.read_snapshot().await?;
+        let links: Vec<_> = snapshot
+            .parameters
+            .iter()
+            .filter(|it| matches!(it.component.as_str(), "shovel" | "federation-upstream"))
+            .map(|it| format!("{} {} in {}", it.component, it.name, it.vhost))
+            .collect();
+        ensure!(
+            links.is_empty(),
+            "the source still has {}; replace them in this broker, and delete them there",
+            names(links)
+        );
         self.memory.retry_at_once();
         self.memory.forget_checks();
         let until = Instant::now() + COUNT_TIME;
@@ -109,19 +122,6 @@ impl Run<'_> {
             );
             sleep(CHECK_PAUSE).await;
         }
-        // These could bring further messages, which nothing would move any more.
-        let snapshot = self.read_snapshot().await?;
-        let links: Vec<_> = snapshot
-            .parameters
-            .iter()
-            .filter(|it| matches!(it.component.as_str(), "shovel" | "federation-upstream"))
-            .map(|it| format!("{} {} in {}", it.component, it.name, it.vhost))
-            .collect();
-        ensure!(
-            links.is_empty(),
-            "the source still has {}; replace them in this broker, and delete them there",
-            names(links)
-        );
         let clients = self.close_clients(&BTreeSet::new()).await?;
         ensure!(clients.closed.is_empty(), clients.complaint());
         ensure!(

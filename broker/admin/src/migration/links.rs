@@ -1,12 +1,13 @@
 //! The shovels and federation links of the source, which the plan checks.
 //!
-//! They connect inside the source unless their URI has a host, so the lockout cannot stop them. One that publishes would keep a
-//! virtual host in use on both brokers. Its messages would miss the queues that clients bind here, and expire or overflow there.
+//! A shovel whose URI has no host connects inside the source, as does the downstream end of a federation link. The lockout cannot
+//! stop them. One that publishes would keep a virtual host in use on both brokers. Its messages would miss the queues that clients
+//! bind here, and expire or overflow there.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value as Json;
-use warren_core::topology::Vhost;
+use warren_core::topology::{ApplyTo, Vhost};
 
 use super::plan::Plan;
 use super::snapshot::{Parameter, Snapshot, text};
@@ -17,7 +18,7 @@ use crate::shovel::BrokerUri;
 /// The links that use the virtual hosts of a migration, each as `NAME in VHOST`.
 #[derive(Debug, Default)]
 pub(super) struct Links {
-    /// The shovels that bring messages from elsewhere, and publish them inside the source.
+    /// The shovels that publish inside the source.
     inbound: Vec<String>,
     /// The other links of virtual hosts that stay, whose URIs name one that moves.
     outside: Vec<String>,
@@ -30,16 +31,19 @@ impl Links {
         vhosts: &BTreeSet<String>,
     ) -> Self {
         let moves = |uri: &BrokerUri| vhosts.contains(&uri.vhost);
-        let is_inside = |uri: &BrokerUri| uri.server.is_none() && moves(uri);
         let mut links = Self::default();
         for parameter in parameters {
             let vhost = text(parameter, "vhost");
             let label = format!("{} in {vhost}", text(parameter, "name"));
-            let [from, to, upstream] =
+            let [from, to, mut upstream] =
                 ["src-uri", "dest-uri", "uri"].map(|field| uris(&parameter["value"][field]));
-            if to.iter().any(is_inside) && !from.iter().any(is_inside) {
+            // Without a path, an upstream has the virtual host of its link.
+            upstream.retain(|it| it.matches('/').count() > 2);
+            if parsed(&to).any(|it| it.server.is_none() && moves(&it)) {
                 links.inbound.push(label);
-            } else if !vhosts.contains(vhost) && [from, to, upstream].iter().flatten().any(moves) {
+            } else if !vhosts.contains(vhost)
+                && parsed(&[from, to, upstream].concat()).any(|it| moves(&it))
+            {
                 links.outside.push(label);
             }
         }
@@ -47,16 +51,19 @@ impl Links {
     }
 }
 
-/// Reads a URI, or a list of them.
-fn uris(value: &Json) -> Vec<BrokerUri> {
+/// Reads a URI, or a list of them. It omits the queries, in which RabbitMQ accepts more parameters than Warren.
+fn uris(value: &Json) -> Vec<&str> {
     let all = match value {
         Json::Array(list) => list.as_slice(),
         one => std::slice::from_ref(one),
     };
-    // RabbitMQ has more query parameters than Warren.
     all.iter()
-        .filter_map(|uri| BrokerUri::parse(uri.as_str()?.split('?').next()?).ok())
+        .filter_map(|uri| uri.as_str()?.split('?').next())
         .collect()
+}
+
+fn parsed(uris: &[&str]) -> impl Iterator<Item = BrokerUri> {
+    uris.iter().filter_map(|it| BrokerUri::parse(it).ok())
 }
 
 impl Plan {
@@ -64,24 +71,26 @@ impl Plan {
         let Links { inbound, outside } = &snapshot.links;
         if !inbound.is_empty() {
             self.blockers.push(format!(
-                "the shovels {} would still publish inside the source after the switch, and their messages could be lost; give their \
-                 dest-uri a user and the address of your applications, so that they change the broker like any client",
+                "the shovels {} would still publish inside the source after the switch, and their messages could be lost. Give them \
+                 a durable src-queue and the ack-mode on-confirm, and write a login and the address that your applications use into \
+                 their URIs. Or delete them, and create them in this broker after the switch",
                 names(inbound)
             ));
         }
         if !outside.is_empty() {
             self.warnings.push(format!(
-                "the shovels or federation upstreams {} stay at the source, and name a virtual host that moves; give them the address \
-                 of your applications. If one has a src-exchange, first give it a durable src-queue instead, or it misses messages meanwhile",
+                "the shovels or federation upstreams {} stay at the source, and name a virtual host that moves. If that URI leads \
+                 to the source, give it the address that your applications use. If one has a src-exchange, first give it a durable \
+                 src-queue instead, or it misses messages meanwhile",
                 names(outside)
             ));
         }
         let internal = connections.iter().filter(|it| it.is_internal());
         let used: BTreeSet<_> = internal.map(|it| &it.vhost).collect();
-        if !used.is_empty() {
+        if !used.is_empty() && !snapshot.is_of_warren {
             self.warnings.push(format!(
                 "the source has internal connections to the virtual hosts {}. The plan cannot see static shovels; if its \
-                 configuration file has some, give them the address of your applications, or their messages can be lost",
+                 configuration file has some, give them the address that your applications use, or their messages can be lost",
                 names(used)
             ));
         }
@@ -106,25 +115,34 @@ impl Plan {
             .parameters
             .iter()
             .any(|it| *it.vhost == **name && it.component == "federation-upstream");
-        let is_federated = |exchange: &str| {
-            let policy = vhost.policy_of_exchange(exchange).policy;
-            policy.is_some_and(|it| it.names_upstream())
-        };
         // RabbitMQ federates neither the default exchange nor internal ones.
         let federated: BTreeSet<_> = vhost
             .exchanges()
-            .filter(|it| !it.name.is_empty() && !it.internal && is_federated(&it.name))
+            .filter(|it| !it.name.is_empty() && !it.internal && may_be_federated(vhost, &it.name))
             .map(|it| &it.name)
             .collect();
         if has_upstream && !federated.is_empty() {
             self.blockers.push(format!(
                 "in virtual host '{name}', the federation links of the exchanges {} would still publish at the source after the switch, \
-                 and their messages could be lost. Bind a durable queue at the upstream, and shovel it to the exchange at the address of \
-                 your applications; then remove the federation from the policy",
+                 and their messages could be lost. Bind a durable queue at the upstream, and shovel it to the exchange at the address that \
+                 your applications use; messages circle if the upstream also federates that exchange from here. When the link has no \
+                 backlog, remove the federation from the policy. If the policy is meant for queues, apply it only to them",
                 names(federated)
             ));
         }
     }
+}
+
+/// Returns whether one of the exchange's policies with the highest priority names an upstream. RabbitMQ selects any of them.
+fn may_be_federated(vhost: &Vhost, exchange: &str) -> bool {
+    let Some(selected) = vhost.policy_of_exchange(exchange).policy else {
+        return false;
+    };
+    vhost
+        .policies()
+        .filter(|it| matches!(it.apply_to, ApplyTo::All | ApplyTo::Exchanges))
+        .filter(|it| it.priority == selected.priority && it.pattern.matches(exchange))
+        .any(|it| it.names_upstream())
 }
 
 fn plugin_warning(
@@ -136,8 +154,8 @@ fn plugin_warning(
 ) -> String {
     let remedy = match component.as_str() {
         "shovel" => {
-            "from the switch on, it works only if it uses the address of your applications. Before the finish, create it in this \
-             broker, and delete it there. If it has a src-exchange, first give it a durable src-queue instead, or it misses messages meanwhile"
+            "from the switch on, it works only with the address that your applications use. Before the finish, create it in this \
+             broker, and delete it there. Without a durable src-queue and the ack-mode on-confirm, it loses messages in each interruption"
         }
         "federation-upstream" => "delete it there when shovels have replaced it",
         _ => "Warren lacks its plugin",
@@ -160,11 +178,31 @@ mod tests {
             shovel("a", "within", "amqp:///a", "amqp:///a"),
             shovel("a", "client", "amqp://site", "amqp://user:secret@old/a"),
             shovel("b", "from", "amqps://old/a?verify=verify_none", "amqp:///b"),
-            shovel("b", "unrelated", "amqp://", "amqp:///b"),
+            shovel("b", "unrelated", "amqp:///c", "amqp:///b"),
             json!({"vhost": "b", "name": "upstream", "value": {"uri": "amqp:///a"}}),
+            json!({"vhost": "b", "name": "same", "value": {"uri": "amqp://site"}}),
         ];
-        let links = Links::find(parameters.iter(), &["a".to_owned()].into());
-        assert_eq!(links.inbound, ["remote in a", "neighbour in b"]);
+        let links = Links::find(parameters.iter(), &["a", "/"].map(String::from).into());
+        assert_eq!(
+            links.inbound,
+            ["remote in a", "neighbour in b", "within in a"]
+        );
         assert_eq!(links.outside, ["from in b", "upstream in b"]);
+    }
+
+    #[test]
+    fn each_policy_with_the_highest_priority_can_federate_an_exchange() {
+        for (name, priority, expected) in [("a", 1, true), ("z", 1, true), ("a", 0, false)] {
+            let export = json!({
+                "vhosts": [{"name": "/"}],
+                "policies": [
+                    {"vhost": "/", "name": "mirrors", "pattern": "", "priority": 1, "definition": {"ha-mode": "all"}},
+                    {"vhost": "/", "name": name, "pattern": "", "priority": priority, "definition": {"federation-upstream": "site"}},
+                ],
+            });
+            let snapshot = Snapshot::of_export(export, &BTreeSet::new()).unwrap();
+            let vhost = snapshot.topology.vhost("/").unwrap();
+            assert_eq!(may_be_federated(vhost, "amq.topic"), expected, "{name}");
+        }
     }
 }

@@ -72,7 +72,12 @@ impl Run<'_> {
 
     /// Deletes the streams of this broker after an undo. The source has all their messages, and the next switch copies them again.
     pub(super) async fn delete_returned_streams(&self) -> Result<()> {
-        if self.state.phase != Phase::Undone {
+        let is_after_undo = match self.state.phase {
+            // A restore turns `Undone` into this phase.
+            Phase::Prepared => self.state.switch != SwitchState::default(),
+            phase => phase == Phase::Undone,
+        };
+        if !is_after_undo {
             return Ok(());
         }
         let topology = self.topology();

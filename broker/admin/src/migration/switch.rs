@@ -43,7 +43,7 @@ impl Run<'_> {
                 if !self.state.switch.unmoved.is_empty() {
                     let queues = self.state.switch.unmoved_names();
                     self.state.warn(format!(
-                        "the undo was abandoned; in the queues {queues}, messages that had returned go behind those that stayed here"
+                        "the undo was abandoned; in the queues {queues}, messages that had returned may go behind those that stayed here"
                     ));
                 }
                 self.state.begin_pause(Phase::Moving);

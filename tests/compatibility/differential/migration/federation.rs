@@ -130,13 +130,32 @@ fn movers_take_no_message_from_the_upstream_of_a_federated_queue() -> Result<()>
 }
 
 #[test]
-fn undo_keeps_a_federation_policy_that_this_broker_has_deleted() -> Result<()> {
+fn undo_keeps_only_the_keys_for_federation_that_this_broker_has_removed() -> Result<()> {
     with_upstream("jobs", |_, old, broker| {
+        let policy = |name, definition| json!({"pattern": name, "definition": definition});
+        for name in ["changed", "deleted"] {
+            let definition = json!({"federation-upstream": "site", "max-length": 5});
+            old.put(&format!("policies/%2F/{name}"), policy(name, definition))?;
+            fill_queue(old.amqp, name, CLASSIC, (0, 0))?;
+        }
         old.prepare(broker)?;
         step(broker, "switch")?;
-        Addresses::of(broker).call("DELETE", "policies/%2F/site", Value::Null)?;
+        let new = Addresses::of(broker);
+        new.put(
+            "policies/%2F/changed",
+            policy("changed", json!({"max-length": 9})),
+        )?;
+        new.call("DELETE", "policies/%2F/deleted", Value::Null)?;
         step(broker, "undo")?;
-        old.get("policies/%2F/site").map(drop)
+        assert_eq!(
+            old.get("policies/%2F/changed")?["definition"],
+            json!({"federation-upstream": "site", "max-length": 9})
+        );
+        assert_eq!(
+            old.get("policies/%2F/deleted")?["definition"],
+            json!({"federation-upstream": "site"})
+        );
+        Ok(())
     })
 }
 
