@@ -430,6 +430,33 @@ fn undo_returns_new_objects_and_the_addresses_of_messages() -> Result<()> {
 }
 
 #[test]
+fn returned_message_has_its_routing_key_and_an_address_for_a_retry() -> Result<()> {
+    migrate(|old, broker| {
+        for queue in ["jobs", "audit"] {
+            fill_queue(old.amqp, queue, CLASSIC, (0, 0))?;
+            bind(old, "amq.topic", queue, "#")?;
+        }
+        old.prepare(broker)?;
+        step(broker, "switch")?;
+        let keys = ["import", "audit", "jobs"];
+        for key in keys {
+            Addresses::of(broker).publish("amq.topic", key, json!({}))?;
+        }
+        step(broker, "undo")?;
+        let warnings = broker.api(MIGRATION)?["warnings"].to_string();
+        let messages = fetch(old, "jobs")?;
+        for (index, key) in keys.into_iter().enumerate() {
+            assert_eq!(messages[index]["routing_key"], key);
+            let exchange = messages[index]["exchange"].as_str().context("a name")?;
+            assert_eq!(warnings.contains("warren-undo."), exchange != "amq.topic");
+            old.publish(exchange, key, json!({}))?;
+            assert_eq!(fetch(old, "jobs")?[0]["routing_key"], key);
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn returned_message_keeps_the_routing_key_of_its_dead_letter() -> Result<()> {
     migrate(|old, broker| {
         let waiting = json!({"durable": true, "arguments": {"x-dead-letter-exchange": ""}});

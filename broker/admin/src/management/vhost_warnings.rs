@@ -89,8 +89,8 @@ pub(super) fn warnings(
     }
     if let Some(policy) = vhost.policies().find(|policy| policy.names_upstream()) {
         warnings.push(VhostWarning { kind: WarningKind::FederationPolicy, message: format!(
-"the policy {} of the virtual host {name} federates nothing, because Warren has no federation links. Fetch the \
-                 upstream's messages with a shovel, and remove the federation keys from the policy", policy.name) });
+"the policy {} of the virtual host {name} federates nothing, because Warren has no federation links. Replace it \
+                 as the guide 'Migrating from RabbitMQ' describes, and remove the federation keys from the policy", policy.name) });
     }
     if vhost.has_unready_declarations() {
         warnings.push(VhostWarning {

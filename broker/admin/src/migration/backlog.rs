@@ -13,7 +13,8 @@ use tokio::time::Instant;
 use warren_platform::sync::Mutex;
 
 use super::movers::{
-    Brokers, Job, LengthLimit, Link, Mover, Outcome, Side, StreamCopy, count, last_message,
+    Brokers, Job, LengthLimit, Link, Mover, Outcome, Side, StreamCopy, UNDO_EXCHANGE_PREFIX, count,
+    last_message,
 };
 use super::run::Run;
 use super::snapshot::Snapshot;
@@ -396,6 +397,13 @@ impl Run<'_> {
                 .switch
                 .unmoved
                 .insert((vhost.clone(), destination.clone()));
+        }
+        if outcome.has_changed_exchange {
+            self.state.warn(format!(
+                "in virtual host '{vhost}', some returned messages come from the exchanges {UNDO_EXCHANGE_PREFIX}QUEUE, because \
+                 their own could route them to further queues. A shovel from such a queue needs a dest-exchange or a dest-queue, and \
+                 a client that retries through the exchange of a message needs the permission to write to it"
+            ));
         }
         if outcome.overflows {
             self.state.warn(format!("with repeated or new messages, '{destination} in {vhost}' exceeds its length limit, and drops its oldest ones"));

@@ -73,7 +73,8 @@ impl Plan {
             self.blockers.push(format!(
                 "the shovels {} would still publish inside the source after the switch, and their messages could be lost. Give them \
                  a durable src-queue and the ack-mode on-confirm, and write a login and the address that your applications use into \
-                 their URIs. Or delete them, and create them in this broker after the switch",
+                 their URIs. For messages with a user_id, that user needs the tag impersonator. Check that they run again. Or delete them, \
+                 and create them in this broker after the switch",
                 names(inbound)
             ));
         }
@@ -105,7 +106,8 @@ impl Plan {
         let name = vhost.name();
         for policy in vhost.policies().filter(|it| it.names_upstream()) {
             self.warnings.push(format!(
-                "the policy '{}' in virtual host '{name}' will not federate. Replace each federated queue with a shovel from the upstream's queue. \
+                "the policy '{}' in virtual host '{name}' will not federate. For each federated queue, let its consumers also consume at the upstream. \
+                 A shovel would take all messages, even beyond the queue's length limit or time to live. \
                  For each federated exchange, bind a durable queue at the upstream, and shovel it to the exchange. \
                  A shovel counts no hops, so messages would circle if the upstream also federates from here",
                 policy.name
@@ -155,7 +157,8 @@ fn plugin_warning(
     let remedy = match component.as_str() {
         "shovel" => {
             "from the switch on, it works only with the address that your applications use. Before the finish, create it in this \
-             broker, and delete it there. Without a durable src-queue and the ack-mode on-confirm, it loses messages in each interruption"
+             broker, and delete it there. Without a durable src-queue and the ack-mode on-confirm, it loses messages in each interruption. \
+             For an undo, it needs a dest-exchange or a dest-queue"
         }
         "federation-upstream" => "delete it there when shovels have replaced it",
         _ => "Warren lacks its plugin",

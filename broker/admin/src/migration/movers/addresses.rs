@@ -1,9 +1,12 @@
 //! The exchange and the routing key with which a message reaches exactly one queue of RabbitMQ.
 //!
-//! Consumers dispatch on both, so they stay as far as possible. Warren needs none of this, see [`warren_core::session::KEEP_ADDRESSES`].
+//! Consumers dispatch on both, and retries, dead letters and federation links publish with them again. So a message keeps its key,
+//! and its address always leads to its queue. Warren needs none of this, see [`warren_core::session::KEEP_ADDRESSES`].
 
+use sha2::{Digest, Sha256};
 use warren_amqp::Properties;
-use warren_core::topology::{Envelope, ExchangeKind, Routes};
+use warren_core::limits::NAME_BYTES;
+use warren_core::topology::{Envelope, ExchangeKind, Routes, SET_ASIDE_PREFIX};
 
 use crate::migration::snapshot::Snapshot;
 
@@ -12,9 +15,7 @@ use crate::migration::snapshot::Snapshot;
 pub(super) enum Address {
     /// The original exchange and routing key.
     Original,
-    /// The default exchange and the original routing key, with the queue in the header `BCC`.
-    BlindCopy,
-    /// The default exchange and the name of the queue.
+    /// The default exchange and the name of the queue. A message that is set aside has its address in headers.
     QueueName,
     /// The [exchange of the queue](undo_exchange), and the original routing key.
     UndoExchange,
@@ -25,7 +26,17 @@ pub(crate) const UNDO_EXCHANGE_PREFIX: &str = "warren-undo.";
 
 /// Returns the name of that exchange for a queue. It stays, because applications publish retries to the exchange of a message.
 pub(super) fn undo_exchange(queue: &str) -> String {
-    format!("{UNDO_EXCHANGE_PREFIX}{queue}")
+    let mut name = format!("{UNDO_EXCHANGE_PREFIX}{queue}");
+    if name.len() > NAME_BYTES {
+        let digest = Sha256::digest(queue);
+        let suffix = format!(
+            ".{:x}",
+            u64::from_be_bytes(std::array::from_fn(|i| digest[i]))
+        );
+        name.truncate(name.floor_char_boundary(NAME_BYTES - suffix.len()));
+        name += &suffix;
+    }
+    name
 }
 
 /// The routes of the source.
@@ -53,26 +64,15 @@ impl Addresses<'_> {
             headers: None,
             properties,
         };
-        if !self.has_clients && self.only_queue_of(vhost, &envelope) == Some(queue) {
+        if queue.starts_with(SET_ASIDE_PREFIX) {
+            Address::QueueName
+        } else if exchange.is_empty() && routing_key == queue
+            || !self.has_clients && self.only_queue_of(vhost, &envelope) == Some(queue)
+        {
             Address::Original
-        } else if routing_key == queue {
-            Address::QueueName
-        } else if self.source.topology.queue(vhost, routing_key).is_none() {
-            Address::BlindCopy
-        } else if self.needs_routing_keys(vhost, queue) {
-            Address::UndoExchange
         } else {
-            Address::QueueName
+            Address::UndoExchange
         }
-    }
-
-    /// Returns whether a queue routes each dead letter by the key of its message.
-    pub(super) fn needs_routing_keys(&self, vhost: &str, queue: &str) -> bool {
-        let topology = &self.source.topology;
-        let dead_letter = topology
-            .queue(vhost, queue)
-            .and_then(|it| topology.dead_letter(it));
-        matches!(dead_letter, Some((_, None)))
     }
 
     /// Returns the queue for a message, if the source is certain to choose it and no other.
@@ -111,7 +111,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn message_keeps_as_much_of_its_address_as_reaches_no_other_queue() {
+    fn queues_with_long_names_get_different_exchanges() {
+        let [first, second] = ["1", "2"].map(|end| undo_exchange(&("ä".repeat(127) + end)));
+        assert!(first.len() <= NAME_BYTES);
+        assert_ne!(first, second);
+    }
+
+    #[test]
+    fn message_keeps_its_exchange_if_that_reaches_no_other_queue() {
         let binding = |queue, key| json!({"vhost": "/", "source": "amq.topic", "destination": queue, "destination_type": "queue", "routing_key": key});
         let export = json!({
             "vhosts": [{"name": "/"}],
@@ -124,10 +131,12 @@ mod tests {
         let properties = Header::decode(&header).unwrap().properties;
         for (exchange, key, has_clients, expected) in [
             ("amq.topic", "paid", false, Address::Original),
-            ("amq.topic", "paid", true, Address::BlindCopy),
-            ("amq.topic", "refund", false, Address::BlindCopy),
-            ("deleted", "paid", false, Address::BlindCopy),
-            ("amq.topic", "audit", false, Address::QueueName),
+            ("amq.topic", "paid", true, Address::UndoExchange),
+            ("amq.topic", "refund", false, Address::UndoExchange),
+            ("deleted", "paid", false, Address::UndoExchange),
+            ("amq.topic", "audit", false, Address::UndoExchange),
+            ("", "audit", false, Address::UndoExchange),
+            ("", "billing", true, Address::Original),
         ] {
             let addresses = Addresses {
                 source,

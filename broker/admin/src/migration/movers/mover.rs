@@ -97,6 +97,8 @@ pub(crate) struct Outcome {
     pub(crate) has_expiration: bool,
     /// RabbitMQ has delivered a message for the third time.
     pub(crate) has_returned_twice: bool,
+    /// A message could not keep its exchange.
+    pub(crate) has_changed_exchange: bool,
     /// A round is complete.
     pub(crate) has_progressed: bool,
     /// The destination gets more messages than its length limit keeps.
@@ -158,6 +160,7 @@ impl<'a> Mover<'a> {
             self.output.outcome.has_consumed &= !error.is::<Withheld>();
             self.output.outcome.error = Some(error);
         }
+        self.output.outcome.has_changed_exchange = self.output.destination.has_undo_exchange;
         std::mem::take(&mut self.output.outcome)
     }
 

@@ -1,6 +1,6 @@
 //! Publishes messages to one queue, and finds those that the broker refuses.
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, bail};
 use tokio::time::timeout;
 use warren_amqp::{
     BasicProperties, Header, Table, TableBuilder, ToClient, ToServer, Value, basic, content,
@@ -65,6 +65,8 @@ pub(super) struct Writer<'a> {
     stream_copy: Option<u128>,
     /// The channel has declared `queue`.
     is_declared: bool,
+    /// A message for `queue` has needed [`Address::UndoExchange`], and that exchange is bound.
+    pub(super) has_undo_exchange: bool,
     /// Number of publishes on the channel that have an answer.
     answered: u64,
     output: Vec<u8>,
@@ -78,6 +80,7 @@ impl<'a> Writer<'a> {
             queue: String::new(),
             stream_copy: None,
             is_declared: false,
+            has_undo_exchange: false,
             answered: 0,
             output: Vec::new(),
         }
@@ -99,6 +102,7 @@ impl<'a> Writer<'a> {
         self.link.lead_to(side, vhost, &options).await;
         queue.clone_into(&mut self.queue);
         self.stream_copy = stream_copy;
+        self.has_undo_exchange = false;
         self.is_declared = false;
     }
 
@@ -191,10 +195,7 @@ impl<'a> Writer<'a> {
 
     /// Declares and binds the exchange for [`Address::UndoExchange`], if one of the messages needs it.
     async fn declare_undo_exchange(&mut self, messages: &[Message]) -> Result<()> {
-        if !self
-            .addresses
-            .needs_routing_keys(&self.link.vhost, &self.queue)
-        {
+        if self.has_undo_exchange {
             return Ok(());
         }
         let mut is_needed = false;
@@ -205,10 +206,6 @@ impl<'a> Writer<'a> {
             return Ok(());
         }
         let name = undo_exchange(&self.queue);
-        ensure!(
-            name.len() <= NAME_BYTES,
-            "the name of the queue is too long for an exchange that keeps its routing keys"
-        );
         let declare = ToServer::ExchangeDeclare(exchange::Declare {
             exchange: &name,
             kind: "fanout",
@@ -229,6 +226,7 @@ impl<'a> Writer<'a> {
         for method in [declare, bind] {
             in_time(self.link.client().await?.request(CHANNEL, method, |_| true)).await?;
         }
+        self.has_undo_exchange = true;
         Ok(())
     }
 
@@ -252,7 +250,6 @@ impl<'a> Writer<'a> {
         let own_exchange;
         let (exchange, routing_key) = match address {
             Address::Original => (message.exchange.as_str(), message.routing_key.as_slice()),
-            Address::BlindCopy => ("", message.routing_key.as_slice()),
             Address::QueueName => ("", self.queue.as_bytes()),
             Address::UndoExchange => {
                 own_exchange = undo_exchange(&self.queue);
@@ -273,7 +270,7 @@ impl<'a> Writer<'a> {
             return Ok(());
         }
         let original = header.properties.headers()?;
-        let headers = self.headers(message, original.unwrap_or_default(), address, is_warren)?;
+        let headers = self.headers(message, original.unwrap_or_default(), is_warren)?;
         let changed = BasicProperties {
             headers: (original.is_some() || !headers.is_empty()).then(|| Table::new(&headers)),
             ..BasicProperties::default()
@@ -287,13 +284,7 @@ impl<'a> Writer<'a> {
         )?)
     }
 
-    fn headers(
-        &self,
-        message: &Message,
-        original: Table<'_>,
-        address: Address,
-        is_warren: bool,
-    ) -> Result<Vec<u8>> {
+    fn headers(&self, message: &Message, original: Table<'_>, is_warren: bool) -> Result<Vec<u8>> {
         let origin = match self.stream_copy {
             Some(id) => Some(format!("{id:x}:{}", message.offset()?)),
             None => None,
@@ -318,11 +309,6 @@ impl<'a> Writer<'a> {
             if self.queue.starts_with(SET_ASIDE_PREFIX) {
                 table.put(EXCHANGE_HEADER, message.exchange.as_str());
                 table.put(ROUTING_KEY_HEADER, Value::LongString(&message.routing_key));
-            }
-            if address == Address::BlindCopy {
-                table.array("BCC", |keys| {
-                    keys.push(Value::LongString(self.queue.as_bytes()));
-                });
             }
         }))
     }
