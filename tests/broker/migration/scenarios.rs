@@ -430,6 +430,27 @@ fn undo_returns_new_objects_and_the_addresses_of_messages() -> Result<()> {
 }
 
 #[test]
+fn undo_names_the_auto_delete_queues_that_end_with_messages() -> Result<()> {
+    migrate(|old, broker| {
+        old.prepare(broker)?;
+        step(broker, "switch")?;
+        let new = Addresses::of(broker);
+        new.put(
+            "queues/%2F/live",
+            json!({"durable": true, "auto_delete": true}),
+        )?;
+        new.publish("amq.default", "live", json!({}))?;
+        let mut consumer = Connection::with_channel(new.amqp)?;
+        consumer.consume("live", false, 0)?;
+        consumer.receive_message()?;
+        step(broker, "undo")?;
+        let warnings = broker.api(MIGRATION)?["warnings"].to_string();
+        ensure!(warnings.contains("'live in /: 1'"), "{warnings}");
+        Ok(())
+    })
+}
+
+#[test]
 fn returned_message_has_its_routing_key_and_an_address_for_a_retry() -> Result<()> {
     migrate(|old, broker| {
         for queue in ["jobs", "audit"] {

@@ -81,8 +81,9 @@ impl Plan {
         if !outside.is_empty() {
             self.warnings.push(format!(
                 "the shovels or federation upstreams {} stay at the source, and name a virtual host that moves. If that URI leads \
-                 to the source, give it the address that your applications use. If one has a src-exchange, first give it a durable \
-                 src-queue instead, or it misses messages meanwhile",
+                 to the source, give a shovel a durable src-queue, and then the address that your applications use. Do not edit such an \
+                 upstream, because RabbitMQ then drops the backlog of its links. Bind a durable queue to each of its exchanges, shovel \
+                 that from this address, and remove the federation when it has no backlog",
                 names(outside)
             ));
         }

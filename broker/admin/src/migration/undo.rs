@@ -49,6 +49,7 @@ impl Run<'_> {
             self.state.warn(format!("the queues {queues} had not moved completely; messages that return go behind those that stayed at the source"));
         }
         self.warn_about_own_shovels();
+        self.warn_about_auto_delete_queues().await;
         for (user, vhost) in self.access_outside_of_copy() {
             self.state.warn(format!(
                 "the user '{user}' also has virtual host '{vhost}', which stays in this broker with its messages; its \
@@ -57,6 +58,24 @@ impl Run<'_> {
         }
         self.report = Report::default();
         self.store().await
+    }
+
+    async fn warn_about_auto_delete_queues(&mut self) {
+        let topology = self.topology();
+        let messages = self.message_counts(&topology).await;
+        let queues: Vec<_> = self
+            .own_queues(&topology)
+            .into_iter()
+            .filter(|it| it.auto_delete)
+            .filter_map(|it| Some((it, messages.get(&it.id)?.total())))
+            .map(|(it, messages)| format!("{} in {}: {messages}", it.name, it.vhost))
+            .collect();
+        if !queues.is_empty() {
+            self.state.warn(format!(
+                "these auto-delete queues had messages when the undo began: {}. Those with consumers end with their messages, as in a restart",
+                names(queues)
+            ));
+        }
     }
 
     fn warn_about_own_shovels(&mut self) {
@@ -69,7 +88,7 @@ impl Run<'_> {
             .collect();
         if !shovels.is_empty() {
             self.state.warn(format!(
-                "the shovels {} stay in this broker, and cannot use its closed virtual hosts; create them at the source",
+                "the shovels {} stay in this broker, and cannot use its closed virtual hosts; create them at the source if it lacks them",
                 names(shovels)
             ));
         }

@@ -36,7 +36,8 @@ const INTERVAL: Duration = Duration::from_millis(200);
 /// Time without a moving message after which a command stops waiting, if a broker serves the clients.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-const UNDO_NOTE: &str = "An undo returns all messages. A RabbitMQ then delivers them without the flag redelivered, and some with \
+const UNDO_NOTE: &str = "An undo returns the messages of all queues that outlive their clients. \
+A RabbitMQ then delivers them without the flag redelivered, and some with \
 another exchange. New messages of streams get its offsets.";
 
 /// The subcommands of `migration`.
