@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use warren_testkit::{Connection, HANG, wait_until};
 
-use super::setup::{Node, Store, archived, assert_fails, publish};
+use super::setup::{self, Node, Store, archived, assert_fails, numbers, publish, take_messages};
 
 const MIGRATION: &str = "/api/warren/migration";
 const RATE_LIMIT: &str = "/api/vhost-limits/%2F/max-published-bytes-per-second";
@@ -84,13 +84,18 @@ fn broker_from_before_a_second_switch_reports_the_lockout() -> Result<()> {
     wait_for(&restored, "problem", "this broker has forgotten")
 }
 
+/// Begins a switch that moves no message until [`RATE_LIMIT`] is removed.
+fn hold_switch(node: &Node) -> Result<()> {
+    node.broker.put(RATE_LIMIT, &json!({"value": 0}))?;
+    node.broker.put(MIGRATION, &json!({"step": "switch"}))?;
+    wait_for(node, "queues", "failed")
+}
+
 /// Returns a broker that is restored to the phase `moving`, after the original has completed the `last_step`.
 fn restore_during_switch(last_step: &str, source: &Node) -> Result<Node> {
     let store = Store::in_directory()?;
     let original = prepare(source, &store)?;
-    original.broker.put(RATE_LIMIT, &json!({"value": 0}))?;
-    original.broker.put(MIGRATION, &json!({"step": "switch"}))?;
-    wait_for(&original, "queues", "failed")?;
+    hold_switch(&original)?;
     archived(&original.broker)?;
     let restored = Node::start_on(store.restore(None)?.0, "")?;
     original.broker.put(RATE_LIMIT, &json!({"value": -1}))?;
@@ -116,5 +121,27 @@ fn broker_from_a_switch_that_was_undone_locks_the_source_only_on_request() -> Re
     restored.broker.put(RATE_LIMIT, &json!({"value": -1}))?;
     step(&restored, "switch")?;
     assert!(Connection::with_channel(source.broker.address).is_err());
+    Ok(())
+}
+
+#[test]
+fn standby_that_replaces_a_demoted_broker_completes_its_switch_without_a_loss() -> Result<()> {
+    let source = Node::start("")?;
+    let store = Store::in_directory()?;
+    let original = prepare(&source, &store)?;
+    hold_switch(&original)?;
+    let token = original.run(&["demote"])?;
+    let standby = Node::start(&format!(
+        "{}standby = true\npromotion_token = {token:?}",
+        store.source()
+    ))?;
+    setup::wait_for(&standby.broker, |state| state["restored"].is_object())?;
+    standby.broker.put(RATE_LIMIT, &json!({"value": -1}))?;
+    step(&standby, "switch")?;
+    assert_eq!(standby.broker.api(MIGRATION)?["losses"], json!([]));
+    assert_eq!(
+        take_messages(standby.broker.address, "orders")?,
+        numbers(0..10)
+    );
     Ok(())
 }

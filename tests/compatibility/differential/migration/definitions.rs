@@ -2,10 +2,14 @@
 
 use anyhow::{Result, ensure};
 use serde_json::json;
+use warren_testkit::services::rabbitmq::{Chroot, Server};
+use warren_testkit::{Broker, DataDirectory};
 
+use super::addresses;
 use super::scenarios::migrate;
 use super::steps::{
-    Addresses, CLASSIC, MIGRATION, check_numbers, fill_queue, refusal, step, take_numbers,
+    Addresses, CLASSIC, MIGRATION, check_numbers, fill_queue, publish_numbers, refusal, step,
+    take_numbers,
 };
 
 /// Queues with two policies of the same priority. RabbitMQ's choice depends on the names, so one queue would not be enough.
@@ -107,4 +111,23 @@ fn plan_names_the_users_whose_passive_declarations_can_begin_to_fail() -> Result
         );
         Ok(())
     })
+}
+
+#[test]
+fn undo_keeps_the_mirrors_of_a_policy_that_this_broker_has_deleted() -> Result<()> {
+    let server = Server::start_with_management(&Chroot::of_rabbitmq_3()?)?;
+    let old = addresses(&server)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
+    let path = "policies/%2F/mirrors";
+    let definition = json!({"ha-mode": "all", "max-length": 5});
+    old.put(path, json!({"pattern": "", "definition": definition}))?;
+    fill_queue(old.amqp, "jobs", CLASSIC, (5, 10))?;
+    old.prepare(&broker)?;
+    step(&broker, "switch")?;
+    Addresses::of(&broker).call("DELETE", path, json!(null))?;
+    publish_numbers(broker.address, "jobs", 5..20, 10)?;
+    step(&broker, "undo")?;
+    assert_eq!(old.get(path)?["definition"], json!({"ha-mode": "all"}));
+    check_numbers(&take_numbers(old.amqp, "jobs")?, 20).map(drop)
 }
