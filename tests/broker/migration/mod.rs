@@ -12,7 +12,9 @@ use warren_testkit::command::output_of;
 use warren_testkit::machine::reserved_port::ReservedPort;
 use warren_testkit::{Broker, Connection, DataDirectory, HANG, PodFiles, to_queue, wait_until};
 
-use steps::{Addresses, CLASSIC, check_numbers, fill_queue, refusal, step, take_numbers, wait_for};
+use steps::{
+    Addresses, CLASSIC, STREAM, check_numbers, fill_queue, refusal, step, take_numbers, wait_for,
+};
 
 use super::broker;
 
@@ -183,7 +185,7 @@ fn queue_that_the_source_deletes_with_its_messages_is_reported() -> Result<()> {
         warnings.contains("has deleted the queues 'events in /'"),
         "{warnings}"
     );
-    Ok(())
+    wait_until(HANG, || Ok(new.has_logged("has deleted the queues")))
 }
 
 #[test]
@@ -403,20 +405,30 @@ fn plan_names_a_connection_limit_without_room_for_the_movers() -> Result<()> {
 }
 
 #[test]
-fn undo_names_the_shovels_that_stay_behind() -> Result<()> {
+fn shovels_that_stay_behind_are_named_by_an_undo_and_prevent_its_finish() -> Result<()> {
     let (_old_directory, source) = broker()?;
     let (_directory, new) = broker()?;
     Addresses::of(&source).prepare(&new)?;
     step(&new, "switch")?;
-    let shovel = json!({"src-uri": "amqp://", "src-queue": "in", "dest-uri": "amqp://", "dest-queue": "out"});
-    new.put(
-        "/api/parameters/shovel/%2F/relay",
-        &json!({"value": shovel}),
-    )?;
+    new.put("/api/vhosts/other", &json!({}))?;
+    let shovels = [
+        ("parameters/shovel/%2F/relay", "'relay in /'"),
+        ("parameters/shovel/other/relay", "'relay in other'"),
+    ];
+    let shovel = json!({"src-uri": "amqp:///other", "src-queue": "in", "dest-uri": "amqp://", "dest-exchange": "amq.topic"});
+    for (path, _) in shovels {
+        Addresses::of(&new).put(path, json!({"value": shovel}))?;
+    }
     step(&new, "undo")?;
     let warnings = new.api(steps::MIGRATION)?["warnings"].to_string();
-    ensure!(warnings.contains("shovels 'relay in /' stay"), "{warnings}");
-    Ok(())
+    let finish = json!({"step": "finish"});
+    for (path, label) in shovels {
+        ensure!(warnings.contains(label), "{warnings}");
+        let reason = refusal(&new, &finish)?;
+        ensure!(reason.contains(label), "{reason}");
+        Addresses::of(&new).call("DELETE", path, json!(null))?;
+    }
+    new.put(steps::MIGRATION, &finish)
 }
 
 #[test]
@@ -524,4 +536,53 @@ fn abandoned_undo_names_the_queues_whose_order_changes() -> Result<()> {
         "{warnings}"
     );
     Ok(())
+}
+
+#[test]
+fn plan_names_the_users_that_connect_with_tls() -> Result<()> {
+    let old_directory = DataDirectory::new()?;
+    let files = PodFiles::new()?;
+    let port = ReservedPort::new()?;
+    let source = Broker::start_with_config(&old_directory, &files.broker_config(port.address))?;
+    let (_directory, new) = broker()?;
+    let sidecar = files.start_sidecar(port.address.port())?;
+    for (address, is_named) in [(source.address, false), (sidecar.address, true)] {
+        let _client = Connection::with_channel(address)?;
+        Addresses::of(&source).prepare(&new)?;
+        let warnings = new.api(steps::MIGRATION)?["warnings"].to_string();
+        ensure!(
+            warnings.contains("'guest' connect with TLS") == is_named,
+            "{warnings}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn stream_that_the_source_empties_in_the_middle_of_its_copy_is_a_loss() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (directory, new) = broker()?;
+    let old = Addresses::of(&source);
+    fill_queue(source.address, "events", STREAM, (10_000, 1_000))?;
+    // The copy would take more than a quarter of an hour.
+    source.put(
+        "/api/vhost-limits/%2F/max-published-bytes-per-second",
+        &json!({"value": 10_000}),
+    )?;
+    old.prepare(&new)?;
+    new.put(steps::MIGRATION, &json!({"step": "switch"}))?;
+    wait_for(&new, |status| status["queues"][0]["state"] == "moving")?;
+    // No pass may find the source without the stream.
+    new.kill()?;
+    old.call("DELETE", "queues/%2F/events", json!(null))?;
+    old.put(
+        "queues/%2F/events",
+        json!({"durable": true, "arguments": {"x-queue-type": "stream"}}),
+    )?;
+    wait_for(&Broker::start(&directory)?, |status| {
+        status["losses"]
+            .to_string()
+            .contains("rest of the stream 'events in /'")
+    })
+    .map(drop)
 }

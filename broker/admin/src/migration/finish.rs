@@ -203,6 +203,13 @@ impl Run<'_> {
 
     /// Deletes the copied objects and users, and the migration itself.
     async fn remove_copy(&mut self) -> Result<()> {
+        let shovels = self.own_shovels();
+        ensure!(
+            shovels.is_empty(),
+            "this broker still has the shovels {}, which could take messages to virtual hosts without queues or clients; create \
+             them at the source if it lacks them, and delete them here",
+            names(shovels)
+        );
         self.delete_returned_streams().await?;
         let empty = Snapshot::empty()?;
         self.copy_objects(&empty).await?;

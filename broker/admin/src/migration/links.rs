@@ -20,6 +20,8 @@ use crate::shovel::BrokerUri;
 pub(super) struct Links {
     /// The shovels that publish inside the source.
     inbound: Vec<String>,
+    /// The shovels with the protocol `local` of RabbitMQ 4.2, which ignores the host of a URI, and has no connection.
+    local: Vec<String>,
     /// The other links of virtual hosts that stay, whose URIs name one that moves.
     outside: Vec<String>,
 }
@@ -39,7 +41,12 @@ impl Links {
                 ["src-uri", "dest-uri", "uri"].map(|field| uris(&parameter["value"][field]));
             // Without a path, an upstream has the virtual host of its link.
             upstream.retain(|it| it.matches('/').count() > 2);
-            if parsed(&to).any(|it| it.server.is_none() && moves(&it)) {
+            let is_local = |protocol: &str, uris: &[&str]| {
+                parameter["value"][protocol] == "local" && parsed(uris).any(|it| moves(&it))
+            };
+            if is_local("src-protocol", &from) || is_local("dest-protocol", &to) {
+                links.local.push(label);
+            } else if parsed(&to).any(|it| it.server.is_none() && moves(&it)) {
                 links.inbound.push(label);
             } else if !vhosts.contains(vhost)
                 && parsed(&[from, to, upstream].concat()).any(|it| moves(&it))
@@ -68,7 +75,18 @@ fn parsed(uris: &[&str]) -> impl Iterator<Item = BrokerUri> {
 
 impl Plan {
     pub(super) fn check_links(&mut self, snapshot: &Snapshot, connections: &[SourceConnection]) {
-        let Links { inbound, outside } = &snapshot.links;
+        let Links {
+            inbound,
+            local,
+            outside,
+        } = &snapshot.links;
+        if !local.is_empty() {
+            self.blockers.push(format!(
+                "the shovels {} have the protocol local, and would keep using the source after the switch, whatever their URIs are. \
+                 Change it to amqp091, with a login and the address that your applications use",
+                names(local)
+            ));
+        }
         if !inbound.is_empty() {
             self.blockers.push(format!(
                 "the shovels {} would still publish inside the source after the switch, and their messages could be lost. Give them \

@@ -108,6 +108,7 @@ impl Run<'_> {
         if !connections.is_empty() && self.source.has_alarm().await? {
             plan.blockers.push("the source has a memory or disk alarm, so messages without confirms may wait in blocked connections, and the switch would lose them; end the alarm, or stop the clients".to_owned());
         }
+        plan.check_links(snapshot, &connections);
         for vhost in snapshot
             .vhosts
             .iter()
@@ -119,7 +120,6 @@ impl Run<'_> {
             plan.check_old_messages(snapshot, vhost);
             plan.check_routing(vhost);
         }
-        plan.check_links(snapshot, &connections);
         for skipped in &snapshot.skipped {
             if skipped.is_error {
                 plan.blockers.push(format!(
@@ -572,6 +572,8 @@ fn shorten(notes: &mut Vec<String>) {
     let more = notes.len().saturating_sub(MIGRATION_NOTES);
     if more > 0 {
         notes.truncate(MIGRATION_NOTES);
-        notes.push(format!("{more} more are not listed"));
+        notes.push(format!(
+            "{more} more are not listed; to read them, plan fewer virtual hosts at a time"
+        ));
     }
 }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
+use tracing::warn;
 use warren_core::QueueId;
 use warren_core::topology::{
     MigrationRecord, MigrationStage, SET_ASIDE_PREFIX, SecretJson, Topology,
@@ -285,6 +286,8 @@ impl State {
 
 fn add_note(notes: &mut Vec<String>, note: String) {
     if !notes.contains(&note) && notes.len() < 2 * MIGRATION_NOTES {
+        // An undo clears the warnings of its switch, and its finish deletes all notes.
+        warn!(note, "the migration reports a warning or a loss");
         notes.push(note);
     }
 }

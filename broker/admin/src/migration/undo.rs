@@ -19,6 +19,7 @@ use super::snapshot::Snapshot;
 use super::source::{CLOSE_REASON, SourceQueue};
 use super::state::Phase;
 use super::status::{QueueStatus, Report, names};
+use crate::shovel::{self, Definition};
 
 impl Run<'_> {
     pub(super) async fn undo(&mut self) -> Result<()> {
@@ -78,14 +79,23 @@ impl Run<'_> {
         }
     }
 
-    fn warn_about_own_shovels(&mut self) {
-        let topology = self.topology();
-        let shovels: Vec<_> = topology
+    /// Returns the shovels of this broker that belong or publish to the virtual hosts, each as `NAME in VHOST`.
+    pub(super) fn own_shovels(&self) -> Vec<String> {
+        let moves = |vhost: &str| self.state.vhosts.contains(vhost);
+        self.topology()
             .vhosts()
             .flat_map(Vhost::shovels)
-            .filter(|it| self.state.vhosts.contains(&*it.vhost))
+            .filter(|it| {
+                moves(&it.vhost)
+                    || Definition::read(shovel::definition(it))
+                        .is_ok_and(|definition| definition.local_destinations().any(moves))
+            })
             .map(|it| format!("{} in {}", it.name, it.vhost))
-            .collect();
+            .collect()
+    }
+
+    fn warn_about_own_shovels(&mut self) {
+        let shovels = self.own_shovels();
         if !shovels.is_empty() {
             self.state.warn(format!(
                 "the shovels {} stay in this broker, and cannot use its closed virtual hosts; create them at the source if it lacks them",
@@ -379,7 +389,8 @@ impl Run<'_> {
                     self.copy_queue_back(ours).await?;
                 }
                 Some(theirs) if !is_same_queue(ours, theirs) => {
-                    let reason = "the queue has other arguments at the source; when it is empty there, delete it there";
+                    let reason = "the queue has other arguments at the source; when it is empty there, delete it there. If only its type \
+                                  differs, first give the virtual host there the default queue type classic";
                     entry.failure = Some(reason.to_owned());
                 }
                 Some(_) => {

@@ -200,6 +200,15 @@ impl Definition {
         })
     }
 
+    /// Returns the virtual hosts of this broker to which the shovel can publish.
+    pub(crate) fn local_destinations(&self) -> impl Iterator<Item = &str> {
+        self.destination
+            .uris
+            .iter()
+            .filter(|uri| uri.server.is_none())
+            .map(|uri| uri.vhost.as_str())
+    }
+
     /// Returns whether the shovel connects to another broker.
     pub(crate) fn leaves_broker(&self) -> bool {
         let mut uris = self.source.uris.iter().chain(&self.destination.uris);

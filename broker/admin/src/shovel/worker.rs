@@ -284,11 +284,7 @@ impl Worker {
         let topology = self.handles.topology.load();
         let is_closed =
             |vhost: &str| topology.migration_stage(vhost) == Some(MigrationStage::Closed);
-        let destinations = &self.definition.destination.uris;
-        is_closed(&self.shovel.vhost)
-            || destinations
-                .iter()
-                .any(|uri| uri.server.is_none() && is_closed(&uri.vhost))
+        is_closed(&self.shovel.vhost) || self.definition.local_destinations().any(is_closed)
     }
 
     /// Closes both connections, so that the source has handled all acknowledgements.

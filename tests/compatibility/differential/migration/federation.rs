@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
+use warren_testkit::machine::reserved_port::ReservedPort;
 use warren_testkit::services::Switch;
 use warren_testkit::services::rabbitmq::{Chroot, Server};
 use warren_testkit::{Broker, Connection, DataDirectory, HANG, wait_until};
@@ -203,4 +204,36 @@ fn federated_exchange_blocks_until_a_shovel_follows_the_applications() -> Result
         }
         Ok(())
     })
+}
+
+#[test]
+fn shovel_with_the_protocol_local_blocks_whatever_its_host_is() -> Result<()> {
+    let server = Server::start_with_management(&Chroot::of_rabbitmq()?)?;
+    let old = addresses(&server)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
+    let closed = ReservedPort::new()?;
+    fill_queue(old.amqp, "out", CLASSIC, (0, 0))?;
+    let mut consumer = Connection::with_channel(old.amqp)?;
+    consumer.consume("out", true, 0)?;
+    for end in ["src", "dest"] {
+        fill_queue(old.amqp, end, CLASSIC, (1, 10))?;
+        let uri = format!("amqp://{}", old.amqp);
+        let mut shovel =
+            json!({"src-uri": uri, "src-queue": end, "dest-uri": uri, "dest-queue": "out"});
+        shovel[format!("{end}-protocol")] = "local".into();
+        shovel[format!("{end}-uri")] = format!("amqp://guest:guest@{}", closed.address).into();
+        old.put(
+            &format!("parameters/shovel/%2F/{end}"),
+            json!({"value": shovel}),
+        )?;
+        // This proves that RabbitMQ ignores the address.
+        consumer.receive_message()?;
+        let reason = refusal(
+            &broker,
+            &json!({"step": "prepare", "source": old.as_source()}),
+        )?;
+        ensure!(reason.contains(&format!("'{end} in /'")), "{reason}");
+    }
+    Ok(())
 }
