@@ -13,7 +13,7 @@ use super::run::Run;
 use super::snapshot::Snapshot;
 use super::source::{DELAYED_PREFIX, SourceQueue};
 use super::state::{Phase, Step};
-use super::status::QueueStatus;
+use super::status::{QueueStatus, names};
 
 impl Run<'_> {
     pub(super) async fn switch(&mut self) -> Result<()> {
@@ -228,7 +228,27 @@ impl Run<'_> {
         }
         self.report.queues = backlog.statuses();
         self.report.queues.extend(delayed);
-        Ok(backlog.was_quiet(!clients.internal.is_empty()))
+        let was_quiet = backlog.was_quiet(!clients.internal.is_empty());
+        if !was_quiet && self.state.phase == Phase::Draining && self.report.is_empty() {
+            self.report_consumers(&backlog);
+        }
+        Ok(was_quiet)
+    }
+
+    /// Reports the consumers that keep a switch from completing, because they could still return messages.
+    fn report_consumers(&mut self, backlog: &Backlog) {
+        let queues: Vec<_> = backlog
+            .entries
+            .iter()
+            .filter(|it| it.consumers > 0)
+            .map(|it| format!("{} in {}", it.job.queue, it.job.vhost))
+            .collect();
+        if !queues.is_empty() && self.report.problem.is_none() {
+            self.report.problem = Some(format!(
+                "the queues {} still have consumers at the source, such as shovels with the protocol local; stop them",
+                names(queues)
+            ));
+        }
     }
 
     /// Reports queues in virtual hosts that the source has got since the switch of a whole broker.

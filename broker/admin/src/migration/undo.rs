@@ -33,7 +33,12 @@ impl Run<'_> {
                 }
                 self.state.phase = Phase::Undone;
             }
-            Phase::Closing => self.state.phase = Phase::Reopening,
+            Phase::Closing => {
+                if self.state.switch.is_restored {
+                    check_admits_connections(&*self.read_snapshot().await?)?;
+                }
+                self.state.phase = Phase::Reopening;
+            }
             Phase::Moving | Phase::Draining | Phase::Switched => {
                 self.check_undo_separates_none()?;
                 self.begin_return()
@@ -112,13 +117,7 @@ impl Run<'_> {
             );
         }
         let snapshot = self.read_snapshot_for_undo().await?;
-        for vhost in snapshot.topology.vhosts() {
-            ensure!(
-                vhost.record().limits.max_connections != Some(0),
-                "its virtual host '{}' has max-connections 0, as after a finished migration; remove this limit",
-                vhost.name()
-            );
-        }
+        check_admits_connections(&snapshot)?;
         self.rewind_deleted_streams(&snapshot);
         // After a refusal, the next undo would find these streams declared again.
         self.store().await?;
@@ -402,4 +401,16 @@ impl Run<'_> {
         }
         Ok(())
     }
+}
+
+/// Checks that the end of the lockout is enough for the source to admit its clients.
+fn check_admits_connections(source: &Snapshot) -> Result<()> {
+    for vhost in source.topology.vhosts() {
+        ensure!(
+            vhost.record().limits.max_connections != Some(0),
+            "virtual host '{}' of the source has max-connections 0, as after a finished migration; remove this limit",
+            vhost.name()
+        );
+    }
+    Ok(())
 }

@@ -8,7 +8,9 @@ use warren_testkit::services::rabbitmq::{Chroot, Server};
 use warren_testkit::{Broker, Connection, DataDirectory, HANG, wait_until};
 
 use super::addresses;
-use super::steps::{Addresses, CLASSIC, fill_queue, refusal, step};
+use super::steps::{
+    Addresses, CLASSIC, fill_queue, hold_switch, refusal, release_switch, step, wait_for,
+};
 
 #[test]
 fn downstream_gets_each_event_of_a_migrated_upstream() -> Result<()> {
@@ -236,4 +238,30 @@ fn shovel_with_the_protocol_local_blocks_whatever_its_host_is() -> Result<()> {
         ensure!(reason.contains(&format!("'{end} in /'")), "{reason}");
     }
     Ok(())
+}
+
+#[test]
+fn consumer_without_a_connection_is_the_problem_of_a_switch() -> Result<()> {
+    let server = Server::start_with_management(&Chroot::of_rabbitmq()?)?;
+    let old = addresses(&server)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
+    fill_queue(old.amqp, "jobs", CLASSIC, (1, 10))?;
+    old.prepare(&broker)?;
+    hold_switch(&broker)?;
+    let path = "parameters/shovel/%2F/late";
+    let shovel = json!({
+        "src-protocol": "local", "src-uri": "amqp://", "src-queue": "unused",
+        "dest-protocol": "local", "dest-uri": "amqp://", "dest-exchange": "amq.topic",
+    });
+    old.put(path, json!({"value": shovel}))?;
+    wait_until(HANG, || Ok(old.get("shovels")?[0]["state"] == "running"))?;
+    release_switch(&broker)?;
+    wait_for(&broker, |status| {
+        status["problem"]
+            .to_string()
+            .contains("'unused in /' still have consumers")
+    })?;
+    old.call("DELETE", path, Value::Null)?;
+    step(&broker, "switch")
 }
