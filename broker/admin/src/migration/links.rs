@@ -15,6 +15,11 @@ use super::source::SourceConnection;
 use super::status::names;
 use crate::shovel::BrokerUri;
 
+/// The remedy for the link of a federated exchange. Its steps need more room than a warning has.
+const REPLACE_LINKS: &str = "Replace each link with a queue and a shovel, as 'Replace a federation link' in the guide 'Migrating from \
+                             RabbitMQ' describes. Do not edit its policy or upstream before that, because RabbitMQ then drops the \
+                             backlog of all their links";
+
 /// The links that use the virtual hosts of a migration, each as `NAME in VHOST`.
 #[derive(Debug, Default)]
 pub(super) struct Links {
@@ -99,9 +104,8 @@ impl Plan {
         if !outside.is_empty() {
             self.warnings.push(format!(
                 "the shovels or federation upstreams {} stay at the source, and name a virtual host that moves. If that URI leads \
-                 to the source, give a shovel a durable src-queue, and then the address that your applications use. Do not edit such an \
-                 upstream, because RabbitMQ then drops the backlog of its links. Bind a durable queue to each of its exchanges, shovel \
-                 that from this address, and remove the federation when it has no backlog",
+                 to the source, give a shovel a durable src-queue, and then the address that your applications use. An upstream \
+                 cannot follow. {REPLACE_LINKS}",
                 names(outside)
             ));
         }
@@ -145,9 +149,7 @@ impl Plan {
         if has_upstream && !federated.is_empty() {
             self.blockers.push(format!(
                 "in virtual host '{name}', the federation links of the exchanges {} would still publish at the source after the switch, \
-                 and their messages could be lost. Bind a durable queue at the upstream, and shovel it to the exchange at the address that \
-                 your applications use; messages circle if the upstream also federates that exchange from here. When the link has no \
-                 backlog, remove the federation from the policy. If the policy is meant for queues, apply it only to them",
+                 and their messages could be lost. {REPLACE_LINKS}. If no exchange needs the policy, apply it only to queues",
                 names(federated)
             ));
         }
@@ -177,7 +179,7 @@ fn plugin_warning(
         "shovel" => {
             "from the switch on, it works only with the address that your applications use. Before the finish, create it in this \
              broker, and delete it there. Without a durable src-queue and the ack-mode on-confirm, it loses messages in each interruption. \
-             For an undo, it needs a dest-exchange or a dest-queue"
+             For an undo, it needs a dest-exchange or a dest-queue. In this broker, it removes user_id if its dest-uri has a host"
         }
         "federation-upstream" => "delete it there when shovels have replaced it",
         _ => "Warren lacks its plugin",

@@ -103,7 +103,7 @@ impl Run<'_> {
         let shovels = self.own_shovels();
         if !shovels.is_empty() {
             self.state.warn(format!(
-                "the shovels {} stay in this broker, and cannot use its closed virtual hosts; create them at the source if it lacks them",
+                "the shovels {} stay in this broker, and stop if they use its closed virtual hosts; create them at the source if it lacks them, and delete them here",
                 names(shovels)
             ));
         }
