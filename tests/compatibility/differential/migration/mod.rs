@@ -11,6 +11,7 @@ mod scenarios;
 mod speed;
 #[path = "../../../broker/migration/steps.rs"]
 mod steps;
+mod two_sites;
 
 use anyhow::{Context, Result};
 use warren_testkit::sample::is_full;
