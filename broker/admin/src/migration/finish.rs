@@ -7,6 +7,7 @@ use anyhow::{Result, bail, ensure};
 use tokio::time::{Instant, sleep};
 use warren_core::topology::Administration;
 
+use super::links::SEE_GUIDE;
 use super::run::{CHECKS, Run};
 use super::settings::Settings;
 use super::snapshot::Snapshot;
@@ -105,7 +106,7 @@ impl Run<'_> {
             .collect();
         ensure!(
             links.is_empty(),
-            "the source still has {}; replace them in this broker, and delete them there",
+            "the source still has {}; replace them {SEE_GUIDE}, and then delete them there",
             names(links)
         );
         self.memory.retry_at_once();

@@ -15,6 +15,10 @@ use super::source::SourceConnection;
 use super::status::names;
 use crate::shovel::BrokerUri;
 
+/// Points to the replacement for each kind of link. A shovel in the place of a federated queue can lose messages.
+pub(super) const SEE_GUIDE: &str =
+    "as 'Shovels and federation' in the guide 'Migrating from RabbitMQ' describes";
+
 /// The remedy for the link of a federated exchange. Its steps need more room than a warning has.
 const REPLACE_LINKS: &str = "Replace each link with a queue and a shovel, as 'Replace a federation link' in the guide 'Migrating from \
                              RabbitMQ' describes. Do not edit its policy or upstream before that, because RabbitMQ then drops the \
@@ -181,7 +185,7 @@ fn plugin_warning(
              broker, and delete it there. Without a durable src-queue and the ack-mode on-confirm, it loses messages in each interruption. \
              For an undo, it needs a dest-exchange or a dest-queue. In this broker, it removes user_id if its dest-uri has a host"
         }
-        "federation-upstream" => "delete it there when shovels have replaced it",
+        "federation-upstream" => "delete it there when you have replaced its links",
         _ => "Warren lacks its plugin",
     };
     format!("the {component} '{name}' in virtual host '{vhost}' stays at the source; {remedy}")

@@ -8,6 +8,7 @@ use warren_core::queue::DeleteConditions;
 use warren_core::topology::Vhost;
 
 use super::backlog::{Backlog, Entry};
+use super::links::SEE_GUIDE;
 use super::movers::{Side, count, last_message};
 use super::run::Run;
 use super::snapshot::Snapshot;
@@ -223,7 +224,7 @@ impl Run<'_> {
         for vhost in &clients.internal {
             self.state.warn(format!(
                 "shovels or federation links of the source were connected to virtual host '{vhost}' after the lockout. They get no \
-                 message from this broker, and messages that they publish can miss its queues; replace them now"
+                 message from this broker, and messages that they publish can miss its queues; replace them now, {SEE_GUIDE}"
             ));
         }
         self.report.queues = backlog.statuses();
