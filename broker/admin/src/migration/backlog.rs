@@ -321,7 +321,7 @@ impl Run<'_> {
         let brokers = self.brokers()?;
         let topology = self.topology();
         for entry in backlog.entries.iter().filter(|it| it.had_messages) {
-            self.memory.ledger.record_count(&entry.job);
+            self.memory.ledger.record_count(&entry.job, source);
         }
         let mut due: Vec<&mut Entry> = backlog
             .entries

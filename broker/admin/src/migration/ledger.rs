@@ -14,11 +14,16 @@ use super::snapshot::Snapshot;
 use super::status::names;
 use crate::limits::MIGRATION_TIMEOUT;
 
-/// The messages that the queues of the source should have, by virtual host and name.
+/// The messages that the queues of the source should have.
 ///
 /// It is not stored, because a stored number would include messages that moved just before a crash.
 #[derive(Default)]
-pub(super) struct Ledger(BTreeMap<(String, String), Balance>);
+pub(super) struct Ledger {
+    /// The queues by virtual host and name.
+    balances: BTreeMap<(String, String), Balance>,
+    /// The source may have restarted since the last comparison.
+    has_failed: bool,
+}
 
 #[derive(Default)]
 struct Balance {
@@ -33,7 +38,10 @@ struct Balance {
 
 impl Ledger {
     /// Records the ready messages of a job's queue.
-    pub(super) fn record_count(&mut self, job: &Job) {
+    pub(super) fn record_count(&mut self, job: &Job, source: &Snapshot) {
+        if self.has_failed && can_count_lag(source, &job.vhost, &job.queue) {
+            return;
+        }
         if job.from == Side::Source && job.stream.is_none() && !job.is_set_aside() {
             let balance = self.balance(&job.vhost, &job.queue);
             balance.messages = balance.messages.max(job.messages);
@@ -60,25 +68,26 @@ impl Ledger {
 
     /// Records an outage, or the failure of a pass or a mover. The source may have restarted during any timeout.
     pub(super) fn record_failure(&mut self) {
-        for balance in self.0.values_mut() {
+        self.has_failed = true;
+        for balance in self.balances.values_mut() {
             balance.has_failed |= balance.messages > 0;
         }
     }
 
     /// Records that clients have passed the lockout.
     pub(super) fn record_clients(&mut self) {
-        for balance in self.0.values_mut() {
+        for balance in self.balances.values_mut() {
             balance.had_clients |= balance.messages > 0;
         }
     }
 
     /// Forgets a queue whose messages have left it for a known reason.
     pub(super) fn forget(&mut self, vhost: &str, queue: &str) {
-        self.0.remove(&(vhost.to_owned(), queue.to_owned()));
+        self.balances.remove(&(vhost.to_owned(), queue.to_owned()));
     }
 
     fn balance(&mut self, vhost: &str, queue: &str) -> &mut Balance {
-        self.0
+        self.balances
             .entry((vhost.to_owned(), queue.to_owned()))
             .or_default()
     }
@@ -88,7 +97,7 @@ impl Run<'_> {
     /// Reports the messages that have not arrived. Call it when all queues of the source are empty.
     pub(super) async fn check_ledger_of_switch(&mut self) -> Result<()> {
         let source = self.snapshot().await?;
-        for ((vhost, queue), missing) in std::mem::take(&mut self.memory.ledger).0 {
+        for ((vhost, queue), missing) in std::mem::take(&mut self.memory.ledger).balances {
             self.report_missing(&source, &vhost, &queue, &missing);
         }
         Ok(())
@@ -101,7 +110,7 @@ impl Run<'_> {
         let mut link = brokers.link(Side::Source, "");
         let until = Instant::now() + MIGRATION_TIMEOUT;
         let mut uncounted = Vec::new();
-        for ((vhost, queue), mut balance) in std::mem::take(&mut self.memory.ledger).0 {
+        for ((vhost, queue), mut balance) in std::mem::take(&mut self.memory.ledger).balances {
             if balance.messages == 0 {
                 continue;
             }
@@ -115,15 +124,15 @@ impl Run<'_> {
                 uncounted.push(format!("{queue} in {vhost}"));
                 continue;
             };
-            // RabbitMQ also counts 0 for a quorum queue that does not answer within 250 ms.
-            let is_doubtful = count.ready == 0
-                && source
-                    .topology
-                    .queue(&vhost, &queue)
-                    .is_some_and(|it| it.queue_type() == "quorum");
             // A shovel of the source may consume the queue.
-            if count.consumers == 0 && !is_doubtful {
-                balance.messages = balance.messages.saturating_sub(count.ready);
+            if count.consumers > 0 || count.ready >= balance.messages {
+                continue;
+            }
+            let can_lag = can_count_lag(&source, &vhost, &queue);
+            if can_lag && balance.has_failed {
+                uncounted.push(format!("{queue} in {vhost}"));
+            } else if !can_lag || count.ready > 0 {
+                balance.messages -= count.ready;
                 self.report_missing(&source, &vhost, &queue, &balance);
             }
         }
@@ -166,5 +175,59 @@ impl Run<'_> {
             )),
             (false, Some(_)) => {}
         }
+    }
+}
+
+/// Returns true for a quorum queue of RabbitMQ. After a restart, it briefly reports an earlier count, which can include messages
+/// that have moved. RabbitMQ also reports 0 if the queue does not answer within 250 ms.
+fn can_count_lag(source: &Snapshot, vhost: &str, queue: &str) -> bool {
+    let queue = source.topology.queue(vhost, queue);
+    !source.is_of_warren && queue.is_some_and(|it| it.queue_type() == "quorum")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use serde_json::json;
+
+    use super::super::backlog::Entry;
+    use super::super::source::SourceQueue;
+    use super::super::state::State;
+    use super::*;
+
+    /// Counts 100 messages, moves some, and counts 100 again after a failure. Returns the messages that have to remain.
+    fn expected_after_failure(kind: &str, taken: u64) -> u64 {
+        let export = json!({
+            "vhosts": [{"name": "/"}],
+            "queues": [{"vhost": "/", "name": "jobs", "durable": true, "auto_delete": false, "arguments": {"x-queue-type": kind}}],
+        });
+        let source = Snapshot::of_export(export, &BTreeSet::new()).unwrap();
+        let queue = SourceQueue::of(source.topology.queue("/", "jobs").unwrap());
+        let mut job = Entry::new(queue, Side::Source, Side::Here, &State::default()).job;
+        job.messages = 100;
+        let mut ledger = Ledger::default();
+        ledger.record_count(&job, &source);
+        ledger.record_move(
+            &job,
+            &Outcome {
+                taken,
+                ..Outcome::default()
+            },
+        );
+        ledger.record_failure();
+        ledger.record_count(&job, &source);
+        ledger.balance("/", "jobs").messages
+    }
+
+    #[test]
+    fn restarted_quorum_queue_has_to_deliver_only_the_rest_of_its_earlier_count() {
+        assert_eq!(expected_after_failure("quorum", 100), 0);
+        assert_eq!(expected_after_failure("quorum", 70), 30);
+    }
+
+    #[test]
+    fn restarted_classic_queue_has_to_deliver_its_new_count() {
+        assert_eq!(expected_after_failure("classic", 70), 100);
     }
 }
