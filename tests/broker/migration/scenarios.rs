@@ -658,6 +658,18 @@ fn messages_that_disappear_at_the_source_after_a_failure_are_a_loss() -> Result<
             status.to_string().matches("disappeared").count() == 2,
             "{status}"
         );
+        step(broker, "undo")?;
+        assert_eq!(broker.api(MIGRATION)?["losses"], status["losses"]);
+        for name in ["switch", "finish"] {
+            step(broker, name)?;
+            let status = broker.api(MIGRATION)?;
+            assert_eq!(status["losses"], json!([]));
+            let warnings = status["warnings"].to_string();
+            ensure!(
+                warnings.contains("of 'jobs in /' have disappeared"),
+                "{status}"
+            );
+        }
         Ok(())
     })
 }

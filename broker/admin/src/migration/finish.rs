@@ -180,6 +180,7 @@ impl Run<'_> {
             managed_by,
             vhosts,
             mut warnings,
+            earlier_losses,
             switch,
             ..
         } = std::mem::take(&mut self.state);
@@ -194,6 +195,7 @@ impl Run<'_> {
             managed_by,
             vhosts,
             warnings,
+            earlier_losses,
             phase: Phase::Finished,
             ..State::default()
         };

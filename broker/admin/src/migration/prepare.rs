@@ -17,7 +17,7 @@ impl Run<'_> {
         );
         self.delete_returned_streams().await?;
         self.state.phase = Phase::Prepared;
-        self.state.switch = SwitchState::default();
+        self.state.forget_switch();
         self.memory.ledger = Ledger::default();
         self.follow_definitions(true).await
     }

@@ -119,6 +119,8 @@ pub(super) struct State {
     /// The virtual hosts that the migration has created in this broker. It deletes no others.
     pub(super) created_vhosts: BTreeSet<String>,
     pub(super) warnings: Vec<String>,
+    /// The losses of switches that were undone. The status lists them as warnings, so that the next switch can succeed.
+    pub(super) earlier_losses: Vec<String>,
     pub(super) switch: SwitchState,
 }
 
@@ -278,7 +280,17 @@ impl State {
         add_note(&mut self.warnings, warning);
     }
 
-    /// Records lost messages. The commands then fail until the finish, so that a script does not continue.
+    /// Forgets a switch that was undone, except for its losses.
+    pub(super) fn forget_switch(&mut self) {
+        for loss in std::mem::take(&mut self.switch).losses {
+            add_note(
+                &mut self.earlier_losses,
+                format!("in an earlier switch or its undo, {loss}"),
+            );
+        }
+    }
+
+    /// Records lost messages. The commands then fail until the finish or the next preparation, so that a script does not continue.
     pub(super) fn report_loss(&mut self, loss: String) {
         add_note(&mut self.switch.losses, loss);
     }

@@ -145,7 +145,7 @@ impl Status {
             complete: report.completed == Some(step)
                 || matches!(state.phase, Phase::Undone | Phase::Finished),
             problem: report.problem,
-            warnings: state.warnings,
+            warnings: [state.earlier_losses, state.warnings].concat(),
             losses: state.switch.losses,
             queues: report.queues,
         }
