@@ -28,8 +28,8 @@ impl Site {
             rabbitmq,
             entrance: Switch::new(rabbitmq.amqp)?,
         };
-        site.bind_queue("orders", "events")?;
-        site.bind_queue("unroutable", "amq.fanout")?;
+        site.bind_queue("orders", "events", "orders")?;
+        site.bind_queue("unroutable", "amq.fanout", "")?;
         Ok(site)
     }
 
@@ -37,13 +37,13 @@ impl Site {
         format!("amqp://{}", self.entrance.address)
     }
 
-    /// Declares a queue, and binds it with its name as the key.
-    fn bind_queue(&self, queue: &str, exchange: &str) -> Result<()> {
+    /// Declares a queue, and binds it.
+    fn bind_queue(&self, queue: &str, exchange: &str, key: &str) -> Result<()> {
         self.rabbitmq
             .put(&format!("queues/%2F/{queue}"), json!({"durable": true}))?;
         let path = format!("bindings/%2F/e/{exchange}/q/{queue}");
         self.rabbitmq
-            .call("POST", &path, json!({"routing_key": queue}))
+            .call("POST", &path, json!({"routing_key": key}))
             .map(drop)
     }
 
@@ -62,15 +62,19 @@ impl Site {
     fn add_exchange_in_front(&self) -> Result<()> {
         self.rabbitmq.put(
             "exchanges/%2F/front",
-            json!({"type": "fanout", "durable": true}),
+            json!({"type": "topic", "durable": true}),
         )?;
         self.rabbitmq
-            .call("POST", "bindings/%2F/e/front/e/events", json!({}))
+            .call(
+                "POST",
+                "bindings/%2F/e/front/e/events",
+                json!({"routing_key": "#"}),
+            )
             .map(drop)
     }
 
     fn replace_link_from(&self, upstream: &Self) -> Result<()> {
-        upstream.bind_queue("export", "front")?;
+        upstream.bind_queue("export", "front", "#")?;
         let shovel = json!({
             "src-uri": upstream.uri(), "src-queue": "export",
             "dest-uri": self.uri(), "dest-exchange": "events", "reconnect-delay": 1,
