@@ -49,6 +49,24 @@ fn long_objects(count: usize) -> Vec<BrokerObject> {
 }
 
 #[tokio::test]
+async fn broker_understands_the_inventory() -> Result<()> {
+    let mut managed = ManagedBroker::new()?;
+    let topology = json!({
+        "queues": [{"vhost": "shop", "name": "q", "policy": {"max-length": 9}, "bindings": [{"exchange": "x"}]}],
+        "exchanges": [{"vhost": "shop", "name": "x", "type": "topic"}],
+    });
+    managed.declare(&namespace(&["app"], topology)?).await?;
+    for kind in ["vhost", "user", "policy", "exchange", "queue", "binding"] {
+        let path = format!("/api/warren/declared?kind={kind}");
+        let found = managed
+            .request_by_user(Method::GET, &path, Value::Null)
+            .await?;
+        assert_eq!(found[0]["namespace"], "shop", "{kind}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn leftovers_count_against_the_limit_but_stop_no_user() -> Result<()> {
     let mut managed = ManagedBroker::new()?;
     let leftovers = Records {

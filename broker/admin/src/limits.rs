@@ -167,6 +167,18 @@ pub(crate) const SCALED_CONSUMERS: usize = 1_000;
 /// Age at which such a report is not shown any more. The operator repeats it each minute.
 pub(crate) const SCALING_REPORT_TIME: Duration = Duration::from_secs(180);
 
+/// Time after the login at which a session of the management UI ends.
+pub(crate) const SESSION_TIME: Duration = Duration::from_secs(8 * 3_600);
+
+/// Time without a request after which such a session ends.
+pub(crate) const SESSION_IDLE_TIME: Duration = Duration::from_secs(3_600);
+
+/// Sessions of the management UI. A further login ends the least recently used one.
+pub(crate) const SESSIONS: usize = 1_024;
+
+/// Such sessions of one user, or of all ServiceAccounts of a namespace.
+pub(crate) const SESSIONS_OF_TENANT: usize = 64;
+
 /// Time in which the management API has to respond. After that, the response has status 503.
 pub(crate) const HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -4,3 +4,4 @@ pub(crate) mod arguments;
 pub(crate) mod fields;
 pub(crate) mod size;
 pub(crate) mod tables;
+pub(crate) mod typed_fields;

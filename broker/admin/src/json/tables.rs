@@ -26,7 +26,7 @@ fn array(array: Array<'_>) -> Json {
 }
 
 /// Converts a value of a field table to JSON. Invalid UTF-8 becomes the replacement character, and a decimal becomes
-/// a number.
+/// null.
 pub(crate) fn of_value(value: Value<'_>) -> Json {
     match value {
         Value::Bool(value) => value.into(),

@@ -8,6 +8,7 @@ use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, StatusCode};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use tokio::time::Instant;
 use warren_core::Secret;
 use warren_core::session::Login;
 use warren_core::topology::{Identity, Topology};
@@ -19,6 +20,7 @@ use warren_node::observability::metrics::LoginProtocol;
 use super::ApiHandles;
 use super::response::ApiError;
 use super::route_types::Access;
+use super::sessions::{SessionId, Sessions};
 
 /// An authenticated user.
 #[derive(Debug, Clone)]
@@ -28,6 +30,16 @@ pub(super) struct Caller {
     pub(super) tags: Vec<Arc<str>>,
     /// The expiry of the credentials. `None`: they do not expire.
     pub(super) expires: Option<SystemTime>,
+    pub(super) proof: Proof,
+}
+
+/// The content of a request's header `Authorization`.
+#[derive(Debug, Clone)]
+pub(super) enum Proof {
+    /// The whole value, which has a password or an access token.
+    Credentials(Secret),
+    /// The token of a session.
+    Session(SessionId),
 }
 
 impl Caller {
@@ -38,7 +50,8 @@ impl Caller {
         slot: Option<&RequestSlot>,
         handles: &ApiHandles,
     ) -> Result<Self, ApiError> {
-        let credentials = credentials(headers).ok_or_else(ApiError::not_authenticated)?;
+        let (credentials, proof) = read_authorization(headers, &handles.sessions)
+            .ok_or_else(ApiError::not_authenticated)?;
         if is_known_to_everybody(&credentials) && !host::is_local(headers) {
             let reason = "the password of guest is known to every website, so it is accepted only at localhost, at IP \
                           addresses and at names of the local network; set another password";
@@ -62,6 +75,7 @@ impl Caller {
             identity,
             tags,
             expires,
+            proof,
         })
     }
 
@@ -106,9 +120,19 @@ impl Caller {
     }
 }
 
-/// Reads the header `Authorization`: `Basic` (RFC 7617) or `Bearer` (RFC 6750).
-fn credentials(headers: &HeaderMap) -> Option<Credentials> {
-    let (scheme, shown) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+/// Returns the credentials of a request or of its session.
+fn read_authorization(headers: &HeaderMap, sessions: &Sessions) -> Option<(Credentials, Proof)> {
+    let value = headers.get(AUTHORIZATION)?.as_bytes();
+    let Some(token) = value.strip_prefix(b"Session ") else {
+        return Some((credentials(value)?, Proof::Credentials(value.into())));
+    };
+    let (id, authorization) = sessions.resume(token, Instant::now())?;
+    Some((credentials(authorization.expose())?, Proof::Session(id)))
+}
+
+/// Parses the value of a header `Authorization`: `Basic` (RFC 7617) or `Bearer` (RFC 6750).
+fn credentials(value: &[u8]) -> Option<Credentials> {
+    let (scheme, shown) = std::str::from_utf8(value).ok()?.split_once(' ')?;
     match scheme.to_ascii_lowercase().as_str() {
         "basic" => basic(shown).map(Credentials::Password),
         "bearer" => Some(Credentials::Bearer(Secret::from(shown.trim().as_bytes()))),

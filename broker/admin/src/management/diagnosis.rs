@@ -59,6 +59,8 @@ pub(super) struct QueueCondition {
     pub(super) absent_claimants: u64,
     /// Time for which clients have held messages without settling one, in milliseconds.
     pub(super) unsettled_ms: u64,
+    /// Time since the last redelivery, in milliseconds.
+    pub(super) since_redelivery_ms: Option<u64>,
     /// Messages per second.
     pub(super) published: f64,
     /// Messages per second that left the queue by acknowledgement, rejection or automatic
@@ -119,6 +121,7 @@ impl QueueCondition {
             unsettled_ms: of
                 .unsettled_since_ms
                 .map_or(0, |since| now_ms.saturating_sub(since)),
+            since_redelivery_ms: of.redelivered_at_ms.map(|at| now_ms.saturating_sub(at)),
             published: rates.per_second(recent.published),
             settled: rates.per_second(settled),
             redelivered: rates.per_second(recent.redelivered),
@@ -145,10 +148,10 @@ impl QueueCondition {
             Diagnosis::DeadLetters
         } else if self.consumers == 0 && self.messages.ready > 0 {
             Diagnosis::NoConsumers
+        } else if self.requeues_quickly() || self.requeues_slowly() {
+            Diagnosis::Requeues
         } else if self.is_stuck() {
             Diagnosis::NoAcknowledgements
-        } else if self.redelivered > 1.0 && self.redelivered > self.settled {
-            Diagnosis::Requeues
         } else if self.is_full {
             Diagnosis::DropsOldest
         } else if self.messages.ready > 0 {
@@ -164,12 +167,27 @@ impl QueueCondition {
 
     /// Returns whether clients hold messages and settle none.
     fn is_stuck(&self) -> bool {
-        let limit = if self.messages.ready > 0 {
+        self.messages.unacked > 0 && self.unsettled_ms >= self.stuck_after_ms()
+    }
+
+    fn stuck_after_ms(&self) -> u64 {
+        if self.messages.ready > 0 {
             STUCK_MS
         } else {
             STUCK_ALONE_MS
-        };
-        self.messages.unacked > 0 && self.unsettled_ms >= limit
+        }
+    }
+
+    fn requeues_quickly(&self) -> bool {
+        self.redelivered > 1.0 && self.redelivered > self.settled
+    }
+
+    /// Returns whether clients settle no message, but still return some. The rates of one interval can miss such a loop.
+    fn requeues_slowly(&self) -> bool {
+        self.is_stuck()
+            && self
+                .since_redelivery_ms
+                .is_some_and(|since| since < self.stuck_after_ms())
     }
 
     /// Returns the condition of a queue whose consumers are all at their prefetch limit.
@@ -240,6 +258,10 @@ impl QueueCondition {
             Diagnosis::NoConsumers => format!("No consumer is connected, and {ready} {wait}."),
             Diagnosis::NoAcknowledgements => format!(
                 "{consumers} {hold} {unacked} and acknowledged none for {}.",
+                duration(self.unsettled_ms as f64 / 1_000.0)
+            ),
+            Diagnosis::Requeues if !self.requeues_quickly() => format!(
+                "Consumers have acknowledged no message for {}, and messages are delivered again.",
                 duration(self.unsettled_ms as f64 / 1_000.0)
             ),
             Diagnosis::Requeues => format!(
@@ -467,6 +489,21 @@ mod tests {
         );
         queue.unsettled_ms = STUCK_ALONE_MS;
         assert_eq!(queue.diagnosis(), Diagnosis::NoAcknowledgements);
+    }
+
+    #[test]
+    fn requeue_loop_is_no_hang() {
+        let mut queue = condition(2, 1, 1);
+        queue.unsettled_ms = 45_000;
+        for (redelivered, since_ms, expected) in [
+            (5.0, 200, Diagnosis::Requeues),
+            (0.0, 20_000, Diagnosis::Requeues),
+            (0.0, STUCK_MS, Diagnosis::NoAcknowledgements),
+        ] {
+            queue.redelivered = redelivered;
+            queue.since_redelivery_ms = Some(since_ms);
+            assert_eq!(queue.diagnosis(), expected, "{since_ms}");
+        }
     }
 
     #[test]

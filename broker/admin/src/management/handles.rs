@@ -24,6 +24,7 @@ use warren_platform::sync::Mutex;
 
 use super::queue_restore_report::Report;
 use super::scaling_report::ScalingReport;
+use super::sessions::Sessions;
 use crate::definitions::Importer;
 use crate::migration::Migration;
 use crate::shovel::Shovels;
@@ -56,4 +57,5 @@ pub(crate) struct ApiHandles {
     pub(crate) queue_restore: Mutex<Option<Report>>,
     /// The consumers that the operator of Kubernetes scales.
     pub(crate) scaling: ScalingReport,
+    pub(crate) sessions: Sessions,
 }

@@ -29,6 +29,8 @@ pub(super) struct Page {
     number: usize,
     size: usize,
     filter: Filter,
+    /// The fields that the filter examines in a list of JSON objects.
+    filter_fields: Vec<String>,
 }
 
 /// The names on the pages.
@@ -71,7 +73,9 @@ impl<'q> Listing<'q> {
         let total = items.len();
         if let Some(page) = &self.page {
             items.retain(|item| {
-                page.takes(item.get("name").and_then(Json::as_str).unwrap_or_default())
+                page.filter_fields.iter().any(|key| {
+                    page.takes(field(item, key).and_then(Json::as_str).unwrap_or_default())
+                })
             });
         }
         if let Some(key) = self.sort {
@@ -92,7 +96,7 @@ impl<'q> Listing<'q> {
 }
 
 impl Page {
-    /// Reads `page_size`, `name` and `use_regex`. `number`: the page number, from 1.
+    /// Reads `page_size`, `name`, `name_fields` and `use_regex`. `number`: the page number, from 1.
     pub(super) fn of(number: &str, query: &Query) -> Result<Self, ApiError> {
         let size = query.get("page_size").unwrap_or_default();
         let integers = (
@@ -128,10 +132,13 @@ impl Page {
         } else {
             Filter::Contains(name.to_lowercase())
         };
+        let fields = query.get("name_fields").unwrap_or("name");
+        let Columns(fields) = Columns::parse(fields)?;
         Ok(Self {
             number,
             size,
             filter,
+            filter_fields: fields.into_iter().map(|field| field.name).collect(),
         })
     }
 

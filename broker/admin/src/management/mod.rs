@@ -18,6 +18,7 @@ mod response;
 mod route_types;
 mod routes;
 pub(crate) mod scaling_report;
+pub(crate) mod sessions;
 mod set_aside;
 mod statistics_json;
 #[cfg(test)]

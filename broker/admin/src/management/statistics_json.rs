@@ -332,6 +332,7 @@ pub(super) fn channel(report: &ChannelReport, rates: &Rates) -> Fields {
         ("vhost", (*session.vhost).into()),
         ("state", session.state.name().into()),
         ("connection_details", connection_details(connection)),
+        ("user_provided_name", provided_name(session)),
         ("confirm", of.confirm.into()),
         ("transactional", of.transactional.into()),
         ("prefetch_count", of.prefetch_count.into()),

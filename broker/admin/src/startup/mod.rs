@@ -14,6 +14,7 @@ use warren_platform::sync::Mutex;
 
 use crate::definitions::{Definitions, Importer};
 use crate::management::scaling_report::ScalingReport;
+use crate::management::sessions::Sessions;
 use crate::management::{self, ApiHandles};
 use crate::migration::{Migration, MigrationHandles};
 use crate::shovel::{ShovelHandles, Shovels};
@@ -77,6 +78,7 @@ impl Admin {
             backup,
             queue_restore: Mutex::new(None),
             scaling: ScalingReport::default(),
+            sessions: Sessions::default(),
         });
         Self { api }
     }

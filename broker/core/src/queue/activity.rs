@@ -63,6 +63,11 @@ impl QueueCounters {
         self.acknowledged + self.rejected + self.delivered_no_ack + self.got_no_ack
     }
 
+    /// Number of messages that consumers and `basic.get` have received, in both acknowledgement modes.
+    pub fn all_deliveries(&self) -> u64 {
+        self.delivered + self.delivered_no_ack + self.got + self.got_no_ack
+    }
+
     /// Returns the difference to earlier counters.
     #[must_use]
     pub fn since(&self, before: &Self) -> Self {
@@ -139,6 +144,8 @@ pub struct QueueSample {
     pub queue: QueueId,
     /// Increase of the counters.
     pub counters: QueueCounters,
+    /// The messages at the end of the interval.
+    pub messages: Contents,
     /// Change of the number of messages in all states.
     pub total: i64,
     /// Change of the number of ready messages.
@@ -150,6 +157,22 @@ pub struct QueueSample {
     pub stalled_ms: u64,
     /// Set if dead letters wait, because no queue accepts them.
     pub has_undeliverable_dead_letters: bool,
+}
+
+impl QueueSample {
+    /// Returns the sample of a queue without activity.
+    pub fn idle(queue: QueueId, messages: Contents) -> Self {
+        Self {
+            queue,
+            counters: QueueCounters::default(),
+            messages,
+            total: 0,
+            ready: 0,
+            unacked: 0,
+            stalled_ms: 0,
+            has_undeliverable_dead_letters: false,
+        }
+    }
 }
 
 /// Counters of the first settlement after each time without unacknowledged messages.
@@ -198,6 +221,10 @@ struct ActivityRecord {
     unsettled_since_ms: u64,
     /// Acknowledged and rejected messages at the last update of `unsettled_since_ms`.
     settled: u64,
+    /// Time of the last redelivery, or 0.
+    redelivered_at_ms: u64,
+    /// Redeliveries at that time.
+    redelivered: u64,
     first_settlements: FirstSettlements,
     /// Number of times that a client has exceeded the consumer timeout.
     consumer_timeouts: u32,
@@ -259,6 +286,14 @@ impl Activity {
             .as_ref()
             .map(|record| record.unsettled_since_ms)
             .filter(|since| *since > 0)
+    }
+
+    /// Time of the last redelivery.
+    pub(super) fn redelivered_at_ms(&self) -> Option<u64> {
+        self.0
+            .as_ref()
+            .map(|record| record.redelivered_at_ms)
+            .filter(|at| *at > 0)
     }
 
     pub(super) fn first_settlements(&self) -> FirstSettlements {
@@ -380,6 +415,10 @@ impl Queue {
         let record = self.activity.record();
         record.stalled(stalled, now_ms);
         record.await_settlement(unacked, now_ms);
+        if record.redelivered != record.counters.redelivered {
+            record.redelivered = record.counters.redelivered;
+            record.redelivered_at_ms = now_ms;
+        }
         let completed = record.counters.completed();
         record.completion_rate.update(completed, now_ms);
     }
@@ -419,6 +458,7 @@ impl Queue {
         QueueSample {
             queue: self.id,
             counters: now.counters.since(&before.counters),
+            messages: now.messages,
             total: change(before.messages.total(), now.messages.total()),
             ready: change(before.messages.ready, now.messages.ready),
             unacked: change(before.messages.unacked, now.messages.unacked),

@@ -78,6 +78,8 @@ pub struct QueueStatistics {
     /// Time since which clients hold messages and have neither acknowledged nor rejected one, in
     /// milliseconds since the Unix epoch. `None` if they hold none.
     pub unsettled_since_ms: Option<u64>,
+    /// Time of the last redelivery, in milliseconds since the Unix epoch.
+    pub redelivered_at_ms: Option<u64>,
     /// Number of consumers behind sidecars that have lost their connection, and for whose claims the queue waits.
     pub absent_claimants: u64,
     /// The first settlements after times without unacknowledged messages.
@@ -368,6 +370,7 @@ impl Queue {
             counters: self.activity.counters(),
             unacked_message_ms: self.activity.held_message_ms(messages.unacked, now_ms),
             unsettled_since_ms: self.activity.unsettled_since_ms(),
+            redelivered_at_ms: self.activity.redelivered_at_ms(),
             absent_claimants: self.absent_claimants(),
             first_settlements: self.activity.first_settlements(),
             consumer_timeouts: self.activity.consumer_timeouts(),

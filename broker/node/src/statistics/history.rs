@@ -68,9 +68,7 @@ impl Statistics {
         let mut sample = NodeSample {
             at_ms: wall_clock_ms(),
             published: rates.per_second(rates.traffic.published),
-            delivered: rates.per_second(
-                counters.delivered + counters.delivered_no_ack + counters.got + counters.got_no_ack,
-            ),
+            delivered: rates.per_second(counters.all_deliveries()),
             acknowledged: rates.per_second(counters.acknowledged),
             connections: self.connections.all().len() as u64,
             commit_latency: Duration::ZERO,
@@ -85,6 +83,7 @@ impl Statistics {
             sample.commit_latency = latencies.max().unwrap_or_default();
         }
         self.history.push(sample);
+        self.queue_history.push(sample.at_ms, rates);
     }
 }
 

@@ -7,6 +7,7 @@
 pub mod exchange;
 pub mod history;
 pub(crate) mod node;
+pub mod queue_history;
 mod rates;
 pub mod resources;
 mod sessions;
@@ -40,6 +41,7 @@ use crate::observability::metrics::{Metrics, Traffic};
 use exchange::{ExchangeCounters, ExchangeName, Exchanges};
 use history::History;
 use node::NodeProbe;
+use queue_history::QueueHistory;
 use sessions::{Descriptions, SessionCache};
 use watch::Watchers;
 
@@ -58,6 +60,8 @@ pub struct Statistics {
     rates: ArcSwap<Rates>,
     /// The latest samples of the whole node.
     pub history: History,
+    /// The latest samples of each queue.
+    pub queue_history: QueueHistory,
     probe: NodeProbe,
     metrics: Metrics,
     pub(crate) exchanges: Exchanges,
@@ -156,6 +160,7 @@ impl Statistics {
             signals,
             rates: ArcSwap::default(),
             history: History::default(),
+            queue_history: QueueHistory::default(),
             probe,
             metrics,
             exchanges: Exchanges::default(),
@@ -501,15 +506,7 @@ impl QueueReport {
     }
 
     fn new(record: Arc<QueueRecord>, statistics: QueueStatistics, rates: &Rates) -> Self {
-        let idle = QueueSample {
-            queue: record.id,
-            counters: Default::default(),
-            total: 0,
-            ready: 0,
-            unacked: 0,
-            stalled_ms: 0,
-            has_undeliverable_dead_letters: false,
-        };
+        let idle = QueueSample::idle(record.id, statistics.messages);
         let sample = rates.queues.get(&record.id).copied();
         let consumer_capacity = match sample {
             _ if statistics.consumer_count == 0 => 0.0,

@@ -180,7 +180,7 @@ impl BindingView {
         if self.to_queue { "queue" } else { "exchange" }
     }
 
-    fn to_json(&self, vhost: &Vhost) -> Json {
+    pub(super) fn to_json(&self, vhost: &Vhost) -> Json {
         json!({
             "source": self.source,
             "vhost": &**vhost.name(),
@@ -207,9 +207,19 @@ fn properties_key(routing_key: &str, arguments: &[u8]) -> String {
 
 /// Returns the declared bindings of a virtual host, sorted.
 pub(super) fn explicit(vhost: &Vhost, topology: &Topology) -> Vec<BindingView> {
+    explicit_where(vhost, topology, |_| true)
+}
+
+/// Returns some of the declared bindings of a virtual host, sorted.
+pub(super) fn explicit_where(
+    vhost: &Vhost,
+    topology: &Topology,
+    is_selected: impl Fn(&BindingView) -> bool,
+) -> Vec<BindingView> {
     let mut bindings: Vec<_> = vhost
         .bindings()
         .filter_map(|record| BindingView::of(&record, topology))
+        .filter(is_selected)
         .collect();
     bindings.sort_unstable_by(|one, other| one.order().cmp(&other.order()));
     bindings

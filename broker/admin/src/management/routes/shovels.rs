@@ -20,7 +20,7 @@ pub(super) const ROUTES: &[Route] = &[
         "/api/shovels",
         Access::Monitoring,
         ResponseSize::List,
-        "The shovels that the caller may see, with their states.",
+        "The shovels that the caller may see, with their states. `definitions=true` adds each `definition` without passwords.",
         Sync(list),
     ),
     get(
@@ -112,6 +112,11 @@ fn to_json(request: &ApiRequest, shovel: &Shovel) -> Json {
     put("type", "dynamic".into());
     if let Some(set_aside) = set_aside {
         put("set_aside", json!(set_aside));
+    }
+    if request.query.flag("definitions") {
+        let mut definition = shovel::definition(shovel);
+        shovel::remove_passwords(&mut definition);
+        put("definition", definition.into());
     }
     match state {
         State::Starting => put("state", "starting".into()),

@@ -25,6 +25,7 @@ use crate::startup::{Admin, read_definitions};
 
 mod bounds;
 mod dead_letters;
+mod declared;
 mod definitions;
 mod diagnosed_queues;
 mod documents;
@@ -36,6 +37,7 @@ mod pause;
 mod peek;
 mod rights;
 mod scaling;
+mod sessions;
 mod shapes;
 mod shovels;
 mod statistics;

@@ -191,3 +191,18 @@ async fn only_administrators_see_passwords_of_shovels() {
     let seen = world.get("/parameters/shovel/%2F/s").await;
     assert!(seen.to_string().contains("canary"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_shovel_shows_its_ends_without_passwords() {
+    let world = World::start().await;
+    let value =
+        shovel(json!({"src-uri": "amqp://app:canary@127.0.0.1:1", "reconnect-delay": 3600}));
+    assert_eq!(world.put("/parameters/shovel/%2F/s", value).await, 201);
+    wait_for(&world, "/shovels", |shovels| {
+        shovels[0]["state"] == "terminated"
+    })
+    .await;
+    let shovels = world.get("/shovels?definitions=true").await;
+    assert_eq!(shovels[0]["definition"]["src-queue"], "one");
+    assert!(!shovels.to_string().contains("canary"), "{shovels}");
+}

@@ -277,6 +277,7 @@ fn sample_holds_the_changes_of_active_queues() {
         [QueueSample {
             queue: QUEUE,
             counters,
+            messages: statistics(&mut world).messages,
             total: 3,
             ready: 2,
             unacked: 1,
@@ -295,6 +296,7 @@ fn sample_holds_the_changes_of_active_queues() {
         [QueueSample {
             queue: QUEUE,
             counters,
+            messages: statistics(&mut world).messages,
             total: -1,
             ready: 0,
             unacked: -1,
@@ -466,6 +468,19 @@ fn time_without_settlements_starts_with_the_first_delivery_and_after_each_settle
     assert_eq!(since(&mut world), Some(NOW + 900));
     world.settle(&[1, 2, 3], Settlement::Ack);
     assert_eq!(since(&mut world), None);
+}
+
+#[test]
+fn time_of_the_last_redelivery_is_reported() {
+    let mut world = World::with_queue(true, false);
+    put(&mut world, &["a"], false);
+    world.subscribe(consumer(1), false, 1);
+    assert_eq!(statistics(&mut world).redelivered_at_ms, None);
+    world.tick(NOW + 500);
+    world.settle(&[0], Settlement::Requeue);
+    world.tick(NOW + 900);
+    put(&mut world, &["b"], false);
+    assert_eq!(statistics(&mut world).redelivered_at_ms, Some(NOW + 500));
 }
 
 #[test]

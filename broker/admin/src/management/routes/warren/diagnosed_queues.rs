@@ -134,7 +134,8 @@ impl Order {
             report.map_or(0, |report| value(&report.statistics))
         };
         match self {
-            Self::Attention => of(|queue| queue.messages.ready),
+            // Queues in use come before the others, also without ready messages.
+            Self::Attention => of(|queue| queue.messages.ready + 1),
             Self::Name => 0,
             Self::Statistics(value) => of(value),
             Self::Rate(count) => rates

@@ -1,21 +1,32 @@
-//! The node's samples of the last hour, for charts.
+//! Recent samples of the node and of its queues, for charts.
 
 use serde_json::{Value as Json, json};
 use warren_node::limits::SAMPLE_INTERVAL;
 use warren_node::statistics::history::NodeSample;
+use warren_node::statistics::queue_history::QueuePoint;
 
 use crate::management::request::ApiRequest;
 use crate::management::response::{ApiError, ApiResponse, ApiResult};
 use crate::management::route_types::Handler::Sync;
 use crate::management::route_types::{Access, ResponseSize, Route, get};
+use crate::management::routes::queues;
 
-pub(crate) const ROUTES: &[Route] = &[get(
-    "/api/warren/history",
-    Access::Monitoring,
-    ResponseSize::Fixed,
-    "Rates and totals of the node in the last hour. `since` selects samples after a time in `at`.",
-    Sync(history),
-)];
+pub(crate) const ROUTES: &[Route] = &[
+    get(
+        "/api/warren/history",
+        Access::Monitoring,
+        ResponseSize::Fixed,
+        "Rates and totals of the node in the last hour. `since` selects samples after a time in `at`.",
+        Sync(history),
+    ),
+    get(
+        "/api/warren/queues/{vhost}/{queue}/history",
+        Access::Management,
+        ResponseSize::Object,
+        "Rates and totals of a queue for up to an hour, from its first activity in that time.",
+        Sync(queue_history),
+    ),
+];
 
 /// Each field is a list with one value for each sample, which is a third of the size of a list of objects.
 fn history(request: &ApiRequest) -> ApiResult {
@@ -37,6 +48,21 @@ fn history(request: &ApiRequest) -> ApiResult {
         "messages_unacknowledged": list(|sample| sample.unacked.into()),
         "connections": list(|sample| sample.connections.into()),
         "commit_ms": list(|sample| tenth(sample.commit_latency.as_secs_f64() * 1_000.0)),
+    })))
+}
+
+fn queue_history(request: &ApiRequest) -> ApiResult {
+    let queue = queues::named(request)?;
+    let history = request.handles.statistics.queue_history.of(queue.id);
+    let (times, points): (Vec<_>, Vec<_>) = history.into_iter().unzip();
+    let list = |value: fn(&QueuePoint) -> Json| -> Json { points.iter().map(value).collect() };
+    Ok(ApiResponse::Json(json!({
+        "at": times,
+        "publish": list(|point| tenth(point.published.into())),
+        "deliver": list(|point| tenth(point.delivered.into())),
+        "ack": list(|point| tenth(point.acknowledged.into())),
+        "messages_ready": list(|point| point.ready.into()),
+        "messages_unacknowledged": list(|point| point.unacked.into()),
     })))
 }
 

@@ -19,7 +19,7 @@ pub(crate) const ROUTES: &[Route] = &[
         "/api/warren/members",
         Access::Monitoring,
         ResponseSize::Fixed,
-        "The nodes of the cluster with their `role`, their `address`, their `release`, the number of records that they lack (`lag`), whether they answer the leader (`answers`), and their `problems`. The leader also has the length of its `cluster.nodes` (`listed_nodes`). Empty without other nodes.",
+        "The nodes of the cluster with their `name`, their `role`, their `address`, their `release`, the number of records that they lack (`lag`), whether they answer the leader (`answers`), and their `problems`. The leader also has the length of its `cluster.nodes` (`listed_nodes`). Empty without other nodes.",
         Sync(list),
     ),
     delete(
@@ -65,6 +65,7 @@ fn describe(member: &MemberReport, problems: &[Problem]) -> Json {
     json!({
         // JavaScript cannot represent these numbers.
         "node": member.node.0.to_string(),
+        "name": member.name(),
         "address": member.address.as_deref(),
         "release": member.release.as_deref(),
         "role": role,

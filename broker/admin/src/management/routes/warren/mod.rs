@@ -1,7 +1,9 @@
 //! The routes under `/api/warren`, which RabbitMQ lacks, with a file for each feature.
 
 pub(crate) mod backup;
+pub(super) mod binding_pages;
 pub(super) mod dead_letters;
+pub(super) mod declared;
 pub(super) mod diagnosed_queues;
 pub(super) mod drains;
 pub(super) mod history;
@@ -14,6 +16,7 @@ pub(super) mod peek;
 pub(super) mod problems;
 pub(super) mod queue_restore;
 pub(super) mod scaling;
+pub(super) mod session;
 pub(super) mod statistics;
 pub(super) mod topology_version;
 pub(super) mod vhost_metrics;

@@ -3,12 +3,15 @@
 use std::sync::Arc;
 
 use serde_json::Value as Json;
+use warren_amqp::{Header, Table};
 use warren_core::queue::{Delivery, PeekRange};
 use warren_core::topology::QueueRecord;
 use warren_node::overload::input_memory::InputMemory;
 use warren_platform::blocking;
 
 use crate::amqp_client::FetchedMessage;
+use crate::json::tables::cost_of_table;
+use crate::json::typed_fields::typed_fields;
 use crate::limits::{GET_BYTES, GET_MESSAGES};
 use crate::management::request::ApiRequest;
 use crate::management::response::{ApiError, ApiResponse, ApiResult};
@@ -22,7 +25,7 @@ pub(crate) const ROUTES: &[Route] = &[get(
     Access::Management,
     ResponseSize::List,
     "Read ready messages and leave the queue as it is: up to `count` messages after the first `skip`, with `truncate` \
-     bytes of each payload.",
+     bytes of each payload. `typed_headers=true` adds the headers as a list of name, type and exact text.",
     Async(|request| Box::pin(peek(request))),
 )];
 
@@ -31,6 +34,9 @@ const COUNT: usize = 20;
 
 /// The messages that one request reads may use the memory limit divided by this number, and one more message.
 const READ_SHARE: u64 = 32;
+
+/// Typed headers need at most this multiple of the memory for plain ones. The worst case is a decimal with 255 places.
+const TYPED_HEADERS_COST: u64 = 8;
 
 async fn peek(request: ApiRequest) -> ApiResult {
     let queue = readable_queue(&request)?;
@@ -46,10 +52,19 @@ async fn peek(request: ApiRequest) -> ApiResult {
         base64: false,
         truncate,
     };
+    let has_types = request.query.flag("typed_headers");
     let mut peeked = Vec::new();
     for delivery in read_messages(&request, queue, skip, count).await? {
         let head = without_body(&delivery);
-        match charge_json(&head, delivery.message.body(), format, &request.memory).await {
+        let charged = async {
+            if has_types {
+                let bytes = TYPED_HEADERS_COST * cost_of_table(headers(&head)) as u64;
+                request.memory.check_share(bytes)?;
+                request.memory.charge(bytes).await?;
+            }
+            charge_json(&head, delivery.message.body(), format, &request.memory).await
+        };
+        match charged.await {
             Ok(()) => peeked.push((head, delivery)),
             Err(error) if peeked.is_empty() => return Err(error),
             Err(_) => break,
@@ -59,7 +74,13 @@ async fn peek(request: ApiRequest) -> ApiResult {
     let shown = blocking::run_with_permit(held, move || {
         let messages = (skip..).zip(&peeked);
         messages
-            .map(|(place, (head, delivery))| to_json(place, head, delivery, format))
+            .map(|(place, (head, delivery))| {
+                let mut message = to_json(place, head, delivery, format);
+                if has_types {
+                    message["typed_headers"] = typed_fields(headers(head));
+                }
+                message
+            })
             .collect()
     });
     shown
@@ -127,6 +148,13 @@ fn number(request: &ApiRequest, name: &str, default: usize) -> Result<usize, Api
     };
     text.parse()
         .map_err(|_| ApiError::bad_request(format!("{name}={text} must be a whole number")))
+}
+
+fn headers(message: &FetchedMessage) -> Table<'_> {
+    match Header::decode(&message.header).and_then(|header| header.properties.headers()) {
+        Ok(Some(headers)) => headers,
+        Ok(None) | Err(_) => Table::EMPTY,
+    }
 }
 
 fn without_body(delivery: &Delivery) -> FetchedMessage {

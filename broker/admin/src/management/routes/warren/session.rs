@@ -1,0 +1,49 @@
+//! The login and logout of the management UI.
+
+use serde_json::json;
+use tokio::time::Instant;
+
+use crate::management::caller::Proof;
+use crate::management::request::ApiRequest;
+use crate::management::response::{ApiError, ApiResponse, ApiResult};
+use crate::management::route_types::Handler::Sync;
+use crate::management::route_types::{Access, Route, delete, post};
+
+pub(super) const PATH: &str = "/api/warren/session";
+
+pub(crate) const ROUTES: &[Route] = &[
+    post(
+        PATH,
+        Access::Management,
+        "Open a session. Further requests can send its `token` as `Authorization: Session <token>`, instead of the credentials.",
+        Sync(open),
+    ),
+    delete(
+        PATH,
+        Access::Login,
+        "End the session of this request.",
+        Sync(close),
+    ),
+];
+
+fn open(request: &ApiRequest) -> ApiResult {
+    // Otherwise a stolen token could be renewed for ever.
+    let Proof::Credentials(authorization) = &request.caller.proof else {
+        return Err(ApiError::bad_request(
+            "a session cannot open another one; send a password or an access token",
+        ));
+    };
+    let sessions = &request.handles.sessions;
+    let token = sessions.open(request.caller.tenant(), authorization, Instant::now());
+    Ok(ApiResponse::Json(json!({"token": token})))
+}
+
+fn close(request: &ApiRequest) -> ApiResult {
+    let Proof::Session(id) = request.caller.proof else {
+        return Err(ApiError::bad_request(
+            "this request has no session; send `Authorization: Session <token>`",
+        ));
+    };
+    request.handles.sessions.close(id);
+    Ok(ApiResponse::Done)
+}

@@ -1,0 +1,191 @@
+//! Sessions of the management UI, so that a browser does not keep a password.
+//!
+//! The token of a session contains the header `Authorization` of the login, encrypted with a key that only this process has.
+//! So neither side can read the password alone. Each request authenticates these credentials again: a changed password,
+//! a deleted user or an expired access token ends the session at once.
+//!
+//! A token is the Base64 of a session id of 16 bytes and the AES-256-GCM ciphertext.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use tokio::time::Instant;
+use warren_core::Secret;
+use warren_platform::random::random;
+use warren_platform::sync::Mutex;
+
+use crate::limits::{SESSION_IDLE_TIME, SESSION_TIME, SESSIONS, SESSIONS_OF_TENANT};
+
+/// Credentials are padded with spaces to a multiple of this length, so that a token hides the length of a password.
+const PADDING: usize = 128;
+
+/// The open sessions.
+#[derive(Default)]
+pub(crate) struct Sessions(Mutex<HashMap<SessionId, Session>>);
+
+/// The random name of a session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct SessionId([u8; 16]);
+
+struct Session {
+    tenant: Arc<str>,
+    key: LessSafeKey,
+    opened: Instant,
+    used: Instant,
+}
+
+impl Sessions {
+    /// Opens a session for the value of a header `Authorization`, and returns its token.
+    ///
+    /// At a limit, the least recently used session ends.
+    pub(super) fn open(&self, tenant: Arc<str>, authorization: &Secret, now: Instant) -> String {
+        let id = SessionId(random().to_le_bytes());
+        let key = random_key();
+        let token = [&id.0[..], &encrypt(&key, authorization.expose())].concat();
+        let mut sessions = self.0.lock();
+        sessions.retain(|_, session| !session.is_expired(now));
+        make_room(&mut sessions, SESSIONS_OF_TENANT, |it| it.tenant == tenant);
+        make_room(&mut sessions, SESSIONS, |_| true);
+        sessions.insert(
+            id,
+            Session {
+                tenant,
+                key,
+                opened: now,
+                used: now,
+            },
+        );
+        BASE64_URL_SAFE_NO_PAD.encode(token)
+    }
+
+    /// Returns the session of a token with its header `Authorization`. `None`: the token is invalid, or the session has ended.
+    pub(super) fn resume(&self, token: &[u8], now: Instant) -> Option<(SessionId, Secret)> {
+        let mut token = BASE64_URL_SAFE_NO_PAD.decode(token).ok()?;
+        let (id, encrypted) = token.split_first_chunk_mut()?;
+        let id = SessionId(*id);
+        let mut sessions = self.0.lock();
+        let session = sessions.get_mut(&id)?;
+        if session.is_expired(now) {
+            return None;
+        }
+        let padded = session
+            .key
+            .open_in_place(nonce(), Aad::empty(), encrypted)
+            .ok()?;
+        let authorization = Secret::from(padded.trim_ascii_end());
+        // The buffer has the plain credentials now, and `Secret` overwrites it.
+        drop(Secret::from(token));
+        session.used = now;
+        Some((id, authorization))
+    }
+
+    /// Ends a session.
+    pub(super) fn close(&self, id: SessionId) {
+        self.0.lock().remove(&id);
+    }
+}
+
+impl Session {
+    fn is_expired(&self, now: Instant) -> bool {
+        now >= self.opened + SESSION_TIME || now >= self.used + SESSION_IDLE_TIME
+    }
+}
+
+/// Ends the least recently used one of the counted sessions, if there are `limit` of them.
+fn make_room(
+    sessions: &mut HashMap<SessionId, Session>,
+    limit: usize,
+    is_counted: impl Fn(&Session) -> bool,
+) {
+    let counted = sessions.iter().filter(|(_, session)| is_counted(session));
+    if counted.clone().count() >= limit
+        && let Some((&id, _)) = counted.min_by_key(|(_, session)| session.used)
+    {
+        sessions.remove(&id);
+    }
+}
+
+fn random_key() -> LessSafeKey {
+    let bytes = [random().to_le_bytes(), random().to_le_bytes()];
+    let key = UnboundKey::new(&AES_256_GCM, bytes.as_flattened());
+    LessSafeKey::new(key.expect("AES-256 has keys of 32 bytes"))
+}
+
+fn encrypt(key: &LessSafeKey, plain: &[u8]) -> Vec<u8> {
+    let mut bytes = vec![b' '; plain.len().next_multiple_of(PADDING)];
+    bytes[..plain.len()].copy_from_slice(plain);
+    let tag = key
+        .seal_in_place_separate_tag(nonce(), Aad::empty(), &mut bytes)
+        .expect("an HTTP header is far below the length limit of AES-GCM");
+    bytes.extend(tag.as_ref());
+    bytes
+}
+
+/// A key encrypts only one message, so a constant nonce is safe.
+fn nonce() -> Nonce {
+    Nonce::assume_unique_for_key([0; NONCE_LEN])
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    const AUTHORIZATION: &[u8] = b"Basic canary";
+
+    fn open(sessions: &Sessions, tenant: &str, now: Instant) -> Vec<u8> {
+        sessions
+            .open(tenant.into(), &AUTHORIZATION.into(), now)
+            .into_bytes()
+    }
+
+    #[test]
+    fn token_is_valid_only_unchanged_and_at_its_broker() {
+        let sessions = Sessions::default();
+        let now = Instant::now();
+        let token = open(&sessions, "a", now);
+        let (_, authorization) = sessions.resume(&token, now).expect("a session");
+        assert_eq!(authorization.expose(), AUTHORIZATION);
+        assert!(Sessions::default().resume(&token, now).is_none());
+        for at in 0..token.len() {
+            let mut changed = token.clone();
+            changed[at] ^= 1;
+            assert!(sessions.resume(&changed, now).is_none());
+            assert!(sessions.resume(&token[..at], now).is_none());
+        }
+    }
+
+    #[test]
+    fn session_ends_when_it_is_idle_or_old() {
+        let sessions = Sessions::default();
+        let start = Instant::now();
+        let idle = open(&sessions, "a", start);
+        let busy = open(&sessions, "a", start);
+        assert!(sessions.resume(&idle, start + SESSION_IDLE_TIME).is_none());
+        let mut now = start;
+        while now < start + SESSION_TIME {
+            assert!(sessions.resume(&busy, now).is_some());
+            now += SESSION_IDLE_TIME / 2;
+        }
+        assert!(sessions.resume(&busy, now).is_none());
+    }
+
+    #[test]
+    fn many_logins_end_only_sessions_of_their_tenant() {
+        let sessions = Sessions::default();
+        let start = Instant::now();
+        let other = open(&sessions, "other", start);
+        let first = open(&sessions, "a", start);
+        let now = start + Duration::from_secs(1);
+        for _ in 0..SESSIONS {
+            open(&sessions, "a", now);
+        }
+        assert!(sessions.resume(&other, now).is_some());
+        assert!(sessions.resume(&first, now).is_none());
+        assert_eq!(sessions.0.lock().len(), SESSIONS_OF_TENANT + 1);
+    }
+}

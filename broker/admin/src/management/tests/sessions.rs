@@ -1,0 +1,45 @@
+//! Sessions of the management UI.
+
+use super::*;
+
+const SESSION: &str = "/warren/session";
+
+async fn log_in(world: &World, login: (&str, &str)) -> String {
+    let answer = world.ask_as(login, Method::Post, SESSION, Json::Null).await;
+    answer.body["token"].as_str().expect("a token").to_owned()
+}
+
+async fn status(world: &World, token: &str, method: Method, path: &str) -> StatusCode {
+    let request = Request::builder()
+        .method(method.name())
+        .uri(format!("/api{path}"))
+        .header("authorization", format!("Session {token}"))
+        .body(Body::empty());
+    world.send(request.expect("a request")).await.status
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn session_has_the_rights_of_its_user_until_the_logout() {
+    let world = World::start().await;
+    world.add_user("bob", "management").await;
+    let token = log_in(&world, ("bob", "secret")).await;
+    assert_eq!(status(&world, &token, Method::Get, "/queues").await, 200);
+    assert_eq!(status(&world, &token, Method::Get, "/users").await, 401);
+    assert_eq!(status(&world, &token, Method::Post, SESSION).await, 400);
+    assert_eq!(status(&world, &token, Method::Delete, SESSION).await, 204);
+    assert_eq!(status(&world, &token, Method::Get, "/queues").await, 401);
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn session_ends_with_its_password() {
+    let world = World::start().await;
+    let token = log_in(&world, ("guest", "guest")).await;
+    // The first user turns the built-in guest into a stored user.
+    world.add_user("bob", "management").await;
+    assert_eq!(status(&world, &token, Method::Get, "/users").await, 200);
+    let guest = json!({"password": "new", "tags": "administrator"});
+    world.put("/users/guest", guest).await;
+    assert_eq!(status(&world, &token, Method::Get, "/users").await, 401);
+    world.stop().await;
+}
