@@ -1,6 +1,7 @@
-//! Time until the page shows its first view. The test prints it without a limit.
+//! Time until the page shows a view. The tests print it without a limit.
 
 use anyhow::Result;
+use serde_json::json;
 
 use super::UiSession;
 
@@ -31,6 +32,61 @@ fn first_view_of_100_000_queues() -> Result<()> {
             let time = ui.browser.run(FIRST_VIEW)?;
             println!("first view of {QUEUES} queues over {connection}: {time} ms");
         }
+    }
+    Ok(())
+}
+
+/// Opens the view `path`, and returns the milliseconds until the browser has painted it.
+const OPEN_VIEW: &str = "const start = performance.now();
+location.hash = `#/${path}`;
+while (!document.getElementById(`view/${path}`)) await new Promise(requestAnimationFrame);
+await new Promise(requestAnimationFrame);
+return Math.round(performance.now() - start);";
+
+#[test]
+fn each_view_with_50_000_bound_queues() -> Result<()> {
+    let ui = UiSession::start()?;
+    let names: Vec<_> = (0..50_000)
+        .map(|number| format!("queue-{number}"))
+        .collect();
+    for names in names.chunks(1_000) {
+        let mut queues = Vec::new();
+        let mut bindings = Vec::new();
+        for name in names {
+            queues.push(json!({"vhost": "/", "name": name, "durable": true}));
+            bindings.push(json!({"vhost": "/", "source": "amq.fanout", "destination": name, "destination_type": "queue", "routing_key": name}));
+        }
+        ui.import(&json!({"queues": queues, "bindings": bindings}))?;
+    }
+    let policy =
+        json!({"pattern": "^queue-", "definition": {"dead-letter-exchange": "amq.direct"}});
+    ui.broker.put("/api/policies/%2F/dead-letters", &policy)?;
+    ui.go("#/exchanges/%2F/amq.fanout")?;
+    ui.submit("Publish", &[("Payload", "for each queue")])?;
+    for path in [
+        "",
+        "queues",
+        "queues/%2F/queue-7",
+        "dead-letters",
+        "exchanges",
+        "exchanges/%2F/amq.fanout",
+        "connections",
+        "channels",
+        "shovels",
+        "vhosts",
+        "vhosts/%2F",
+        "users",
+        "users/guest",
+        "policies",
+        "definitions",
+        "nodes",
+        "backup",
+        "migration",
+    ] {
+        let time = ui
+            .browser
+            .run(&format!("const path = '{path}'; {OPEN_VIEW}"))?;
+        println!("#/{path}: {time} ms");
     }
     Ok(())
 }

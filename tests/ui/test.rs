@@ -1,17 +1,20 @@
 //! The management UI in a real browser, on a real broker.
 
+mod administration;
+mod appearance;
 mod limits;
+mod login;
+mod messages;
 
 use std::thread;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use serde_json::Value;
+use serde_json::{Value, json};
 use warren_amqp::{ToServer, basic};
 use warren_testkit::{
-    AUDIENCE, Broker, Browser, Connection, DataDirectory, HANG, IdentityProvider, Key, Screen,
-    to_queue, wait_until,
+    Broker, Browser, Connection, DataDirectory, HANG, Screen, request_as, to_queue, wait_until,
 };
 
 const DESKTOP: Screen = Screen {
@@ -71,11 +74,51 @@ impl UiSession {
         self.browser.click("Log in")
     }
 
-    /// Opens a view by the part of its address behind the `#`.
+    /// Opens a view by the part of its address from the `#`, and waits for it.
     fn go(&self, view: &str) -> Result<()> {
-        self.browser
-            .run(&format!("location.hash = '{view}'"))
-            .map(drop)
+        self.browser.run(&format!("location.hash = '{view}'"))?;
+        let (path, _query) = view.split_once('?').unwrap_or((view, ""));
+        let id = path.replace('#', "view");
+        self.browser.wait_at(&format!("//*[@id = '{id}']"))
+    }
+
+    /// Opens a dialog with this button, and completes it.
+    fn submit(&self, button: &str, fields: &[(&str, &str)]) -> Result<()> {
+        self.browser.click(button)?;
+        self.complete(fields)
+    }
+
+    /// Confirms the open dialog, and waits for its success.
+    fn complete(&self, fields: &[(&str, &str)]) -> Result<()> {
+        self.confirm(fields)?;
+        self.browser.wait_at("//body[not(dialog)]")
+    }
+
+    /// Fills fields of the open dialog by their labels, and clicks on its action.
+    fn confirm(&self, fields: &[(&str, &str)]) -> Result<()> {
+        for &(label, value) in fields {
+            if label == "Virtual host" {
+                self.browser.choose("//select[@name = 'vhost']", value)?;
+            } else {
+                self.browser.type_into(label, value)?;
+            }
+        }
+        self.browser.click_at("//dialog//button[not(@type)]")
+    }
+
+    fn read_first_message(&self, queue_view: &str) -> Result<()> {
+        self.go(queue_view)?;
+        self.browser.click("Read messages")?;
+        self.browser.click_at("//*[@class = 'messages']//summary")?;
+        self.browser.wait_at("//pre")
+    }
+
+    /// Fails if the console has an error, except the 404 with which the UI learns that a new name is free.
+    fn check_console(&self) -> Result<()> {
+        let mut problems = self.browser.problems()?;
+        problems.retain(|it| !(it.contains("/api/") && it.contains("status of 404")));
+        ensure!(problems.is_empty(), "{problems:?}");
+        Ok(())
     }
 
     /// Publishes messages to a queue and waits until they are there.
@@ -97,12 +140,39 @@ impl UiSession {
     /// Adds a shovel between two queues of the broker.
     fn add_shovel(&self, name: &str, from: &str, to: &str) -> Result<()> {
         self.go("#/shovels")?;
-        self.browser.click("Add a shovel")?;
-        self.browser.type_into("Name", name)?;
-        self.browser.type_into("From queue", from)?;
-        self.browser.type_into("To queue", to)?;
-        self.browser.click("Add")?;
-        self.browser.wait_for(name)
+        self.submit(
+            "Add a shovel",
+            &[
+                ("Name", name),
+                ("Virtual host", "/"),
+                ("Source name", from),
+                ("Destination name", to),
+            ],
+        )
+    }
+
+    /// Creates a virtual host with a queue, an exchange, a binding and a policy that all have this name.
+    fn add_objects(&self, vhost: &str, name: &str) -> Result<()> {
+        let limit = json!({"max-length": 9_007_199_254_740_993_u64});
+        self.import(&json!({
+            "vhosts": [{"name": vhost}],
+            "queues": [{"vhost": vhost, "name": name, "durable": true}],
+            "exchanges": [{"vhost": vhost, "name": name, "type": "topic", "durable": true}],
+            "bindings": [{"vhost": vhost, "source": name, "destination": name, "destination_type": "queue", "routing_key": name}],
+            "policies": [{"vhost": vhost, "name": name, "pattern": "", "definition": limit}],
+        }))
+    }
+
+    fn import(&self, definitions: &Value) -> Result<()> {
+        let (status, answer) = request_as(
+            "guest:guest",
+            self.broker.management,
+            "POST",
+            "/api/definitions",
+            Some(definitions),
+        )?;
+        ensure!(status == 204, "{answer}");
+        Ok(())
     }
 
     /// Declares `orders` with two dead letters in `orders.dead`.
@@ -124,57 +194,6 @@ impl UiSession {
         }
         wait_until(HANG, || Ok(self.ready("orders.dead")? == 2))
     }
-}
-
-#[test]
-fn wrong_password_is_refused_and_no_address_contains_it() -> Result<()> {
-    let ui = UiSession::start_logged_out("")?;
-    ui.log_in("wrong")?;
-    ui.browser
-        .wait_for("The user name or the password is wrong.")?;
-    ui.browser
-        .open(&format!("http://{}/", ui.broker.management))?;
-    ui.log_in("guest")?;
-    ui.browser.wait_for("Ready for the first queue")?;
-    let address = ui.browser.run("return location.href")?;
-    ensure!(!address.to_string().contains("guest"), "{address}");
-    ui.browser.click("Log out guest")?;
-    ui.browser.wait_for("Password")?;
-    Ok(())
-}
-
-#[test]
-fn token_in_the_address_logs_in_and_disappears() -> Result<()> {
-    let ui = UiSession::start_logged_out("")?;
-    let access = std::fs::read(ui.directory.path().join("local-access.json"))?;
-    let access: Value = serde_json::from_slice(&access)?;
-    let token = access["token"].as_str().context("a token")?;
-    let page = format!("http://{}/", ui.broker.management);
-    // The browser loads the page again only if more than the part behind the `#` differs.
-    ui.browser.open(&format!("{page}?#token={token}"))?;
-    ui.browser.wait_for("Ready for the first queue")?;
-    let address = ui.browser.run("return location.href")?;
-    ensure!(!address.to_string().contains(token), "{address}");
-    Ok(())
-}
-
-#[test]
-fn issuer_logs_a_user_in() -> Result<()> {
-    let key = Key::ed25519("key")?;
-    let provider = IdentityProvider::start(&[&key])?;
-    // The installation of the browser can take minutes.
-    let claims = provider.claims(HANG * 10, &format!("{AUDIENCE}.tag:administrator"));
-    provider.set_token(key.token(&claims)?);
-    let config = format!("{}client_id = 'page'\n", provider.section());
-    let ui = UiSession::start_logged_out(&config)?;
-    ui.go("#/exchanges")?;
-    let host = provider.issuer.split('/').nth(2).context("a host")?;
-    ui.browser.click(&format!("Log in with {host}"))?;
-    ui.browser.wait_for("Log out alice")?;
-    ui.browser.wait_for("amq.topic")?;
-    let address = ui.browser.run("return location.href")?.to_string();
-    ensure!(address.ends_with("/#/exchanges\""), "{address}");
-    Ok(())
 }
 
 #[test]
@@ -334,59 +353,44 @@ fn consumer_of_a_stream_shows_how_far_it_is_behind() -> Result<()> {
 fn scaled_consumers_have_a_reason() -> Result<()> {
     let ui = UiSession::start()?;
     // The operator sends such reports.
-    ui.browser.run(
-        "fetch('api/warren/scaling', {
-            method: 'PUT',
-            headers: {authorization: sessionStorage.getItem('authorization')},
-            body: JSON.stringify({consumers: [{
-                name: 'mail', vhost: '/', queue: 'orders', target: 'Deployment mail',
-                current_replicas: 2, wanted_replicas: 5, reason: 'Backlog',
-            }]}),
-        })",
-    )?;
+    let consumer = json!({
+        "name": "mail", "vhost": "/", "queue": "orders", "target": "Deployment mail",
+        "current_replicas": 2, "wanted_replicas": 5, "reason": "Backlog",
+    });
+    ui.broker
+        .put("/api/warren/scaling", &json!({"consumers": [consumer]}))?;
     ui.browser.wait_for("2, soon 5")?;
     ui.browser
         .wait_for("complete the backlog within drainWithin")?;
     Ok(())
 }
 
-/// The text of elements that are wider than the window.
-const WIDE: &str = "const found = [...document.querySelectorAll('#page > * *')]
-    .filter((element) => !element.closest('nav, .scroll, svg') && element.getBoundingClientRect().right > innerWidth + 1);
-    return found.map((element) => element.outerHTML.slice(0, 200));";
+#[test]
+fn failed_shovel_shows_its_ends_and_is_on_the_overview() -> Result<()> {
+    let ui = UiSession::start()?;
+    ui.go("#/shovels")?;
+    ui.submit(
+        "Add a shovel",
+        &[
+            ("Name", "far"),
+            ("Source name", "orders"),
+            ("Source URI", "amqp://127.0.0.1:1"),
+            ("Destination name", "copies"),
+        ],
+    )?;
+    ui.browser
+        .wait_at("//tr[contains(., 'Stopped') and contains(., 'queue orders')]")?;
+    ui.go("#/")?;
+    ui.browser.wait_for("moves no messages")
+}
 
 #[test]
-fn all_views_fit_on_a_phone() -> Result<()> {
-    let mut ui = UiSession::start()?;
-    ui.reject_orders()?;
-    let long = "a-queue-with-a-very-long-name-".repeat(8);
-    ui.client.declare_queue(&long, true, false)?;
-    ui.publish(&long, &["{}"])?;
-    ui.add_shovel("copies", &long, "orders.archive")?;
-    for is_dark in [false, true] {
-        ui.browser.show_on(Screen {
-            width: 360,
-            height: 740,
-            is_dark,
-        })?;
-        for (view, text) in [
-            ("#/", "need attention"),
-            ("#/queues", "orders.dead"),
-            (&format!("#/queues/%2F/{long}"), "Settings"),
-            ("#/dead-letters", "orders.dead"),
-            ("#/exchanges", "amq.topic"),
-            ("#/exchanges/%2F/amq.topic", "0 bindings"),
-            ("#/connections", "127.0.0.1"),
-            ("#/shovels", long.as_str()),
-        ] {
-            ui.go(view)?;
-            ui.browser.wait_for(text)?;
-            let wide = ui.browser.run(WIDE)?;
-            ensure!(wide == Value::Array(Vec::new()), "{view}: {wide}");
-        }
-    }
-    ensure!(ui.browser.problems()?.is_empty());
-    Ok(())
+fn filter_finds_a_connection_by_more_than_its_address() -> Result<()> {
+    let ui = UiSession::start()?;
+    ui.go("#/connections?name=gues")?;
+    ui.browser.wait_at("//td[. = 'guest']")?;
+    ui.browser.type_into("Filter by name", "x")?;
+    ui.browser.wait_for("No connections match the filter.")
 }
 
 #[test]
@@ -399,10 +403,9 @@ fn shovel_moves_the_messages_of_a_queue() -> Result<()> {
     wait_until(HANG, || Ok(ui.ready("orders.archive")? == 2))?;
     ui.browser.click("Delete")?;
     ui.browser.click("Delete the shovel")?;
-    ui.browser.wait_for("No shovel moves messages.")?;
+    ui.browser.wait_for("You see no shovels.")?;
     ensure!(ui.broker.api("/api/shovels")? == Value::Array(Vec::new()));
-    ensure!(ui.browser.problems()?.is_empty());
-    Ok(())
+    ui.check_console()
 }
 
 /// Writes the picture of the documentation if `WARREN_UPDATE` is set.
@@ -421,10 +424,7 @@ fn overview_shows_the_urgent_queues_first() -> Result<()> {
     let names = ui.browser.run(
         "return [...document.querySelectorAll('tbody .name')].slice(0, 2).map((name) => name.textContent)",
     )?;
-    ensure!(
-        names == serde_json::json!(["invoices", "orders.dead"]),
-        "{names}"
-    );
+    ensure!(names == json!(["invoices", "orders.dead"]), "{names}");
     if std::env::var_os("WARREN_UPDATE").is_some() {
         ui.browser.show_on(Screen {
             height: 620,

@@ -5,8 +5,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Result;
+use warren_testkit::machine::nodejs;
 use warren_testkit::third_party::case::{Case, CaseCounts};
-use warren_testkit::third_party::nodejs;
 use warren_testkit::third_party::suite::{Installation, Quick, Run, Suite, cases_of, put};
 
 pub(crate) const SUITE: Suite = Suite {

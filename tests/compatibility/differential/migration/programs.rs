@@ -14,8 +14,9 @@ use anyhow::{Context, Result};
 use tempfile::TempDir;
 use warren_testkit::applications::client::python;
 use warren_testkit::applications::stock_clients::{GO_MODULE, NODE_PACKAGE};
+use warren_testkit::machine::nodejs;
+use warren_testkit::third_party::go;
 use warren_testkit::third_party::suite::put;
-use warren_testkit::third_party::{go, nodejs};
 use warren_testkit::{HANG, wait_until};
 
 use super::steps::check_numbers;

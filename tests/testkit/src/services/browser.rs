@@ -3,17 +3,23 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
+use crate::cache::{Lock, cache_directory};
+use crate::machine::nodejs;
 use crate::machine::packages::install_missing;
-use crate::machine::process::HANG;
+use crate::machine::process::{HANG, wait_until};
 use crate::machine::reserved_port::ReservedPort;
 
 /// The field of an element's reference (section 12.1).
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
+
+/// The npm package that checks accessibility.
+const AXE: &str = "axe-core@4.14.1";
 
 /// A browser with one tab. Dropping the value ends it.
 #[derive(Debug)]
@@ -103,6 +109,52 @@ impl Browser {
         let element = self.find(&path)?;
         self.command(&format!("/element/{element}/value"), &json!({"text": text}))
             .map(drop)
+    }
+
+    /// Selects the option with this text in the list at an XPath.
+    pub fn choose(&self, path: &str, option: &str) -> Result<()> {
+        self.click_at(&format!("{path}/option[. = '{option}']"))
+    }
+
+    /// Waits for the element at an XPath.
+    pub fn wait_at(&self, path: &str) -> Result<()> {
+        self.find(path).map(drop)
+    }
+
+    /// Returns the file that the browser saves in an empty `directory` after `action`.
+    pub fn download(
+        &self,
+        directory: &Path,
+        action: impl FnOnce() -> Result<()>,
+    ) -> Result<PathBuf> {
+        // A complete file then has a UUID as its name. Temporary ones have a dot.
+        let behavior = json!({"behavior": "allowAndName", "downloadPath": directory});
+        self.devtools("Browser.setDownloadBehavior", &behavior)?;
+        action()?;
+        let mut file = PathBuf::new();
+        wait_until(HANG, || {
+            for entry in std::fs::read_dir(directory)? {
+                let entry = entry?;
+                if !entry.file_name().to_string_lossy().contains('.') && entry.metadata()?.len() > 0
+                {
+                    file = entry.path();
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        })?;
+        Ok(file)
+    }
+
+    /// Returns a list of the rules of axe that the page violates, with their elements.
+    pub fn accessibility_violations(&self) -> Result<Value> {
+        if self.run("return 'axe' in window")? == false {
+            self.run(&axe_script()?)?;
+        }
+        self.run(
+            "const { violations } = await axe.run({ resultTypes: ['violations'] });
+            return violations.map(({ id, nodes }) => [id, nodes.map(({ html }) => html)]);",
+        )
     }
 
     /// Waits until the page contains this text.
@@ -226,6 +278,24 @@ impl Drop for Browser {
     }
 }
 
+/// Returns the code of axe. The first call installs it in the cache.
+fn axe_script() -> Result<String> {
+    let cache = cache_directory()?;
+    let _lock = Lock::of(&cache.join("axe.lock"), "another test installs axe")?;
+    let script = cache.join(format!("{AXE}.js"));
+    if !script.exists() {
+        let directory = tempfile::tempdir_in(&cache)?;
+        // Without this file, npm would install into the project of a parent directory.
+        std::fs::write(directory.path().join("package.json"), "{}")?;
+        nodejs::install(directory.path(), AXE)?;
+        std::fs::rename(
+            directory.path().join("node_modules/axe-core/axe.min.js"),
+            &script,
+        )?;
+    }
+    Ok(std::fs::read_to_string(script)?)
+}
+
 /// Reads a response. ChromeDriver does not close the connection.
 fn read_body(stream: TcpStream) -> Result<Vec<u8>> {
     let mut stream = BufReader::new(stream);
@@ -264,6 +334,6 @@ fn capabilities() -> Value {
         "acceptInsecureCerts": true,
         "goog:chromeOptions": {"args": arguments},
         "goog:loggingPrefs": {"browser": "WARNING"},
-        "timeouts": {"implicit": HANG.as_millis() as u64},
+        "timeouts": {"implicit": HANG.as_millis() as u64, "script": HANG.as_millis() as u64},
     }}})
 }

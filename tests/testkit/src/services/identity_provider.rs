@@ -54,6 +54,8 @@ struct Login {
     token: String,
     /// The `code_challenge` of the browser.
     challenge: String,
+    /// The parameter `iss` of the answer (RFC 9207).
+    named_issuer: Option<String>,
 }
 
 /// A key that signs tokens.
@@ -136,6 +138,11 @@ impl IdentityProvider {
         self.state.login().token = token;
     }
 
+    /// Sets the parameter `iss` in the answers to logins. By default, they have none.
+    pub fn name_issuer(&self, issuer: Option<String>) {
+        self.state.login().named_issuer = issuer;
+    }
+
     /// Number of requests for the keys.
     pub fn key_requests(&self) -> usize {
         self.state.key_requests.load(Ordering::SeqCst)
@@ -195,7 +202,11 @@ impl State {
         let target = percent_decode_str(parameter(query, "redirect_uri")?).decode_utf8_lossy();
         self.login().challenge = parameter(query, "code_challenge")?.to_owned();
         let state = parameter(query, "state")?;
-        Some(format!("{target}?code=once&state={state}"))
+        let mut answer = format!("{target}?code=once&state={state}");
+        if let Some(issuer) = &self.login().named_issuer {
+            answer += &format!("&iss={issuer}");
+        }
+        Some(answer)
     }
 
     /// Exchanges the code for the token.

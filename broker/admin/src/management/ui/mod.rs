@@ -35,39 +35,59 @@ const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src '
 /// Lets the browser keep a file for a year without asking again.
 const IMMUTABLE: &str = "max-age=31536000, immutable";
 
-/// Declares the files of the page with their content types.
+/// Pairs the names of files with their contents.
 macro_rules! files {
-    ($($name:literal $content_type:literal),* $(,)?) => {
-        [$(($name, $content_type, include_bytes!(concat!("files/", $name)).as_slice())),*]
+    ($($name:literal),* $(,)?) => {
+        [$(($name, include_str!(concat!("files/", $name)))),*]
     };
 }
 
 /// The name of the first file.
 const INDEX: &str = "index.html";
 
-const FILES: &[(&str, &str, &[u8])] = &files![
-    "index.html" "text/html; charset=utf-8",
-    "style.css" "text/css; charset=utf-8",
-    "icon.svg" "image/svg+xml",
-    "layout.js" "text/javascript; charset=utf-8",
-    "main.js" "text/javascript; charset=utf-8",
-    "alarms.js" "text/javascript; charset=utf-8",
-    "api.js" "text/javascript; charset=utf-8",
-    "chart.js" "text/javascript; charset=utf-8",
-    "connections.js" "text/javascript; charset=utf-8",
-    "dead_letters.js" "text/javascript; charset=utf-8",
-    "dialog.js" "text/javascript; charset=utf-8",
-    "elements.js" "text/javascript; charset=utf-8",
-    "exchanges.js" "text/javascript; charset=utf-8",
-    "format.js" "text/javascript; charset=utf-8",
-    "messages.js" "text/javascript; charset=utf-8",
-    "oauth.js" "text/javascript; charset=utf-8",
-    "overview.js" "text/javascript; charset=utf-8",
-    "queue.js" "text/javascript; charset=utf-8",
-    "queue_actions.js" "text/javascript; charset=utf-8",
-    "queues.js" "text/javascript; charset=utf-8",
-        "scaling.js" "text/javascript; charset=utf-8",
-    "shovels.js" "text/javascript; charset=utf-8",
+const FILES: &[(&str, &str)] = &files![
+    "index.html",
+    "style.css",
+    "icon.svg",
+    "api.js",
+    "arguments.js",
+    "chart.js",
+    "declared.js",
+    "dialog.js",
+    "elements.js",
+    "fields.js",
+    "format.js",
+    "json.js",
+    "layout.js",
+    "login.js",
+    "main.js",
+    "navigation.js",
+    "oauth.js",
+    "views/alarms.js",
+    "views/backup.js",
+    "views/bindings.js",
+    "views/channels.js",
+    "views/clients.js",
+    "views/connections.js",
+    "views/dead_letters.js",
+    "views/definitions.js",
+    "views/exchanges.js",
+    "views/limits.js",
+    "views/messages.js",
+    "views/migration.js",
+    "views/nodes.js",
+    "views/overview.js",
+    "views/permissions.js",
+    "views/policies.js",
+    "views/problems.js",
+    "views/publish.js",
+    "views/queue.js",
+    "views/queue_actions.js",
+    "views/queues.js",
+    "views/scaling.js",
+    "views/shovels.js",
+    "views/users.js",
+    "views/vhosts.js",
 ];
 
 /// The page as it is sent.
@@ -106,7 +126,7 @@ pub(super) fn router(handles: &Arc<ApiHandles>) -> Router {
     Router::new()
         .route("/page/issuers", get(issuers))
         .route("/", get(index))
-        .route("/page/{version}/{name}", get(file))
+        .route("/page/{version}/{*name}", get(file))
 }
 
 impl Page {
@@ -175,17 +195,18 @@ impl Page {
 }
 
 impl PageFile {
-    fn new(
-        (name, content_type, plain): (&'static str, &'static str, &'static [u8]),
-        version: &str,
-    ) -> Self {
-        let mut plain = Bytes::from_static(plain);
-        if name == INDEX {
-            let text = String::from_utf8_lossy(&plain);
-            plain = text
-                .replace("=\"page/", &format!("=\"page/{version}/"))
-                .into();
-        }
+    fn new((name, text): (&'static str, &'static str), version: &str) -> Self {
+        let plain = if name == INDEX {
+            Bytes::from(with_links(text, version))
+        } else {
+            Bytes::from(text)
+        };
+        let content_type = match name.rsplit_once('.') {
+            Some((_, "html")) => "text/html; charset=utf-8",
+            Some((_, "css")) => "text/css; charset=utf-8",
+            Some((_, "svg")) => "image/svg+xml",
+            _ => "text/javascript; charset=utf-8",
+        };
         Self {
             name,
             content_type,
@@ -193,6 +214,18 @@ impl PageFile {
             plain,
         }
     }
+}
+
+/// Adds a link for each module to the first file, and the version to all links.
+fn with_links(index: &str, version: &str) -> String {
+    let links: Vec<_> = FILES
+        .iter()
+        .filter(|(name, _)| name.ends_with(".js"))
+        .map(|(name, _)| format!(r#"<link rel="modulepreload" href="page/{name}">"#))
+        .collect();
+    index
+        .replace("<!-- modules -->", &links.join("\n    "))
+        .replace("=\"page/", &format!("=\"page/{version}/"))
 }
 
 /// Returns whether a header contains this text.

@@ -14,8 +14,9 @@ use warren_images::{Configuration, Image};
 
 use crate::applications::debian::{remove_if_there, unpack_packages};
 use crate::cache::{Lock, cache_directory};
+use crate::machine::nodejs;
 use crate::third_party::suite::put;
-use crate::third_party::{go, java, nodejs};
+use crate::third_party::{go, java};
 
 /// Name of the image, which has no entrypoint.
 pub const NAME: &str = "warrenmq/clients:test";

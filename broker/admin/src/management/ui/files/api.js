@@ -1,82 +1,121 @@
-// Requests to the management API. The credentials stay in this tab and are sent only as a header.
+// Requests to the management API. The browser keeps the token of a session, and never a password.
 
-const KEY = 'authorization';
+import { parse, stringify } from './json.js';
 
-let authorization = sessionStorage.getItem(KEY);
+/** Brokers behind one host name share the browser's storage, and differ in their path. */
+export const storageKey = (name) => `warren.${name}:${location.pathname}`;
+
+export const SESSION_KEY = storageKey('session');
+
+/** Sentences for the terse reasons that the API has in common with RabbitMQ's. */
+const REASONS = new Map([
+  ['Not Found', 'This object does not exist. It may have been deleted.'],
+  ['vhost_not_found', 'The virtual host does not exist, or you have no permission for it.'],
+  ['queue_not_found', 'The queue does not exist.'],
+  ['exchange_not_found', 'The exchange does not exist.'],
+  ['vhost_or_user_not_found', 'The user or the virtual host does not exist.'],
+  ['Not management user', 'This user needs one of the tags management, policymaker, monitoring and administrator.'],
+]);
 
 /** An error response. `reason` is the broker's sentence for people. */
 export class ApiError extends Error {
   constructor(status, error, reason) {
-    super(reason);
+    super(REASONS.get(reason) ?? reason);
     this.status = status;
     this.error = error;
   }
 
-  /** True if the user name or password is wrong, or the login has expired. */
+  /** True if the user name or password is wrong, or the session has ended. */
   get isLoginNeeded() {
     return this.status === 401 && this.error === 'not_authorized';
   }
 }
 
 export function isLoggedIn() {
-  return authorization !== null;
+  return localStorage.getItem(SESSION_KEY) !== null;
 }
 
-/** Checks a user name and password, and keeps them until the tab is closed. Returns the user with its tags. */
-export async function logIn(name, password) {
-  const octets = new TextEncoder().encode(`${name}:${password}`);
-  authorization = `Basic ${btoa(String.fromCharCode(...octets))}`;
+/** Exchanges credentials for a session. `authorization`: the value of the HTTP header. */
+export async function openSession(authorization) {
+  const { token } = await send('POST', 'warren/session', undefined, { headers: { authorization } });
+  localStorage.setItem(SESSION_KEY, token);
+}
+
+export function forgetSession() {
+  localStorage.removeItem(SESSION_KEY);
+}
+
+/** Builds a path from its segments, which may contain any characters. Undefined segments are left out. */
+export function path(...segments) {
+  return segments.filter((segment) => segment !== undefined).map(encodeURIComponent).join('/');
+}
+
+/** Appends the parameters that are not empty. */
+export function withQuery(target, query) {
+  const given = Object.entries(query).filter(([, value]) => value !== undefined && value !== '');
+  return given.length ? `${target}?${new URLSearchParams(given)}` : target;
+}
+
+/** Reads an object. */
+export function get(target, query = {}, signal = undefined) {
+  return send('GET', withQuery(target, query), undefined, { signal });
+}
+
+/** Reads an object, or returns null if it does not exist. */
+export async function find(target, signal = undefined) {
   try {
-    const user = await get('whoami');
-    sessionStorage.setItem(KEY, authorization);
-    return user;
+    return await get(target, {}, signal);
   } catch (error) {
-    logOut();
+    if (error.status === 404) return null;
     throw error;
   }
 }
 
-/** Uses the token of a link such as `#token=…`, which `kubectl warren ui` opens. */
-export function logInWithToken(token) {
-  authorization = `Bearer ${token}`;
-  sessionStorage.setItem(KEY, authorization);
+/** Creates an object. A plain PUT would replace one with the same name. */
+export async function create(target, body, query = {}) {
+  if (await find(target)) throw new Error('This name exists already. Choose another one.');
+  await send('PUT', withQuery(target, query), body);
 }
 
-export function logOut() {
-  authorization = null;
-  sessionStorage.removeItem(KEY);
+/** Sends an object as JSON, or a file as it is. Returns the response's object, or null if the response has no body. */
+export async function send(method, target, body = undefined, options = {}) {
+  const text = await request(target, { method, body: body instanceof Blob ? body : stringify(body), ...options });
+  return text ? parse(text) : null;
 }
 
-/** Builds a path from its segments, which may contain any characters. */
-export function path(...segments) {
-  return segments.map(encodeURIComponent).join('/');
-}
-
-/** Reads an object. `query`: parameters; empty ones are left out. */
-export function get(path, query = {}, signal = undefined) {
-  const given = Object.entries(query).filter(([, value]) => value !== undefined && value !== '');
-  const text = new URLSearchParams(given).toString();
-  return send('GET', text ? `${path}?${text}` : path, undefined, signal);
-}
-
-/** Sends a request. Returns the response's object, or null if the response has no body. */
-export async function send(method, path, body = undefined, signal = undefined, headers = {}) {
+/** Returns the text of a successful response. `options`: those of `fetch`. */
+export async function request(target, { method = 'GET', headers, ...options } = {}) {
+  // The browser would resolve these segments, and so address another object.
+  if (/\/\.{1,2}(\/|\?|$)/.test(target)) {
+    throw new ApiError(0, 'bad_name', 'A browser cannot address the names "." and "..". Use the command line for them.');
+  }
   let response;
+  let text;
   try {
-    response = await fetch(`api/${path}`, {
+    response = await fetch(`api/${target}`, {
       method,
-      signal,
-      headers: { authorization, ...headers },
-      body: body && JSON.stringify(body),
+      headers: { authorization: `Session ${localStorage.getItem(SESSION_KEY)}`, ...headers },
       // The browser would otherwise ask for a password in a window of its own.
       credentials: 'omit',
+      cache: 'no-store',
+      ...options,
     });
+    text = await response.text();
   } catch (error) {
     if (error.name === 'AbortError') throw error;
-    throw new ApiError(0, 'unreachable', 'The broker does not answer. It may be restarting.');
+    const consequence = method === 'GET' ? 'It may be restarting.' : 'It may or may not have handled the request.';
+    throw new ApiError(0, 'unreachable', `The broker does not answer. ${consequence}`);
   }
-  const text = await response.text();
-  const answer = text ? JSON.parse(text) : null;
-  if (response.ok) return answer;
-  throw new ApiError(response.status, answer?.error, answer?.reason ?? response.statusText);
+  if (!response.ok) throw errorOf(response.status, text);
+  return text;
+}
+
+function errorOf(status, text) {
+  const fallback = `The broker or a proxy answers with status ${status}.`;
+  try {
+    const { error, reason } = JSON.parse(text);
+    return new ApiError(status, error, reason ?? fallback);
+  } catch {
+    return new ApiError(status, undefined, fallback);
+  }
 }

@@ -8,51 +8,57 @@ const [WIDTH, HEIGHT] = [600, 150];
 /** The shortest time that a chart shows, in milliseconds. */
 const SHORTEST = 300000;
 
+/** The charts for a history of the node or of a queue. Returns null without samples. */
+export function historyCharts({ at, publish, deliver, ack, messages_ready: ready, messages_unacknowledged: unacknowledged }) {
+  if (!at.length) return null;
+  return element('div', { class: 'charts' },
+    chart({ title: 'Messages per second', at, format: rate, lines: [['Published', publish], ['Delivered', deliver], ['Acknowledged', ack]] }),
+    chart({ title: 'Queued messages', at, format: count, lines: [['Ready', ready], ['Unacknowledged', unacknowledged]] }),
+  );
+}
+
 /**
  * A chart of all samples. `at`: times in milliseconds. `lines`: pairs of a label and the values.
  * The labels below name the colours, and show the newest values or those under the pointer.
  */
-export function chart({ title, at, lines, format = rate }) {
-  const end = at.at(-1) ?? Date.now();
-  const span = Math.max(SHORTEST, end - (at[0] ?? end));
+function chart({ title, at, lines, format }) {
+  const end = at.at(-1);
+  const span = Math.max(SHORTEST, end - at[0]);
   const top = roundUp(Math.max(1, ...lines.flatMap(([, values]) => values)));
   const x = (time) => WIDTH * (1 + (time - end) / span);
-  const y = (value) => HEIGHT - (HEIGHT - 4) * (value / top);
-  const figures = lines.map(([, values]) => element('b', {}, format(values.at(-1) ?? 0)));
-  const cursor = element('line', { class: 'cursor', x1: -1, x2: -1, y1: 0, y2: HEIGHT });
-  const when = element('span', { class: 'when' }, 'now');
-  const show = (index) => {
-    lines.forEach(([, values], line) => { figures[line].textContent = format(values[index] ?? 0); });
-    const isLast = index === at.length - 1;
-    const place = isLast ? -1 : x(at[index]);
-    cursor.setAttribute('x1', place);
-    cursor.setAttribute('x2', place);
-    when.textContent = isLast ? 'now' : new Date(at[index]).toLocaleTimeString();
+  const y = (value) => HEIGHT - 2 - (HEIGHT - 6) * (value / top);
+  // A refresh keeps the old elements and gives them these handlers, so the event has to name the elements.
+  const show = (plot, index) => {
+    const figure = plot.closest('figure');
+    figure.querySelectorAll('.legend b').forEach((value, line) => { value.textContent = format(lines[line][1][index]); });
+    figure.querySelector('.when').textContent = new Date(at[index]).toLocaleTimeString();
+    const place = index === at.length - 1 ? -1 : x(at[index]);
+    ['x1', 'x2'].forEach((name) => plot.querySelector('.cursor').setAttribute(name, place));
   };
   const point = ({ currentTarget, clientX }) => {
     const { left, width } = currentTarget.getBoundingClientRect();
     const time = end - span * (1 - (clientX - left) / width);
     const after = at.findIndex((sample) => sample >= time);
-    if (at.length) show(after < 0 ? at.length - 1 : after);
+    show(currentTarget, after < 0 ? at.length - 1 : after);
   };
   return element('figure', { class: 'chart' },
-    element('figcaption', {}, element('h2', {}, title), when),
+    element('figcaption', {}, element('h2', {}, title), element('span', { class: 'when' }, new Date(end).toLocaleTimeString())),
     element('div', { class: 'plot' },
       element('svg', {
         viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: 'none', role: 'img',
         'aria-label': `${title} in the last ${duration(span / 1000)}, at most ${format(top)}`,
-        onpointermove: point, onpointerleave: () => at.length && show(at.length - 1),
+        onpointermove: point, onpointerleave: ({ currentTarget }) => show(currentTarget, at.length - 1),
       },
       [0.5, 1].map((part) => element('line', { class: 'grid', x1: 0, x2: WIDTH, y1: y(top * part), y2: y(top * part) })),
       lines.map(([, values], line) => element('path', { class: `line line-${line}`, d: path(at.map(x), values.map(y)) })),
-      cursor),
+      element('line', { class: 'cursor', x1: -1, x2: -1, y1: 0, y2: HEIGHT })),
       element('span', { class: 'top' }, format(top)),
       element('div', { class: 'times', 'aria-hidden': 'true' },
         element('span', {}, `${duration(span / 1000)} ago`),
         element('span', {}, 'now')),
     ),
     element('ul', { class: 'legend' },
-      lines.map(([label], line) => element('li', { class: `line-${line}` }, label, ' ', figures[line]))),
+      lines.map(([label, values], line) => element('li', { class: `line-${line}` }, label, ' ', element('b', {}, format(values.at(-1)))))),
   );
 }
 
@@ -65,6 +71,3 @@ function roundUp(value) {
   const power = 10 ** Math.floor(Math.log10(value));
   return [1, 2, 5, 10].map((step) => step * power).find((step) => step >= value);
 }
-
-/** A chart of counts. */
-export const countChart = (options) => chart({ ...options, format: count });

@@ -1,67 +1,99 @@
-// Dialogs that say what an action does before it happens.
+// Dialogs that say what an action does before it happens, and notes about its result.
+//
+// After an action, the document gets the event `changed`, so that the view shows the new state.
 
+import { ownerNote } from './declared.js';
 import { element } from './elements.js';
+import { actions, button, exactText } from './layout.js';
+
+/** Time in which an action can be undone, in milliseconds. */
+const UNDO = 5000;
+
+/** Time for which a note about a success stays, in milliseconds. */
+const NOTE = 6000;
 
 /**
  * Asks before an action, and runs it. The dialog stays open with the reason if the action fails.
- * `consequence`: one or more sentences. `fields`: form controls; `run` gets their values by name.
+ *
+ * `vhost`: the virtual host of the object. `owner`: the place of its declaration, if the operator manages it.
+ * `consequence`: one or more sentences. `run` gets the values of the `fields` by name and the form, and can return a note.
  */
-export function ask({ title, consequence, fields = [], action, isDangerous = false, run }) {
+export function ask({ title, vhost, owner, consequence, fields = [], action, isDangerous = false, run }) {
   const failure = element('p', { class: 'failure', role: 'alert' });
   const confirm = element('button', { class: isDangerous ? 'danger' : 'primary' }, action);
+  const cancel = button('Cancel', () => dialog.close());
   const form = element('form', { method: 'dialog', onsubmit: submit },
-    element('h2', { id: 'dialog-title' }, title),
+    element('h2', { id: 'dialog-title' }, typeof title === 'string' ? exactText(title) : title,
+      vhost && element('small', {}, ' Virtual host ', element('b', {}, exactText(vhost)))),
+    ownerNote(owner),
     consequence && element('p', {}, consequence),
     fields,
     failure,
-    element('div', { class: 'actions' },
-      element('button', { type: 'button', onclick: () => dialog.close() }, 'Cancel'),
-      confirm,
-    ),
+    actions(cancel, confirm),
   );
   const dialog = element('dialog', { 'aria-labelledby': 'dialog-title' }, form);
   async function submit(event) {
     event.preventDefault();
+    // A request that was sent cannot be cancelled.
+    cancel.disabled = true;
     confirm.disabled = true;
+    failure.textContent = '';
     try {
-      await run(Object.fromEntries(new FormData(form)));
+      const result = await run(Object.fromEntries(new FormData(form)), form);
       dialog.close();
+      if (result) notify(result);
     } catch (error) {
       failure.textContent = error.message;
-      confirm.disabled = false;
+      failure.scrollIntoView({ block: 'nearest' });
+      if (!dialog.open) notifyFailure(error);
     }
+    cancel.disabled = false;
+    confirm.disabled = false;
+    document.dispatchEvent(new Event('changed'));
   }
   dialog.addEventListener('close', () => dialog.remove());
   document.body.append(dialog);
   dialog.showModal();
 }
 
-/** A labelled form control. `help` explains the value. */
-export function field(label, control, help = undefined) {
-  return element('label', {}, label, control, help && element('small', {}, help));
-}
-
-/** Time in which an action can be undone, in milliseconds. */
-const UNDO = 5000;
-
-/** Shows a short message at the bottom of the page for a few seconds. */
-export function notify(text, ...more) {
-  document.querySelector('.note')?.remove();
-  const note = element('div', { class: 'note', role: 'status' }, element('span', {}, text), more);
-  document.body.append(note);
-  setTimeout(() => note.remove(), UNDO + 1000);
-  return note;
+/** Runs an action without a question, and shows its note or its error. */
+export async function attempt(run) {
+  try {
+    const result = await run();
+    if (result) notify(result);
+  } catch (error) {
+    notifyFailure(error);
+  }
 }
 
 /** Says what will happen, and runs the action after a few seconds unless the user clicks on Undo. */
 export function notifyBefore(text, run) {
-  const timer = setTimeout(() => {
+  const timer = setTimeout(async () => {
     note.remove();
-    run();
+    await attempt(run);
+    document.dispatchEvent(new Event('changed'));
   }, UNDO);
-  const undo = () => {
+  const note = addNote(text, button('Undo', () => {
     clearTimeout(timer);
+    note.remove();
     notify('Nothing was changed.');
-  };
-  const note = notify(text, element('button', { type: 'button', onclick: undo }, 'Undo'));
+  }));
+}
+
+function notify(text) {
+  document.querySelector('.note.success')?.remove();
+  const note = addNote(text);
+  note.classList.add('success');
+  setTimeout(() => note.remove(), NOTE);
+}
+
+/** An error stays until the user has read it. */
+function notifyFailure({ message }) {
+  const note = addNote(message, button('Dismiss', () => note.remove()));
+}
+
+function addNote(text, control = undefined) {
+  const note = element('div', { class: 'note' }, element('span', {}, text), control);
+  document.getElementById('notes').append(note);
+  return note;
 }

@@ -1,7 +1,7 @@
 // Elements of the page. Text from clients only ever becomes text nodes and attributes, never HTML.
 
 const SVG = new Set(['svg', 'path', 'line', 'g', 'text', 'circle', 'rect', 'title']);
-const HANDLERS = ['onclick', 'oninput', 'onsubmit', 'onchange', 'onkeydown', 'onpointermove', 'onpointerleave'];
+const HANDLERS = ['onclick', 'oninput', 'onsubmit', 'onchange', 'ontoggle', 'onpointermove', 'onpointerleave'];
 
 /** Creates an element with attributes, handlers (`onclick`) and children. Null, undefined and false are left out. */
 export function element(name, attributes = {}, ...children) {
@@ -15,7 +15,7 @@ export function element(name, attributes = {}, ...children) {
     }
   }
   const shown = children.flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false);
-  created.append(...shown.map((child) => (child instanceof Node ? child : document.createTextNode(child))));
+  created.append(...shown);
   return created;
 }
 
@@ -29,10 +29,13 @@ export function update(old, next) {
     if (old.data !== next.data) old.data = next.data;
     return undefined;
   }
+  // A control ignores its attributes after the user has changed it.
+  const { value } = next;
   updateAttributes(old, next);
   const [before, after] = [[...old.childNodes], [...next.childNodes]];
   after.forEach((child, index) => (before[index] ? update(before[index], child) : old.append(child)));
   before.slice(after.length).forEach((child) => child.remove());
+  if (old.matches('input:not(:focus), select') && old.value !== value) old.value = value;
   return undefined;
 }
 

@@ -18,7 +18,7 @@ export function rate(value) {
 
 export function bytes(value) {
   const units = ['B', 'KiB', 'MiB', 'GiB', 'TiB'];
-  let [left, unit] = [value ?? 0, 0];
+  let [left, unit] = [Number(value ?? 0), 0];
   while (left >= 1024 && unit < units.length - 1) {
     left /= 1024;
     unit += 1;
@@ -36,4 +36,9 @@ export function duration(seconds) {
 /** `1 queue`, `2 queues`. */
 export function counted(value, noun) {
   return `${count(value)} ${noun}${value === 1 ? '' : 's'}`;
+}
+
+/** Formats milliseconds since 1970 in the browser's time zone. */
+export function time(milliseconds) {
+  return new Date(milliseconds).toLocaleString(undefined, { dateStyle: 'medium', timeStyle: 'long' });
 }

@@ -1,17 +1,108 @@
-// Parts that several views have: figures, tables, pairs, filters and pages.
+// Parts that several views have: headings, links, tables, pairs, filters and pages.
 
-import { element } from './elements.js';
+import { path } from './api.js';
+import { element, update } from './elements.js';
 import { count, counted } from './format.js';
 
 /** Time after the last key until a filter applies, in milliseconds. */
-const TYPING = 500;
+const TYPING = 300;
 
-/** A part of a view with a heading. */
-export function section(title, ...content) {
-  return element('section', {}, element('h2', {}, title), content);
+export const PAGE_SIZE = 50;
+
+/** Characters that are invisible, look like a space or reorder the text, except the space, the tab and the line feed. */
+const INVISIBLE = /((?![ \t\n])[\p{Cc}\p{Cf}\p{Z}])/u;
+
+/** Replaces the content of the window. */
+export function show(content) {
+  update(document.getElementById('page'), element('div', { id: 'page' }, content));
 }
 
-/** Figures with labels. Each item is a label, a figure and perhaps a unit. */
+export function icon(size) {
+  return element('img', { src: new URL('icon.svg', import.meta.url), alt: '', width: size, height: size });
+}
+
+export function button(label, onclick, attributes = {}) {
+  return element('button', { type: 'button', onclick, ...attributes }, label);
+}
+
+/** A button for an action that deletes something. */
+export function dangerButton(label, onclick) {
+  return button(label, onclick, { class: 'destructive' });
+}
+
+export function actions(...buttons) {
+  return element('div', { class: 'actions' }, buttons);
+}
+
+/** The heading of a view with its controls. */
+export function heading(title, ...controls) {
+  return element('div', { class: 'bar' }, element('h1', {}, title), controls);
+}
+
+/** A part of a view. `title`: a text, or a list of a text and controls. */
+export function section(title, ...content) {
+  const [text, ...controls] = [title].flat();
+  return element('section', {}, element('div', { class: 'bar' }, element('h2', {}, text), controls), content);
+}
+
+export function hint(...content) {
+  return element('p', { class: 'hint' }, content);
+}
+
+export function empty(text) {
+  return element('p', { class: 'empty' }, text);
+}
+
+/** Replaces an empty list. It names the filters, so that nobody concludes that the broker has no such objects. */
+export function noneFound(plural, { query, vhost }, advice = '') {
+  const where = vhost === undefined ? '' : ` in the virtual host ${vhost}`;
+  if (query.name || query.type) return empty(`No ${plural}${where} match the filter.`);
+  return empty(`You see no ${plural}${where}. ${advice}`);
+}
+
+/** Text from a client, with a code such as U+000D for each invisible character. */
+export function exactText(text) {
+  return element('bdi', {}, text.split(INVISIBLE).map((part, index) => {
+    if (index % 2 === 0) return part;
+    return element('span', { class: 'escape' }, `U+${part.codePointAt(0).toString(16).toUpperCase().padStart(4, '0')}`);
+  }));
+}
+
+/** The name of an object with its virtual host. */
+export function qualified(name, vhost) {
+  return [exactText(name), vhost !== undefined && element('span', { class: 'vhost' }, ' in ', exactText(vhost))];
+}
+
+export function link(segments, ...content) {
+  return element('a', { class: 'name', href: `#/${path(...segments)}` }, content);
+}
+
+/** Opens a view by the segments of its path. */
+export function open(...segments) {
+  location.hash = `#/${path(...segments)}`;
+}
+
+/** A link to a queue or an exchange. It names each virtual host but the default one. */
+export function objectLink(kind, { vhost, name }) {
+  return link([`${kind}s`, vhost, name || 'amq.default'], qualified(name || 'Default exchange', vhost === '/' ? undefined : vhost));
+}
+
+/** A sign whose shape and colour show a severity. */
+export function marker(severity) {
+  return element('span', { class: `marker ${severity}`, role: 'img', 'aria-label': severity, title: severity });
+}
+
+export function marked(severity, ...content) {
+  return element('div', { class: 'diagnosed' }, marker(severity), element('div', {}, content));
+}
+
+/** A box with a state and the next step. */
+export function diagnosis({ severity, explanation, remedy }) {
+  return element('div', { class: `diagnosis ${severity}` },
+    marker(severity), element('p', {}, explanation, element('small', {}, remedy)));
+}
+
+/** Statistics with labels. Each item is a label, a value and perhaps a unit. */
 export function tiles(items) {
   return element('dl', { class: 'tiles' }, items.filter(Boolean).map(([label, figure, unit]) => element('div', {},
     element('dt', {}, label),
@@ -19,46 +110,73 @@ export function tiles(items) {
   )));
 }
 
-/** Names and values. Empty values are left out. */
+/** Names with texts, numbers, booleans or elements. Null and undefined are left out. */
 export function pairs(values) {
-  const given = Object.entries(values).filter(([, value]) => value !== null && value !== undefined && value !== '');
+  const given = Object.entries(values).filter(([, value]) => value !== null && value !== undefined);
   return element('dl', { class: 'pairs' }, given.map(([name, value]) => element('div', {},
-    element('dt', {}, name),
-    element('dd', {}, element('bdi', {}, typeof value === 'object' ? JSON.stringify(value) : String(value))),
-  )));
+    element('dt', {}, name), element('dd', {}, valueText(value)))));
 }
 
-/** A table. `heads`: labels; those of numbers begin with `#`. `rows`: lists of cells. */
+export function valueText(value) {
+  if (value instanceof Node) return value;
+  if (typeof value === 'boolean') return value ? 'yes' : 'no';
+  return value === '' ? element('i', { class: 'hint' }, 'empty') : exactText(String(value));
+}
+
+/** A table, whose rows become cards on a phone. `heads`: labels; those of numbers begin with `#`. `rows`: lists of cells. */
 export function table(heads, rows) {
-  const kinds = heads.map((head) => (head.startsWith('#') ? 'number' : undefined));
-  const cell = (name, attributes) => (content, column) => element(name, { class: kinds[column], ...attributes }, content);
-  return element('div', { class: 'scroll' }, element('table', {},
-    element('thead', {}, element('tr', {}, heads.map((head) => head.replace('#', '')).map(cell('th', { scope: 'col' })))),
-    element('tbody', {}, rows.map((cells) => element('tr', {}, cells.map(cell('td'))))),
-  ));
+  const columns = heads.map((head) => {
+    if (head.startsWith('#')) return { label: head.slice(1), kind: 'number' };
+    return { label: head, kind: head === 'Actions' && 'controls' };
+  });
+  const headCell = ({ label, kind }) => element('th', { scope: 'col', class: kind }, label);
+  const cell = (content, index) => element('td', { class: columns[index].kind, 'data-label': columns[index].label },
+    element('div', {}, content));
+  return element('table', { class: 'list' },
+    element('thead', {}, element('tr', {}, columns.map(headCell))),
+    element('tbody', {}, rows.map((cells) => element('tr', {}, cells.map(cell)))));
 }
 
 /** A field that filters the list while the user types. The key `/` moves the focus there. */
-export function searchField(query, go) {
+export function searchField({ query, go }) {
   return element('input', {
     type: 'search',
     id: 'search',
     placeholder: 'Filter by name',
     'aria-label': 'Filter by name',
     value: query.name ?? '',
-    oninput: ({ target }) => go({ ...query, name: target.value, page: '' }, TYPING),
+    oninput: ({ target }) => go({ name: target.value, page: '' }, TYPING),
   });
 }
 
-/** Buttons for the previous and the next page of a list. */
-export function pager({ page, page_count: pages, filtered_count: total }, query, go) {
+/** The parameters with which the API returns the page and the filter of a view's `query`. */
+export function pageQuery({ name, page = 1 }) {
+  return { name, page, page_size: PAGE_SIZE };
+}
+
+/** Returns such a page of a list that the API has returned as a whole. `nameOf`: the text that the filter examines. */
+export function pageOf(all, query, nameOf = ({ name }) => name) {
+  const found = all.filter((item) => nameOf(item).toLowerCase().includes(query.name?.toLowerCase() ?? ''));
+  const pages = Math.ceil(found.length / PAGE_SIZE);
+  const page = Math.max(1, Math.min(pages, Number(query.page) || 1));
+  return { items: found.slice((page - 1) * PAGE_SIZE, page * PAGE_SIZE), page, page_count: pages, filtered_count: found.length };
+}
+
+/** Buttons for the previous and the next page of a list. A second list in a view needs its own `parameter`. */
+export function pager({ page, page_count: pages, filtered_count: total }, { go }, parameter = 'page') {
   if (pages < 2) return null;
-  const button = (label, number) => element('button', {
-    type: 'button', disabled: number < 1 || number > pages, onclick: () => go({ ...query, page: number }),
-  }, label);
-  return element('nav', { class: 'pager', 'aria-label': 'Pages' },
-    button('Previous', page - 1),
+  const step = (label, number) => button(label, () => go({ [parameter]: number }), { disabled: number < 1 || number > pages });
+  return element('div', { class: 'pager', role: 'group', 'aria-label': 'Pages' },
+    step('Previous', page - 1),
     element('span', {}, `Page ${count(page)} of ${count(pages)} (${counted(total, 'item')})`),
-    button('Next', page + 1),
+    step('Next', page + 1),
   );
+}
+
+/** Lets the browser save a text or bytes as a file. */
+export function download(name, content) {
+  const href = URL.createObjectURL(new Blob([content], { type: 'application/octet-stream' }));
+  element('a', { href, download: name }).click();
+  // Some browsers read the content only after they have asked the user.
+  setTimeout(() => URL.revokeObjectURL(href), 60000);
 }

@@ -1,205 +1,171 @@
-// The frame of the page: login, navigation, and the refresh of the view in front.
+// The frame of the UI, and the refresh of the view in front.
 
-import { ApiError, get, isLoggedIn, logIn, logInWithToken, logOut } from './api.js';
-import { connection, connections } from './connections.js';
-import { deadLetters } from './dead_letters.js';
-import { element, update } from './elements.js';
-import { exchange, exchanges } from './exchanges.js';
-import { beginLogin, completeLogin, loadIssuers } from './oauth.js';
-import { overview } from './overview.js';
-import { queue } from './queue.js';
-import { queues } from './queues.js';
-import { shovels } from './shovels.js';
+import { ApiError, SESSION_KEY, get, storageKey, withQuery } from './api.js';
+import { element } from './elements.js';
+import { options } from './fields.js';
+import { isExact } from './json.js';
+import { button, empty, icon, show } from './layout.js';
+import { leave, logIn, logOut } from './login.js';
+import { groupLinks, mainLinks, mayOpen, viewOf } from './navigation.js';
 
 /** Time between two refreshes in milliseconds. The broker samples its rates as often. */
 const REFRESH = 5000;
 
-/** Views by the first segment of the path behind the `#`: the list, and the view of one object. */
-const VIEWS = {
-  '': [overview],
-  queues: [queues, queue],
-  exchanges: [exchanges, exchange],
-  connections: [connections, connection],
-  'dead-letters': [deadLetters],
-  shovels: [shovels],
-};
+/** Key of the selected virtual host, in the storage of this tab. */
+const VHOST_KEY = storageKey('vhost');
 
-const LINKS = [
-  ['', 'Overview'],
-  ['queues', 'Queues'],
-  ['dead-letters', 'Dead letters'],
-  ['exchanges', 'Exchanges'],
-  ['connections', 'Connections'],
-  ['shovels', 'Shovels'],
-];
-
-let user;
+/** The user, the virtual hosts and the name of the cluster, at the last refresh. */
+let context;
 let timer;
 let running;
-/** The address of the data on the page. */
+/** The address and the time of the data on the page. */
 let shown;
-/** The token issuers that offer a login. */
-let issuers = [];
 
-/** Reads `#/queues/%2F/orders?page=2`. */
+/**
+ * Returns the argument of views. `#/queues/%2F/orders?page=2` has the `name` queues, the `names` / and orders, and a
+ * `query`. `vhost` is the selected virtual host, or undefined for all.
+ */
 function place() {
   const [path, query] = location.hash.replace(/^#\/?/, '').split('?');
-  const [name, ...names] = path.split('/').map(decodeURIComponent);
-  return { name, names, query: Object.fromEntries(new URLSearchParams(query)), user, refresh, go };
+  const [name, ...names] = path.split('/').map(decode);
+  const vhost = context.vhosts.find((known) => known.name === sessionStorage.getItem(VHOST_KEY))?.name;
+  return { ...context, path, name, names, query: Object.fromEntries(new URLSearchParams(query)), vhost, refresh, go };
 }
 
-/** Changes the query of the current view, and loads it after `delay` milliseconds. */
-function go(query, delay = 0) {
-  const given = Object.entries(query).filter(([, value]) => value !== undefined && value !== '');
-  const path = location.hash.split('?')[0] || '#/';
-  const text = new URLSearchParams(given).toString();
-  history.replaceState(null, '', text ? `${path}?${text}` : path);
+function decode(segment) {
+  try {
+    return decodeURIComponent(segment);
+  } catch {
+    return segment;
+  }
+}
+
+/** Changes parameters in the query of the current view, and loads it after `delay` milliseconds. */
+function go(changes, delay = 0) {
+  const { path, query } = place();
+  history.replaceState(null, '', withQuery(`#/${path}`, { ...query, ...changes }));
+  running?.abort();
   clearTimeout(timer);
   timer = setTimeout(refresh, delay);
-}
-
-/** Logs in with the token in the address, and removes it there. */
-function takeToken() {
-  const token = location.hash.match(/^#token=(.+)/)?.[1];
-  if (!token) return;
-  history.replaceState(null, '', '#/');
-  if (!isLoggedIn()) logInWithToken(token);
-}
-
-/** Uses the token of a login with an issuer, if there is one. */
-function takeNewToken(token) {
-  if (token) logInWithToken(token);
-}
-
-/** Completes a login with an issuer, and shows the first view. */
-async function start() {
-  takeToken();
-  const problem = await completeLogin().then(takeNewToken, (error) => error.message);
-  if (!isLoggedIn()) issuers = await loadIssuers();
-  await refresh();
-  if (problem) showLoginFailure(problem);
 }
 
 /** Loads and shows the view in front, and again after a while. */
 async function refresh() {
   clearTimeout(timer);
   running?.abort();
-  if (!isLoggedIn()) return show(loginForm());
-  if (document.hidden) return undefined;
+  if (document.hidden) return;
   running = new AbortController();
   const { signal } = running;
   const begin = performance.now();
+  // A request to a frozen broker neither succeeds nor fails.
+  timer = setTimeout(showProblem, REFRESH, 'The broker has not answered yet.');
   try {
-    user ??= readUser(await get('whoami', {}, signal));
-    const at = place();
-    const [list, one] = VIEWS[at.name] ?? [overview];
-    const view = at.names.length && one ? one : list;
-    const data = await view.load(at, signal);
-    if (signal.aborted) return undefined;
-    document.title = `${at.names.at(-1) ?? view.title} – Warren`;
-    show(frame(at, view.render(data, at)));
-    // On a phone, the link of this view may be outside the window.
-    if (shown !== location.hash) document.querySelector('[aria-current]')?.scrollIntoView({ block: 'nearest' });
-    shown = location.hash;
+    context = await loadContext(signal);
+    await showView(place(), signal);
   } catch (error) {
-    if (signal.aborted) return undefined;
-    if (!(error instanceof ApiError)) throw error;
-    if (error.isLoginNeeded) return leave();
-    if (error.error === 'page_out_of_range') return go({ ...place().query, page: '' });
-    showProblem(error.status === 404 ? 'This object does not exist. It may have been deleted.' : error.message);
+    if (!signal.aborted) handleError(error);
   }
+  if (signal.aborted) return;
+  clearTimeout(timer);
   // A busy broker gets fewer requests.
-  timer = setTimeout(refresh, Math.max(REFRESH, 10 * (performance.now() - begin)));
-  return undefined;
+  const pause = Math.min(6 * REFRESH, 10 * (performance.now() - begin));
+  timer = setTimeout(refresh, Math.max(REFRESH, pause));
 }
 
-function readUser({ name, tags }) {
+async function loadContext(signal) {
+  const [{ name, tags }, vhosts, cluster] = await Promise.all([
+    get('whoami', {}, signal),
+    get('vhosts', { disable_stats: true, columns: 'name,publishers_blocked,warnings' }, signal),
+    get('cluster-name', {}, signal),
+  ]);
   const has = (tag) => tags.includes(tag) || tags.includes('administrator');
-  return { name, isMonitor: has('monitoring'), isPolicymaker: has('policymaker') };
+  return { user: { name, has }, vhosts, cluster: cluster.name };
 }
 
-function show(content) {
-  update(document.getElementById('page'), element('div', { id: 'page' }, content));
-}
-
-/** Shows an error above the last data of this view, which stays readable, or instead of another view. */
-function showProblem(text) {
-  const problem = document.getElementById('problem');
-  if (problem && shown === location.hash) {
-    problem.textContent = text;
-    problem.hidden = false;
-  } else {
-    const content = element('p', { class: 'empty' }, text);
-    show(user ? frame(place(), content) : element('main', {}, content));
+async function showView(at, signal) {
+  const view = viewOf(at);
+  const title = at.names.length ? at.names.toReversed().join(' in ') : view.title;
+  document.title = `${title} – ${at.cluster} – Warren`;
+  if (!mayOpen(view, at)) {
+    showInstead(`This view needs the user tag ${view.needs}.`);
+    return;
   }
+  const data = await view.load(at, signal);
+  if (signal.aborted) return;
+  show(frame(at, view.render(data, at)));
+  // On a phone, the link of this view may be outside the window.
+  if (shown?.path !== at.path) document.querySelector('[aria-current]')?.scrollIntoView({ block: 'nearest' });
+  shown = { path: at.path, time: new Date() };
 }
 
-function frame({ name }, content) {
-  const links = LINKS.map(([target, label]) => element('a', {
-    href: `#/${target}`, 'aria-current': target === name ? 'page' : undefined,
-  }, label));
+function handleError(error) {
+  if (!(error instanceof ApiError)) reportError(error);
+  if (error.isLoginNeeded) leave('Your session has ended. Log in again.');
+  else if (error.error === 'page_out_of_range') go({ page: '', inbound: '' });
+  else if (error.status === 404) showInstead(error.message);
+  else showProblem(error.message);
+}
+
+/** Shows an error above the last data of this view, which stays readable. */
+function showProblem(text) {
+  if (!shown || shown.path !== place().path) {
+    showInstead(text);
+    return;
+  }
+  document.getElementById('problem').textContent = `${text} The data below is from ${shown.time.toLocaleTimeString()}.`;
+}
+
+function showInstead(text) {
+  const content = [element('h1', {}, 'Not available'), empty(text)];
+  show(context ? frame(place(), content) : element('main', {}, content, button('Log out', logOut)));
+  shown = undefined;
+}
+
+function frame(at, content) {
   return [
     element('header', {},
-      element('a', { class: 'brand', href: '#/' }, icon(24), 'Warren'),
-      element('nav', { 'aria-label': 'Main' }, links),
-      element('button', { type: 'button', class: 'quiet', onclick: leave }, `Log out ${user.name}`),
+      element('a', { class: 'brand', href: '#/' }, icon(24), 'Warren', element('bdi', {}, at.cluster)),
+      vhostSelector(at),
+      button(`Log out ${at.user.name}`, logOut, { class: 'quiet' }),
+      mainLinks(at),
     ),
-    element('p', { id: 'problem', role: 'status', hidden: true }),
-    element('main', {}, content),
+    element('p', { id: 'problem', role: 'status' }),
+    // With its own id, a view does not inherit typed text from the previous one.
+    element('main', {}, groupLinks(at), element('div', { id: `view/${at.path}`, class: 'view' }, content)),
   ];
 }
 
-function icon(size) {
-  return element('img', { src: new URL('icon.svg', import.meta.url), alt: '', width: size, height: size });
+function vhostSelector({ name, vhost, vhosts }) {
+  const select = ({ target }) => {
+    sessionStorage.setItem(VHOST_KEY, target.value);
+    // The object in front may belong to another virtual host, so its list replaces it.
+    if (place().names.length) location.hash = `#/${name}`;
+    else go({ page: '' });
+  };
+  return element('select', { 'aria-label': 'Show virtual host', onchange: select },
+    options([['', 'All virtual hosts'], ...vhosts.map((known) => known.name)], vhost ?? ''));
 }
 
-/** Forgets the login and all data of the user. */
-function leave() {
-  logOut();
-  location.reload();
-}
-
-function loginForm() {
-  const field = (label, attributes) => element('label', {}, label, element('input', { required: true, ...attributes }));
-  return element('main', {}, element('form', { class: 'login', method: 'post', onsubmit: submitLogin },
-    icon(56),
-    element('h1', {}, 'Warren'),
-    field('User', { name: 'user', autocomplete: 'username', autocapitalize: 'none', autofocus: true }),
-    field('Password', { name: 'password', type: 'password', autocomplete: 'current-password' }),
-    element('p', { class: 'failure', role: 'alert' }),
-    element('button', { class: 'primary' }, 'Log in'),
-    issuers.map((issuer) => element('button', {
-      type: 'button', onclick: () => beginLogin(issuer).catch((error) => showLoginFailure(error.message)),
-    }, `Log in with ${new URL(issuer.issuer).host}`)),
-  ));
-}
-
-function showLoginFailure(text) {
-  const failure = document.querySelector('.failure');
-  if (failure) failure.textContent = text;
-}
-
-async function submitLogin(event) {
-  event.preventDefault();
-  const { user: name, password } = event.target.elements;
-  try {
-    user = readUser(await logIn(name.value, password.value));
-    await refresh();
-  } catch (error) {
-    showLoginFailure(error.isLoginNeeded ? 'The user name or the password is wrong.' : error.message);
-    password.select();
-  }
-}
-
-addEventListener('hashchange', () => {
-  scrollTo(0, 0);
-  refresh();
-});
-document.addEventListener('visibilitychange', refresh);
-addEventListener('keydown', (event) => {
+function focusSearch(event) {
   const search = document.getElementById('search');
-  if (event.key !== '/' || !search || event.target.matches('input, textarea')) return;
+  if (event.key !== '/' || !search || event.target.matches('input, textarea, select')) return;
   event.preventDefault();
   search.focus();
-});
-start();
+}
+
+async function start() {
+  // Another tab has logged in or out.
+  addEventListener('storage', ({ key }) => key === SESSION_KEY && location.reload());
+  await logIn();
+  addEventListener('hashchange', () => {
+    scrollTo(0, 0);
+    refresh();
+  });
+  document.addEventListener('visibilitychange', refresh);
+  document.addEventListener('changed', refresh);
+  addEventListener('keydown', focusSearch);
+  refresh();
+}
+
+if (isExact) start();
+else show(element('main', {}, empty('This browser would round large numbers. Update it to use the management UI.')));

@@ -1,7 +1,9 @@
 // Login with an issuer of tokens: the authorization code flow of OAuth 2 with PKCE (RFC 6749 and RFC 7636).
 
+import { storageKey } from './api.js';
+
 /** Key of the login that has begun, in the storage of this tab. */
-const KEY = 'oauth';
+const KEY = storageKey('oauth');
 
 /** The issuers with a client for this page. */
 export async function loadIssuers() {
@@ -9,13 +11,18 @@ export async function loadIssuers() {
   return response?.ok ? response.json() : [];
 }
 
-/** Sends the browser to the login page of an issuer, which sends it back. */
-export async function beginLogin({ issuer, client_id: client, scope }) {
+/** Sends the browser to the login page of an issuer, which sends it back. `issuers`: all that offer a login. */
+export async function beginLogin({ issuer, client_id: client, scope }, issuers) {
   if (!crypto.subtle) throw new Error('A login with an issuer needs https.');
   const url = `${issuer.replace(/\/$/, '')}/.well-known/openid-configuration`;
   const endpoints = await fetchJson(url, {});
-  const [verifier, state] = [random(), random()];
-  const begun = { endpoint: endpoints.token_endpoint, client, verifier, state, view: location.hash };
+  // OpenID Connect Discovery 1.0, section 4.3.
+  if (endpoints.issuer !== issuer) throw new Error(`${url} describes the issuer ${endpoints.issuer}, and not ${issuer}.`);
+  const needsName = endpoints.authorization_response_iss_parameter_supported === true
+    || issuers.some((other) => other.issuer !== issuer);
+  const verifier = random();
+  const state = random();
+  const begun = { issuer, needsName, endpoint: endpoints.token_endpoint, client, verifier, state, view: location.hash };
   sessionStorage.setItem(KEY, JSON.stringify(begun));
   const target = new URL(endpoints.authorization_endpoint);
   const query = {
@@ -39,6 +46,7 @@ export async function completeLogin() {
   sessionStorage.removeItem(KEY);
   history.replaceState(null, '', here() + begun.view);
   if (answer.get('state') !== begun.state) throw new Error('This login did not begin on this page. Try again.');
+  checkIssuer(answer.get('iss'), begun);
   if (!answer.has('code')) throw new Error(answer.get('error_description') ?? `The issuer answers: ${answer.get('error')}`);
   const form = {
     grant_type: 'authorization_code',
@@ -49,6 +57,14 @@ export async function completeLogin() {
   };
   const token = await fetchJson(begun.endpoint, { method: 'POST', body: new URLSearchParams(form) });
   return token.access_token;
+}
+
+/** One issuer can send the browser on to another, and would then get the code of that one (RFC 9207). */
+function checkIssuer(named, { issuer, needsName }) {
+  if (named === null && needsName) {
+    throw new Error(`The answer does not name its issuer. Enable the parameter iss at ${issuer}, or set client_id for one issuer only.`);
+  }
+  if (named !== null && named !== issuer) throw new Error(`The login began at ${issuer}, but ${named} has answered.`);
 }
 
 async function fetchJson(url, options) {

@@ -1,9 +1,11 @@
 // Resource alarms, with the queues and clients that use the resource.
 
-import { get, path } from './api.js';
-import { element } from './elements.js';
-import { bytes } from './format.js';
-import { loadQueues, marker, queueLink } from './queues.js';
+import { get } from '../api.js';
+import { element } from '../elements.js';
+import { bytes } from '../format.js';
+import { marker, objectLink } from '../layout.js';
+import { connectionLink } from './clients.js';
+import { loadQueues } from './queues.js';
 
 /** Queues and clients in the explanation of an alarm. */
 const SHOWN = 3;
@@ -26,7 +28,7 @@ export function loadAlarms(node, signal) {
     const [queues, clients] = await Promise.all([
       loadQueues({ sort: alarm.field, page_size: SHOWN, columns: `name,vhost,${alarm.field}` }, signal),
       get('connections', {
-        sort: 'recv_oct', sort_reverse: true, page: 1, page_size: SHOWN, columns: 'name,user_provided_name,recv_oct',
+        sort: 'recv_oct', sort_reverse: true, page: 1, page_size: SHOWN, columns: 'name,user_provided_name,peer_host,peer_port,recv_oct',
       }, signal),
     ]);
     return { ...alarm, queues: queues.items, clients: clients.items };
@@ -38,12 +40,8 @@ export function alarmList(alarms) {
     element('h2', {}, marker('critical'), title),
     element('p', {}, `${level} Consumers continue. Add consumers or purge a queue to end the alarm.`),
     element('div', { class: 'causes' },
-      causes('Largest queues', queues.map((queue) => [queueLink(queue), queue[field]])),
-      causes('Clients that sent most', clients.map((client) => [
-        element('a', { class: 'name', href: `#/connections/${path(client.name)}` },
-          element('bdi', {}, client.user_provided_name || client.name)),
-        client.recv_oct,
-      ])),
+      causes('Largest queues', queues.map((queue) => [objectLink('queue', queue), queue[field]])),
+      causes('Clients that sent most', clients.map((client) => [connectionLink(client), client.recv_oct])),
     ),
   ));
 }

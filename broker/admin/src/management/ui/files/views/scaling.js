@@ -1,12 +1,14 @@
 // The consumers that the operator of Kubernetes scales.
 
-import { get, path } from './api.js';
-import { element } from './elements.js';
-import { count } from './format.js';
-import { section, table } from './layout.js';
+import { get } from '../api.js';
+import { element } from '../elements.js';
+import { count } from '../format.js';
+import { objectLink, section, table } from '../layout.js';
 
-export function loadScaling(signal) {
-  return get('warren/scaling', {}, signal);
+/** Loads the consumers of one virtual host, or of all. */
+export async function loadScaling(vhost, signal) {
+  const consumers = await get('warren/scaling', {}, signal);
+  return consumers.filter((consumer) => !vhost || consumer.vhost === vhost);
 }
 
 /** The numbers of pods, and the figures behind them. Nothing without such consumers. */
@@ -14,7 +16,7 @@ export function scaling(consumers) {
   if (!consumers.length) return null;
   return section('Scaled consumers', table(['Consumer', 'Queue', '#Pods', '#Messages per pod', 'Reason'], consumers.map((consumer) => [
     element('bdi', {}, consumer.target ?? consumer.name),
-    element('a', { href: `#/queues/${path(consumer.vhost, consumer.queue)}` }, element('bdi', {}, consumer.queue)),
+    objectLink('queue', { vhost: consumer.vhost, name: consumer.queue }),
     pods(consumer),
     consumer.messages_per_second_and_pod && `${consumer.messages_per_second_and_pod}/s`,
     consumer.explanation ?? consumer.reason,

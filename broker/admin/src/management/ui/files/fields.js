@@ -1,0 +1,94 @@
+// Labelled form controls. The option `help` explains the value, and other options are attributes.
+
+import { get, path } from './api.js';
+import { element } from './elements.js';
+
+/** Names and patterns are not prose. */
+export const VERBATIM = { autocapitalize: 'none', autocomplete: 'off', spellcheck: 'false' };
+
+/** Names that a field suggests. */
+const SUGGESTIONS = 20;
+
+function field(label, control, help) {
+  return element('label', {}, label, control, help && element('small', {}, help));
+}
+
+export function textField(label, name, { help, ...attributes } = {}) {
+  return field(label, element('input', { name, ...VERBATIM, ...attributes }), help);
+}
+
+export function nameField() {
+  return textField('Name', 'name', { required: true, autofocus: true });
+}
+
+export function numberField(label, name, attributes = {}) {
+  return textField(label, name, { type: 'number', min: 0, ...attributes });
+}
+
+export function textArea(label, name, { help, ...attributes } = {}) {
+  return field(label, element('textarea', { name, rows: 5, ...VERBATIM, ...attributes }), help);
+}
+
+/** The form has a value with this name only if the box is checked. */
+export function checkbox(label, name, { help, ...attributes } = {}) {
+  return element('label', { class: 'check' },
+    element('input', { name, type: 'checkbox', ...attributes }), label, help && element('small', {}, help));
+}
+
+export function selectField(label, name, choices, { help, value, ...attributes } = {}) {
+  return field(label, element('select', { name, ...attributes }, options(choices, value)), help);
+}
+
+/** Each choice is a value, or a pair of a value and its label. */
+export function options(choices, selected) {
+  return choices.map((choice) => {
+    const [value, label] = Array.isArray(choice) ? choice : [choice, choice];
+    return element('option', { value, selected: value === selected }, label);
+  });
+}
+
+/** The virtual host of a new object. With several and no selected one, the user has to choose. */
+export function vhostField({ vhost, vhosts }) {
+  const names = vhosts.map(({ name }) => name);
+  const choices = names.length === 1 ? names : [['', 'Choose…'], ...names];
+  return selectField('Virtual host', 'vhost', choices, { value: vhost, required: true });
+}
+
+/** The name of an existing object, with suggestions. `kind`: `queue`, `exchange`, or `user` without a `vhost`. */
+export function objectField(label, name, { kind, vhost }) {
+  const list = element('datalist', { id: `${name}-suggestions` });
+  const suggest = async (typed) => {
+    const target = kind === 'queue' ? 'warren/queues' : path(`${kind}s`, vhost);
+    const query = { vhost, name: typed, sort: 'name', page: 1, page_size: SUGGESTIONS, columns: 'name' };
+    // The field also works without suggestions.
+    const { items } = await get(target, query).catch(() => ({ items: [] }));
+    list.replaceChildren(...options(items.map((item) => item.name).filter(Boolean)));
+  };
+  let timer;
+  const oninput = ({ target }) => {
+    clearTimeout(timer);
+    timer = setTimeout(suggest, 300, target.value);
+  };
+  suggest('');
+  return [textField(label, name, { list: list.id, required: true, autofocus: true, oninput }), list];
+}
+
+/** Fields side by side. */
+export function row(...fields) {
+  return element('div', { class: 'row' }, fields);
+}
+
+/** Fields that few users need. */
+export function folded(summary, ...fields) {
+  return element('details', {}, element('summary', {}, summary), element('div', { class: 'row' }, fields));
+}
+
+/** Returns the values that are not empty. */
+export function filled(values) {
+  return Object.fromEntries(Object.entries(values).filter(([, value]) => value !== ''));
+}
+
+/** Splits a text with commas between its items. */
+export function splitList(text) {
+  return text.split(',').map((item) => item.trim()).filter(Boolean);
+}

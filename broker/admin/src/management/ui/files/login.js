@@ -1,0 +1,88 @@
+// The login with a password, with a token issuer or with a link, and the logout.
+
+import { forgetSession, isLoggedIn, openSession, send, storageKey } from './api.js';
+import { element } from './elements.js';
+import { textField } from './fields.js';
+import { button, icon, show } from './layout.js';
+import { beginLogin, completeLogin, loadIssuers } from './oauth.js';
+
+/** Key of a sentence for the login form, which has to survive a reload. */
+const NOTICE_KEY = storageKey('notice');
+
+/** The hosts in the links of `kubectl warren ui`. */
+const LOOPBACK = ['127.0.0.1', '[::1]', 'localhost'];
+
+/** Resolves when the browser has a session. Shows the login until then. */
+export async function logIn() {
+  let notice = sessionStorage.getItem(NOTICE_KEY);
+  sessionStorage.removeItem(NOTICE_KEY);
+  try {
+    const token = await tokenOfLink() ?? await completeLogin();
+    if (token) await openSession(`Bearer ${token}`);
+  } catch (error) {
+    notice = error.isLoginNeeded ? 'The broker has refused the token. Its log has the reason.' : error.message;
+  }
+  if (isLoggedIn()) return;
+  const issuers = await loadIssuers();
+  await new Promise((done) => {
+    show(loginForm(issuers, notice, done));
+  });
+}
+
+export async function logOut() {
+  // If the broker does not answer, the session ends after its idle time.
+  await send('DELETE', 'warren/session', undefined, { signal: AbortSignal.timeout(3000) }).catch(() => {});
+  leave('');
+}
+
+/** Forgets the session and all data of the user, and shows the login with a notice. */
+export function leave(notice) {
+  forgetSession();
+  sessionStorage.setItem(NOTICE_KEY, notice);
+  location.reload();
+}
+
+/** Returns the token of a link with `#token=`, if the visitor agrees. Anybody can send a link with their own token. */
+async function tokenOfLink() {
+  const token = location.hash.match(/^#token=(.+)/)?.[1];
+  if (!token) return null;
+  history.replaceState(null, '', '#/');
+  if (!LOOPBACK.includes(location.hostname)) throw new Error('A link with a token works only on localhost.');
+  const { name } = await send('GET', 'whoami', undefined, { headers: { authorization: `Bearer ${token}` } });
+  return new Promise((resolve) => {
+    show(element('main', { id: 'link' }, element('div', { class: 'login' },
+      icon(56),
+      element('h1', {}, 'Log in with this link?'),
+      element('p', {}, 'You will act as ', element('b', {}, element('bdi', {}, name)),
+        '. Continue only if you have just run ', element('code', {}, 'kubectl warren ui'), ' yourself.'),
+      button('Continue', () => resolve(token), { class: 'primary' }),
+      button('Cancel', () => resolve(null)),
+    )));
+  });
+}
+
+function loginForm(issuers, notice, done) {
+  const failure = element('p', { class: 'failure', role: 'alert' }, notice);
+  const fail = (error) => {
+    failure.textContent = error.isLoginNeeded ? 'The user name or the password is wrong.' : error.message;
+  };
+  const submit = (event) => {
+    event.preventDefault();
+    const { user, password } = event.target.elements;
+    const bytes = new TextEncoder().encode(`${user.value}:${password.value}`);
+    openSession(`Basic ${btoa(String.fromCharCode(...bytes))}`).then(done, (error) => {
+      fail(error);
+      password.select();
+    });
+  };
+  return element('main', { id: 'login' }, element('form', { class: 'login', method: 'post', onsubmit: submit },
+    icon(56),
+    element('h1', {}, 'Warren'),
+    textField('User', 'user', { required: true, autocomplete: 'username', autofocus: true }),
+    textField('Password', 'password', { required: true, type: 'password', autocomplete: 'current-password' }),
+    failure,
+    element('button', { class: 'primary' }, 'Log in'),
+    issuers.map((issuer) => button(`Log in with ${new URL(issuer.issuer).host}`,
+      () => beginLogin(issuer, issuers).catch(fail))),
+  ));
+}

@@ -1,0 +1,119 @@
+// The state of the backup, and the restore of queues from it.
+
+import { find, get, send } from '../api.js';
+import { argumentList } from '../arguments.js';
+import { ask } from '../dialog.js';
+import { checkbox, textField, vhostField } from '../fields.js';
+import { bytes, count, counted, duration } from '../format.js';
+import { stringify } from '../json.js';
+import { actions, button, diagnosis, empty, exactText, heading, pageOf, pager, pairs, section, table } from '../layout.js';
+import { problemList } from './problems.js';
+
+const RESTORE = 'warren/backup/queue-restore';
+
+export const backup = {
+  title: 'Backup',
+  needs: 'monitoring',
+  async load({ user }, signal) {
+    const [state, all] = await Promise.all([get('warren/backup', {}, signal), get('warren/problems', {}, signal)]);
+    const mayChange = state.backup !== null && user.has('administrator');
+    const problems = all.filter(({ kind }) => /^(backup|restore)/.test(kind)).map(({ message }) => message);
+    if (state.demoted) problems.push('This broker is demoted and refuses clients. `warren-broker backup demote --end` ends that.');
+    return { ...state, problems, mayChange, report: mayChange && await find(RESTORE, signal) };
+  },
+  render: ({ backup: state, restored, problems, mayChange, report }, place) => [
+    heading('Backup', mayChange && actions(
+      button('Upload a full copy', fullCopy), button('Restore messages', () => restore(state, place)))),
+    problemList(problems),
+    state
+      ? [diagnosis(diagnose(state, problems)), facts(state)]
+      : empty('This broker writes no backup. Set backup.destination in its configuration, or spec.backup of its MessageQueue.'),
+    report && restoreSection(report, place),
+    restored && section('This broker was restored', argumentList(restored)),
+  ],
+};
+
+function diagnose(state, problems) {
+  if (state.state === 'failing' || state.state === 'refused') {
+    return { severity: 'critical', explanation: 'The backup fails.', remedy: state.last_failure_reason };
+  }
+  if (state.state === 'damaged' || state.damage || state.damaged_records) {
+    return { severity: 'critical', explanation: 'The backup has damaged parts.', remedy: state.damage };
+  }
+  if (problems.length) return { severity: 'warning', explanation: 'The backup needs attention.' };
+  if (state.state === 'starting') return { severity: 'notice', explanation: 'The broker has completed no upload since its start.' };
+  if (!state.last_checked) return { severity: 'notice', explanation: 'The broker has not checked its backup since its start.' };
+  return { severity: 'fine', explanation: state.complete ? 'The backup has all committed records.' : 'The broker uploads its log.' };
+}
+
+/** Times keep the format that a restore accepts. */
+function facts(state) {
+  return pairs({
+    Destination: state.destination,
+    Size: bytes(state.bytes),
+    'Earliest moment': state.earliest,
+    'Latest moment': state.latest,
+    Gaps: state.gaps?.length ? stringify(state.gaps) : null,
+    'Behind by': duration(state.lag_seconds),
+    'Last upload': state.last_success,
+    'Last check': state.last_checked,
+    'Last verification': state.last_verified,
+    'Last full copy': state.last_full_copy,
+    'Full copy requested': state.full_copy_requested,
+    'Last failure': state.last_failure && `${state.last_failure}: ${state.last_failure_reason}`,
+  });
+}
+
+function restoreSection(report, place) {
+  const page = pageOf(report.queues, place.query);
+  return section('Last restore of messages',
+    diagnosis(diagnoseRestore(report)),
+    problemList(report.lost, 'damaged object'),
+    problemList(report.omitted_bindings.map(stringify), 'omitted binding', 'warning'),
+    page.items.length > 0 && table(['Queue', '#Restored', '#Damaged'],
+      page.items.map(({ name, restored, damaged }) => [exactText(name), count(restored), count(damaged)])),
+    pager(page, place));
+}
+
+function diagnoseRestore({ state, reason, time, handled, total, queues, lost }) {
+  if (state === 'running') return { severity: 'notice', explanation: `The restore runs, and has handled ${counted(handled, 'message')}.` };
+  if (state === 'failed') {
+    const remedy = handled > 0 && `To continue without duplicates, use \`warren-broker backup\` with --skip ${handled} --total ${total}.`;
+    return { severity: 'critical', explanation: `The restore has failed: ${reason}`, remedy };
+  }
+  if (lost.length || queues.some(({ damaged }) => damaged > 0)) {
+    return { severity: 'critical', explanation: 'The restore lacks damaged messages.', remedy: 'All others are restored, so do not repeat it.' };
+  }
+  if (!queues.length) {
+    return { severity: 'warning', explanation: 'No message was restored.', remedy: 'The backup of a single broker has no transient ones.' };
+  }
+  return { severity: 'fine', explanation: `The messages of ${time} are restored.` };
+}
+
+function fullCopy() {
+  ask({
+    title: 'Upload the whole log again?',
+    consequence: 'The broker continues to serve its clients. The copy is complete when “Last full copy” reaches the time of your request.',
+    action: 'Upload',
+    run: () => send('POST', 'warren/backup/full-copy', {}).then(() => 'The full copy is requested.'),
+  });
+}
+
+function restore({ earliest, latest }, place) {
+  ask({
+    title: 'Restore messages',
+    consequence: 'The broker publishes the messages again that queues had at a moment, also those that were consumed later.',
+    fields: [
+      vhostField(place),
+      textField('Queue', 'queue', { help: 'An empty field restores all queues of the virtual host.' }),
+      textField('Moment', 'time', { required: true, help: earliest && `Before the loss, from ${earliest} to ${latest}.` }),
+      checkbox('Append', 'append', { help: 'Also restore queues that are not empty. Their messages can then be duplicated.' }),
+      checkbox('Renew the TTL', 'renew', { help: 'Give messages their whole time to live again.' }),
+    ],
+    action: 'Restore',
+    isDangerous: true,
+    async run({ vhost, queue, time, append, renew }) {
+      await send('POST', RESTORE, { vhost, queue: queue || null, time, append: Boolean(append), renew_ttl: Boolean(renew) });
+    },
+  });
+}

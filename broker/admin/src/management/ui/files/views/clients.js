@@ -1,0 +1,54 @@
+// Parts of the views of connections, channels and consumers.
+
+import { element } from '../elements.js';
+import { count, counted } from '../format.js';
+import { exactText, link, objectLink, pageOf, pager, section, table } from '../layout.js';
+
+const STATES = {
+  running: 'Running',
+  flow: 'Slowed down: its queues are behind',
+  blocked: 'Blocked by an alarm or a limit',
+  blocking: 'Will be blocked at its next publish',
+  starting: 'Logging in',
+};
+
+const CONSUMER_STATES = {
+  up: 'Waits for messages',
+  blocked: 'At its limit',
+  single_active: 'The active consumer',
+  waiting: 'Stands by',
+};
+
+/** The state of a connection or a channel. */
+export function stateText({ state }) {
+  return STATES[state] ?? state;
+}
+
+/** The name that a client gave its connection, and its address. A client can send values of any type. */
+export function clientName({ user_provided_name: own, client_properties: client, peer_host: host, peer_port: port }) {
+  const name = [own, client?.product].find((text) => text && typeof text === 'string');
+  const address = `${host}:${port}`;
+  return name ? [exactText(name), element('span', { class: 'vhost' }, ` ${address}`)] : address;
+}
+
+export function connectionLink(connection) {
+  return link(['connections', connection.name], clientName(connection));
+}
+
+/** The consumers of a queue or a channel. `other`: `Client` or `Queue`, the end that differs between them. */
+export function consumerSection({ consumer_details: all = [] }, other, place) {
+  if (!all.length) return null;
+  const page = pageOf(all, place.query, (consumer) => consumer.consumer_tag);
+  const hasLag = all.some((consumer) => 'stream_lag' in consumer);
+  const heads = [other, 'Consumer tag', 'Status', 'Ack mode', '#Holds', ...(hasLag ? ['#Behind'] : [])];
+  return section(counted(all.length, 'consumer'), table(heads, page.items.map((consumer) => [
+    other === 'Queue'
+      ? objectLink('queue', consumer.queue)
+      : connectionLink({ ...consumer.channel_details, name: consumer.channel_details.connection_name }),
+    element('code', {}, exactText(consumer.consumer_tag)),
+    CONSUMER_STATES[consumer.activity_status] ?? consumer.activity_status,
+    consumer.ack_required ? 'manual' : 'automatic',
+    `${count(consumer.messages_unacknowledged)}${consumer.prefetch_count ? ` of ${count(consumer.prefetch_count)}` : ''}`,
+    ...(hasLag ? ['stream_lag' in consumer && count(consumer.stream_lag)] : []),
+  ])), pager(page, place));
+}

@@ -1,0 +1,59 @@
+// The export and import of definitions. Files pass through the UI unchanged.
+
+import { path, request, send } from '../api.js';
+import { ask } from '../dialog.js';
+import { selectField, textField } from '../fields.js';
+import { actions, button, download, heading, hint, section } from '../layout.js';
+
+export const definitions = {
+  title: 'Definitions',
+  needs: 'administrator',
+  load: () => null,
+  render: (_, place) => [
+    heading('Definitions'),
+    section('Export',
+      hint('A JSON file in the format of RabbitMQ, with queues, exchanges, bindings, policies and shovels. ',
+        'That of the whole broker also has virtual hosts, users and permissions. It contains no messages.'),
+      actions(button('Export definitions', () => exportFile(place)))),
+    section('Import',
+      hint('Adds the objects of such a file from Warren or RabbitMQ. Objects that the file does not name stay.'),
+      actions(button('Import definitions', () => importFile(place)))),
+  ],
+};
+
+function scopeField({ vhost, vhosts }, help = undefined) {
+  return selectField('Virtual host', 'vhost', [['', 'The whole broker'], ...vhosts.map(({ name }) => name)], { value: vhost, help });
+}
+
+function exportFile(place) {
+  ask({
+    title: 'Export definitions',
+    consequence: 'Keep the file secret. It can contain password hashes, and the passwords of shovels.',
+    fields: scopeField(place),
+    action: 'Download',
+    async run({ vhost }) {
+      const text = await request(path('definitions', vhost || undefined));
+      download(`definitions-${vhost || place.cluster}-${new Date().toISOString().slice(0, 10)}.json`, text);
+    },
+  });
+}
+
+function importFile(place) {
+  ask({
+    title: 'Import definitions',
+    consequence: 'The file replaces users, permissions and policies with the same names. The limits of a policy can delete messages.',
+    fields: [
+      textField('File', 'file', { type: 'file', accept: '.json,application/json', required: true }),
+      scopeField(place, 'Choose one only for the export of a single virtual host.'),
+    ],
+    action: 'Import',
+    isDangerous: true,
+    async run({ vhost, file }) {
+      const answer = await send('POST', path('definitions', vhost || undefined), file).catch((error) => {
+        throw new Error(`${error.message}\nValid entries of the file may have been imported.`);
+      });
+      if (answer?.skipped) throw new Error(`The definitions are imported, except:\n${answer.skipped.join('\n')}`);
+      return 'The definitions are imported.';
+    },
+  });
+}

@@ -1,0 +1,84 @@
+// The nodes of the cluster with their roles, versions and resources.
+
+import { get, send } from '../api.js';
+import { ask } from '../dialog.js';
+import { element } from '../elements.js';
+import { textField } from '../fields.js';
+import { bytes, count, counted, duration } from '../format.js';
+import { actions, button, heading, hint, marked, section, table } from '../layout.js';
+import { loadNodeProblems, problemList } from './problems.js';
+
+export const nodes = {
+  title: 'Nodes',
+  needs: 'monitoring',
+  async load(_, signal) {
+    const [all, members, overview, problems] = await Promise.all([
+      get('nodes', {}, signal), get('warren/members', {}, signal), get('overview', {}, signal), loadNodeProblems(signal),
+    ]);
+    return { list: withRoles(all, members, overview.product_version), listeners: overview.listeners, problems };
+  },
+  render: ({ list, listeners, problems }, { user, cluster }) => [
+    heading('Nodes', user.has('administrator') && actions(
+      button('Rename the cluster', () => rename(cluster)),
+      list.length > 1 && button('Change the leader', handOver))),
+    problemList(problems),
+    table(['Node', 'Role', 'Version', 'State', '#Memory', '#Disk free', '#Open files', '#Uptime'], list.map(nodeRow)),
+    hint(list.length > 1
+      ? 'The leader serves all queues. Followers store a copy of its log, and forward their clients to it.'
+      : 'This broker has no replicas.'),
+    section(`Ports of ${list[0].name}`, table(['Protocol', 'Address', '#Port'],
+      listeners.map(({ protocol, ip_address: address, port }) => [protocol, address, port]))),
+  ],
+};
+
+/** Both lists have the followers in the same order. Their names can be equal, if they share a host. */
+function withRoles([leader, ...others], members, release) {
+  const followers = members.filter(({ role }) => role !== 'leader').map((member, index) => {
+    const resources = others[index]?.name === member.name ? others[index] : {};
+    return { ...resources, ...member };
+  });
+  const own = members.find(({ role }) => role === 'leader') ?? { role: 'single node' };
+  return [{ ...own, ...leader, release, answers: true }, ...followers];
+}
+
+function nodeRow(node) {
+  const hasResources = 'uptime' in node;
+  return [
+    [element('span', { class: 'name' }, node.name), node.address && hint(node.address)],
+    node.role,
+    node.release ?? 'unknown',
+    state(node),
+    hasResources && [bytes(node.mem_used), hint(`of ${bytes(node.mem_limit)}`)],
+    hasResources && [bytes(node.disk_free), hint(`alarm at ${bytes(node.disk_free_limit)}`)],
+    hasResources && [count(node.fd_used), hint(`of ${count(node.fd_total)}`)],
+    hasResources && duration(node.uptime / 1000),
+  ];
+}
+
+function state(node) {
+  if (!node.answers) return marked('critical', 'Does not answer');
+  if (node.mem_alarm) return marked('critical', 'Memory alarm');
+  if (node.disk_free_alarm) return marked('critical', 'Disk alarm');
+  if (node.problems?.length) return marked('warning', counted(node.problems.length, 'problem'));
+  if (node.lag > 0) return marked('notice', `${counted(node.lag, 'record')} behind`);
+  return marked('fine', 'Running');
+}
+
+function rename(current) {
+  ask({
+    title: 'Rename the cluster',
+    fields: textField('Name', 'name', { value: current, required: true }),
+    action: 'Save',
+    run: ({ name }) => send('PUT', 'cluster-name', { name }),
+  });
+}
+
+function handOver() {
+  ask({
+    title: 'Let another node lead?',
+    consequence: 'The clients of all virtual hosts have to reconnect, and you will have to log in again.',
+    action: 'Change the leader',
+    isDangerous: true,
+    run: () => send('PUT', 'warren/hand-over').then(() => 'The change is requested.'),
+  });
+}

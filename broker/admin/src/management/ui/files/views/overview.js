@@ -1,0 +1,78 @@
+// The overview: what needs attention, and the rates of the node.
+
+import { get } from '../api.js';
+import { historyCharts } from '../chart.js';
+import { element } from '../elements.js';
+import { bytes, count, counted, rate } from '../format.js';
+import { actions, hint, qualified, section, tiles } from '../layout.js';
+import { alarmList, loadAlarms } from './alarms.js';
+import { loadAlarmProblems, loadNodeProblems, problemList, vhostProblems } from './problems.js';
+import { addQueueButton, loadQueues, queueTable } from './queues.js';
+import { loadScaling, scaling } from './scaling.js';
+
+/** Queues on this view. */
+const SHOWN = 6;
+
+/** Samples in the charts: an hour. */
+const SAMPLES = 720;
+
+/** Samples by name, oldest first. Each refresh adds the new ones. */
+let history = { at: [] };
+
+export const overview = {
+  title: 'Overview',
+  async load({ user, vhost, vhosts }, signal) {
+    const isMonitor = user.has('monitoring');
+    const [totals, queues, scaled, problems, [node]] = await Promise.all([
+      get('overview', {}, signal),
+      loadQueues({ vhost, page_size: SHOWN }, signal),
+      loadScaling(vhost, signal),
+      isMonitor ? loadNodeProblems(signal) : loadAlarmProblems(signal),
+      isMonitor ? get('nodes', {}, signal) : [],
+      isMonitor && readHistory(signal),
+    ]);
+    problems.push(...vhosts.filter(({ name }) => !vhost || name === vhost).flatMap(vhostProblems));
+    return { totals, queues, scaled, problems, node, alarms: await loadAlarms(node, signal) };
+  },
+  render: ({ totals, queues, scaled, problems, node, alarms }, place) => [
+    alarmList(alarms),
+    problemList(problems),
+    element('h1', { class: 'verdict' }, qualified(verdict(queues, place), place.vhost)),
+    queues.items.length
+      ? element('div', { class: 'first' },
+        queueTable(queues.items),
+        queues.total_count > SHOWN && element('a', { href: '#/queues' }, `All ${counted(queues.total_count, 'queue')}`))
+      : place.vhosts.length > 0 && actions(addQueueButton(place)),
+    scaling(scaled),
+    section(node ? 'The whole broker' : 'All your virtual hosts', statistics(totals, node), historyCharts(history)),
+    hint(`${totals.product_name} ${totals.product_version} on ${totals.node}`),
+  ],
+};
+
+async function readHistory(signal) {
+  const { interval_ms: _, ...more } = await get('warren/history', { since: history.at.at(-1) }, signal);
+  const joined = Object.entries(more).map(([name, values]) => [name, [...(history[name] ?? []), ...values].slice(-SAMPLES)]);
+  history = Object.fromEntries(joined);
+}
+
+function verdict({ severities, total_count: total }, { user, vhosts }) {
+  if (!vhosts.length) return 'You have access to no virtual host';
+  const urgent = severities.critical + severities.warning;
+  if (urgent > 0) return `${counted(urgent, 'queue')} ${urgent === 1 ? 'needs' : 'need'} attention`;
+  if (total === 0) return 'Ready for the first queue';
+  return user.has('administrator') ? 'No queue needs attention' : 'None of your queues needs attention';
+}
+
+function statistics({ message_stats: stats, queue_totals: depth, object_totals: objects }, node) {
+  return tiles([
+    ['Published', rate(stats.publish_details?.rate), '/s'],
+    ['Delivered', rate(stats.deliver_get_details?.rate), '/s'],
+    ['Acknowledged', rate(stats.ack_details?.rate), '/s'],
+    history.commit_ms?.at(-1) > 0 && ['Commit latency', history.commit_ms.at(-1).toFixed(1), ' ms'],
+    ['Ready', count(depth.messages_ready)],
+    ['Unacknowledged', count(depth.messages_unacknowledged)],
+    [node ? 'Connections' : 'Your connections', count(objects.connections)],
+    node && ['Memory', bytes(node.mem_used), ` of ${bytes(node.mem_limit)}`],
+    node && ['Disk free', bytes(node.disk_free)],
+  ]);
+}

@@ -1,0 +1,103 @@
+// The permissions of a user, or in a virtual host. A `subject` has either a `user` or a `vhost`.
+
+import { get, path, send } from '../api.js';
+import { loadOwners } from '../declared.js';
+import { ask } from '../dialog.js';
+import { element } from '../elements.js';
+import { objectField, textField, vhostField } from '../fields.js';
+import { actions, button, dangerButton, exactText, hint, link, section, table, valueText } from '../layout.js';
+
+const PERMISSIONS = {
+  title: 'Permissions',
+  collection: 'permissions',
+  patterns: [
+    ['Configure', 'configure', 'Queues and exchanges that the user may declare and delete.'],
+    ['Write', 'write', 'Exchanges that the user may publish to, and destinations of its bindings.'],
+    ['Read', 'read', 'Queues that the user may consume from and purge, and sources of its bindings.'],
+  ],
+  none: 'None. A user needs permissions to connect to a virtual host.',
+  removal: 'The user loses its access to this virtual host.',
+};
+
+const TOPIC_PERMISSIONS = {
+  title: 'Topic permissions',
+  collection: 'topic-permissions',
+  hasExchange: true,
+  patterns: [
+    ['Write', 'write', 'Routing keys with which the user may publish.'],
+    ['Read', 'read', 'Routing keys with which the user may bind.'],
+  ],
+  none: 'None, so all routing keys are permitted.',
+  removal: 'The user may then use all routing keys with this exchange.',
+};
+
+export async function loadPermissions(subject, signal) {
+  const target = subject.user ? path('users', subject.user) : path('vhosts', subject.vhost);
+  const [plain, topic, ownerOf] = await Promise.all([
+    get(`${target}/permissions`, {}, signal),
+    get(`${target}/topic-permissions`, {}, signal),
+    loadOwners('user', undefined, signal),
+  ]);
+  // The declaration of a user contains its permissions.
+  const withOwner = (entry) => ({ ...entry, owner: ownerOf({ name: entry.user }) });
+  return { subject: withOwner(subject), plain: plain.map(withOwner), topic: topic.map(withOwner) };
+}
+
+export function permissionSections({ subject, plain, topic }, place) {
+  return [permissionSection(PERMISSIONS, subject, plain, place), permissionSection(TOPIC_PERMISSIONS, subject, topic, place)];
+}
+
+function permissionSection(kind, subject, entries, place) {
+  const columns = kind.hasExchange ? [['Exchange', 'exchange'], ...kind.patterns] : kind.patterns;
+  const heads = [subject.user ? 'Virtual host' : 'User', ...columns.map(([label]) => label), 'Actions'];
+  const rows = entries.map((entry) => [
+    subject.user ? link(['vhosts', entry.vhost], exactText(entry.vhost)) : link(['users', entry.user], exactText(entry.user)),
+    ...columns.map(([, name]) => element('code', {}, valueText(entry[name]))),
+    actions(button('Edit', () => set(kind, entry, place)), dangerButton('Clear', () => clear(kind, entry))),
+  ]);
+  return section([kind.title, button(`Set ${kind.title.toLowerCase()}`, () => set(kind, subject, place))],
+    rows.length ? table(heads, rows) : hint(kind.none));
+}
+
+function describe(kind, { user, exchange }) {
+  return [kind.title.toLowerCase(), user && `of ${user}`, exchange && `for ${exchange}`].filter(Boolean).join(' ');
+}
+
+/** `known`: an entry or a subject. The dialog asks for its missing fields. */
+function set(kind, known, place) {
+  ask({
+    title: `Set ${describe(kind, known)}`,
+    vhost: known.vhost,
+    owner: known.owner,
+    consequence: 'These regular expressions replace any present ones. .* permits all, and an empty one permits nothing.',
+    fields: [
+      !known.user && objectField('User', 'user', { kind: 'user' }),
+      !known.vhost && vhostField(place),
+      kind.hasExchange && !known.exchange && textField('Exchange', 'exchange', { required: true, value: 'amq.topic' }),
+      kind.patterns.map(([label, name, help]) => textField(label, name, { value: known[name] ?? '.*', help })),
+    ],
+    action: 'Save',
+    async run(values) {
+      const { vhost, user, exchange, configure, write, read } = { ...known, ...values };
+      await send('PUT', path(kind.collection, vhost, user), { exchange, configure, write, read });
+      return 'The permissions are saved.';
+    },
+  });
+}
+
+function clear(kind, entry) {
+  const { vhost, user, exchange, owner } = entry;
+  ask({
+    title: `Clear the ${describe(kind, entry)}?`,
+    vhost,
+    owner,
+    consequence: kind.removal,
+    action: 'Clear',
+    isDangerous: true,
+    async run() {
+      // Without an exchange in the path, the API clears the topic permissions for all exchanges.
+      await send('DELETE', path(kind.collection, vhost, user, exchange === '' ? 'amq.default' : exchange));
+      return 'The permissions are cleared.';
+    },
+  });
+}

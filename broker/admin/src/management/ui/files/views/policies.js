@@ -1,0 +1,128 @@
+// Policies and operator policies.
+
+import { create, get, path, send } from '../api.js';
+import { ALTERNATE_EXCHANGE, QUEUE_KEYS, argumentList, argumentsField, readArguments } from '../arguments.js';
+import { loadOwners, ownerTag } from '../declared.js';
+import { ask } from '../dialog.js';
+import { element } from '../elements.js';
+import { nameField, numberField, row, selectField, textField, vhostField } from '../fields.js';
+import {
+  actions, button, dangerButton, heading, hint, noneFound, pageOf, pager, qualified, searchField, table, valueText,
+} from '../layout.js';
+
+const QUEUE_TARGETS = ['queues', 'classic_queues', 'quorum_queues', 'streams'];
+
+const POLICY = {
+  noun: 'policy',
+  addLabel: 'Add a policy',
+  collection: 'policies',
+  needs: 'policymaker',
+  targets: [...QUEUE_TARGETS, 'exchanges', 'all'],
+  keys: [...QUEUE_KEYS, ALTERNATE_EXCHANGE],
+};
+
+const OPERATOR_POLICY = {
+  noun: 'operator policy',
+  addLabel: 'Add an operator policy',
+  collection: 'operator-policies',
+  needs: 'administrator',
+  targets: [...QUEUE_TARGETS, 'all'],
+  keys: QUEUE_KEYS.filter(([, type]) => type === 'Number'),
+};
+
+const EFFECT = 'It applies at once. A length limit, an expiry or a retention can delete messages that queues already hold.';
+
+export const policies = {
+  title: 'Policies',
+  async load({ query, vhost }, signal) {
+    const [own, ofOperators, ownerOf] = await Promise.all([
+      get(path(POLICY.collection, vhost), {}, signal),
+      get(path(OPERATOR_POLICY.collection, vhost), {}, signal),
+      loadOwners('policy', vhost, signal),
+    ]);
+    return pageOf([
+      ...ofOperators.map((policy) => ({ ...policy, kind: OPERATOR_POLICY })),
+      ...own.map((policy) => ({ ...policy, kind: POLICY, owner: ownerOf(policy) })),
+    ], query);
+  },
+  render: (page, place) => [
+    heading('Policies', searchField(place), actions([OPERATOR_POLICY, POLICY].map((kind) => place.user.has(kind.needs)
+      && button(kind.addLabel, () => add(kind, place), { class: kind === POLICY && 'primary' })))),
+    hint('Of the policies that match a queue or an exchange, only the one with the highest priority applies. An operator policy adds limits to it.'),
+    page.items.length
+      ? table(['Policy', 'Pattern', 'Applies to', '#Priority', 'Definition', 'Actions'], page.items.map((policy) => policyRow(policy, place)))
+      : noneFound('policies', place),
+    pager(page, place),
+  ],
+};
+
+function policyRow(policy, { user }) {
+  return [
+    [
+      element('span', { class: 'name' }, qualified(policy.name, policy.vhost)),
+      policy.kind === OPERATOR_POLICY && element('span', { class: 'tag' }, 'operator policy'),
+      ownerTag(policy.owner),
+    ],
+    element('code', {}, valueText(policy.pattern)),
+    policy['apply-to'],
+    policy.priority,
+    argumentList(policy.definition),
+    user.has(policy.kind.needs) && actions(button('Edit', () => edit(policy)), dangerButton('Delete', () => remove(policy))),
+  ];
+}
+
+function ruleFields(kind, { pattern, priority = 0, definition, 'apply-to': target = 'queues' } = {}) {
+  return [
+    textField('Pattern', 'pattern', {
+      value: pattern,
+      required: pattern !== '',
+      help: 'A regular expression. ^orders$ matches one name, and orders each name that contains this word.',
+    }),
+    row(
+      selectField('Applies to', 'target', [...new Set([...kind.targets, target])], { value: target }),
+      numberField('Priority', 'priority', { value: priority, min: undefined, required: true })),
+    argumentsField('Definition', kind.keys, definition),
+  ];
+}
+
+function readRule({ pattern, target, priority }, form) {
+  return { pattern, 'apply-to': target, priority: Number(priority), definition: readArguments(form) };
+}
+
+function add(kind, place) {
+  ask({
+    title: kind.addLabel,
+    consequence: EFFECT,
+    fields: [row(nameField(), vhostField(place)), ruleFields(kind)],
+    action: 'Add',
+    async run({ vhost, name, ...rule }, form) {
+      await create(path(kind.collection, vhost, name), readRule(rule, form));
+      return `The ${kind.noun} ${name} is added in ${vhost}.`;
+    },
+  });
+}
+
+function edit(policy) {
+  const { kind, vhost, name, owner } = policy;
+  ask({
+    title: `Edit the ${kind.noun} ${name}`,
+    vhost,
+    owner,
+    consequence: EFFECT,
+    fields: ruleFields(kind, policy),
+    action: 'Save',
+    run: (rule, form) => send('PUT', path(kind.collection, vhost, name), readRule(rule, form)).then(() => `${name} is saved.`),
+  });
+}
+
+function remove({ kind, vhost, name, owner }) {
+  ask({
+    title: `Delete the ${kind.noun} ${name}?`,
+    vhost,
+    owner,
+    consequence: 'Its queues and exchanges lose these settings. The next matching policy applies at once, and its limits can delete messages.',
+    action: `Delete the ${kind.noun}`,
+    isDangerous: true,
+    run: () => send('DELETE', path(kind.collection, vhost, name)).then(() => `${name} is deleted.`),
+  });
+}

@@ -1,0 +1,51 @@
+// Problems of nodes and virtual hosts, as `warren-broker doctor` reports them.
+
+import { get } from '../api.js';
+import { element } from '../elements.js';
+import { counted } from '../format.js';
+import { marker } from '../layout.js';
+
+/** Problems in a list. A click shows the others. */
+const SHOWN = 10;
+
+/** Returns a sentence for each problem of the nodes. Needs the tag `monitoring`. */
+export async function loadNodeProblems(signal) {
+  const [problems, members, { demoted }] = await Promise.all([
+    get('warren/problems', {}, signal), get('warren/members', {}, signal), get('warren/backup', {}, signal),
+  ]);
+  const voters = members.filter(({ role }) => role !== 'learner').length;
+  const listed = members.find(({ role }) => role === 'leader')?.listed_nodes;
+  return [
+    demoted && 'This broker is demoted and refuses clients.',
+    ...members.map(({ name, answers }) => !answers && `${name} does not answer, so it protects no messages.`),
+    voters < listed && `The cluster has voters on only ${voters} of its ${listed} nodes.`,
+    ...problems.map(({ node, message }) => `${node}: ${message}`),
+  ].filter(Boolean);
+}
+
+/** Returns a sentence for a resource alarm, which users without the tag `monitoring` can see too. */
+export async function loadAlarmProblems(signal) {
+  try {
+    await get('health/checks/alarms', {}, signal);
+    return [];
+  } catch (error) {
+    if (error.status !== 503) throw error;
+    return [error.message];
+  }
+}
+
+export function vhostProblems({ name, publishers_blocked: isBlocked, warnings }) {
+  const problems = warnings.map(({ message }) => `${message[0].toUpperCase()}${message.slice(1)}.`);
+  if (isBlocked) problems.unshift(`The virtual host ${name} has reached max-stored-bytes, so its publishers wait.`);
+  return problems;
+}
+
+export function problemList(problems, noun = 'problem', severity = 'critical') {
+  if (!problems.length) return null;
+  const list = (items) => element('ul', {}, items.map((item) => element('li', {}, item)));
+  const rest = problems.slice(SHOWN);
+  return element('section', { class: `alarm ${severity}` },
+    element('h2', {}, marker(severity), counted(problems.length, noun)),
+    list(problems.slice(0, SHOWN)),
+    rest.length > 0 && element('details', {}, element('summary', {}, `${rest.length} more`), list(rest)));
+}

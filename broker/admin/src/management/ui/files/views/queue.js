@@ -1,0 +1,73 @@
+// One queue: its diagnosis, its consumers, its messages, and what can be done with it.
+
+import { get, path } from '../api.js';
+import { argumentList } from '../arguments.js';
+import { historyCharts } from '../chart.js';
+import { loadOwners, ownerNote } from '../declared.js';
+import { bytes, count, duration, rate } from '../format.js';
+import { diagnosis, heading, hint, pairs, qualified, section, tiles } from '../layout.js';
+import { inboundSection, loadInbound } from './bindings.js';
+import { consumerSection } from './clients.js';
+import { messageSection } from './messages.js';
+import { queueActions } from './queue_actions.js';
+import { loadScaling, scaling } from './scaling.js';
+
+export const queue = {
+  title: 'Queue',
+  async load({ names: [vhost, name], query }, signal) {
+    const end = { kind: 'queue', vhost, name };
+    const target = path('queues', vhost, name);
+    const [details, history, bindings, scaled, ownerOf, ownerOfBinding] = await Promise.all([
+      get(target, {}, signal),
+      get(`warren/${target}/history`, {}, signal),
+      loadInbound(end, query, signal),
+      loadScaling(vhost, signal),
+      loadOwners('queue', vhost, signal),
+      loadOwners('binding', vhost, signal),
+    ]);
+    return { end, details: { ...details, target, owner: ownerOf(end) }, history, bindings, scaled, ownerOfBinding };
+  },
+  render: ({ end, details, history, bindings, scaled, ownerOfBinding }, place) => [
+    heading(qualified(end.name, end.vhost), queueActions(details, place)),
+    ownerNote(details.owner),
+    details.diagnosis && diagnosis(details.diagnosis),
+    statistics(details),
+    historyCharts(history) ?? hint('Charts appear some seconds after the next activity of this queue.'),
+    consumerSection(details, 'Client', place),
+    scaling(scaled.filter((consumer) => consumer.queue === end.name)),
+    messageSection(details, place),
+    !details.delayed_exchange && inboundSection(end, bindings, ownerOfBinding, place),
+    settings(details),
+  ],
+};
+
+function statistics(details) {
+  const stats = details.message_stats ?? {};
+  const age = details.oldest_message_age_seconds;
+  return tiles([
+    [details.type === 'stream' ? 'Messages' : 'Ready', count(details.messages_ready)],
+    ['Unacknowledged', count(details.messages_unacknowledged)],
+    details.messages_delayed && ['In a retry delay', count(details.messages_delayed)],
+    details.messages_dlx && ['Waiting dead letters', count(details.messages_dlx)],
+    ['Published', rate(stats.publish_details?.rate), '/s'],
+    ['Delivered', rate(stats.deliver_get_details?.rate), '/s'],
+    ['Acknowledged', rate(stats.ack_details?.rate), '/s'],
+    ['Size', bytes(details.message_bytes)],
+    typeof age === 'number' && ['Oldest message', duration(age)],
+  ]);
+}
+
+/** Arguments and policies are separate lists, because the key decides which of two values applies. */
+function settings(details) {
+  return section('Settings', pairs({
+    Type: details.type,
+    State: details.state,
+    Durable: details.durable,
+    'Auto-delete': details.auto_delete,
+    Exclusive: details.exclusive,
+    Arguments: argumentList(details.arguments),
+    Policy: details.policy,
+    'Operator policy': details.operator_policy,
+    'From policies': argumentList(details.effective_policy_definition),
+  }));
+}

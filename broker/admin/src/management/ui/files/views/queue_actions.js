@@ -1,0 +1,135 @@
+// Changes of one queue. Each dialog says what will happen.
+
+import { send } from '../api.js';
+import { ask, notifyBefore } from '../dialog.js';
+import { numberField, objectField, selectField } from '../fields.js';
+import { counted } from '../format.js';
+import { actions, button, dangerButton, open } from '../layout.js';
+import { publish } from './publish.js';
+
+/** Messages in one request that moves or removes them. */
+const BATCH = 200;
+
+/** Buttons for the actions that the queue and the user's tags allow. `queue.target`: its path in the API. */
+export function queueActions(queue, { user }) {
+  const opens = (dialog) => () => ask({ vhost: queue.vhost, ...dialog(queue) });
+  const purgeButton = dangerButton('Purge', opens(purge));
+  // The queue of a delayed exchange allows no other change.
+  if (queue.delayed_exchange) return actions(purgeButton);
+  return actions(
+    queue.diagnosis?.condition === 'dead_letters' && [
+      button('Replay first', () => replay(queue, 1)),
+      button('Replay all', () => replay(queue, queue.messages_ready), { class: 'primary' }),
+    ],
+    button('Publish', () => publish({ vhost: queue.vhost, queue: queue.name })),
+    user.has('policymaker') && (queue.state === 'paused' ? button('Resume', opens(resume)) : button('Pause', opens(pause))),
+    queue.type !== 'stream' && [button('Move', opens(move)), dangerButton('Discard', opens(discard))],
+    purgeButton,
+    dangerButton('Delete', opens(remove)),
+  );
+}
+
+/**
+ * Handles messages in several requests, and returns a sentence with their number. `request` handles at most as many as
+ * its argument, and resolves to their number.
+ */
+async function inBatches(total, verb, request) {
+  let done = 0;
+  try {
+    while (done < total) {
+      const handled = await request(Math.min(BATCH, total - done));
+      if (!handled) break;
+      done += handled;
+    }
+  } catch (error) {
+    if (!done) throw error;
+    throw new Error(`${counted(done, 'message')} ${verb}. The next request failed: ${error.message}`);
+  }
+  return `${counted(done, 'message')} ${verb}.`;
+}
+
+function replay({ vhost, name, target }, total) {
+  const request = async (count) => (await send('POST', `warren/${target}/replay`, { count })).replayed;
+  notifyBefore(
+    `${counted(total, 'message')} of ${name} in ${vhost} will return to where ${total === 1 ? 'it' : 'they'} came from.`,
+    () => inBatches(total, 'replayed', request),
+  );
+}
+
+function move({ vhost, name, target, messages_ready: ready }) {
+  return {
+    title: `Move messages of ${name}`,
+    consequence: 'The first messages leave this queue and go to the end of the other one, in order.',
+    fields: [
+      objectField('To queue', 'destination', { kind: 'queue', vhost }),
+      numberField('Messages', 'total', { min: 1, required: true, value: ready || 1 }),
+    ],
+    action: 'Move',
+    run: ({ destination, total }) => inBatches(Number(total), 'moved',
+      async (count) => (await send('POST', `warren/${target}/move`, { count, destination })).moved),
+  };
+}
+
+function discard({ name, target }) {
+  return {
+    title: `Discard the first messages of ${name}?`,
+    consequence: 'This removes the ready messages that are first when you confirm. They can differ from those that you have read.',
+    fields: [
+      numberField('Messages', 'total', { min: 1, required: true, value: 1 }),
+      selectField('Settlement', 'ackmode', [['reject_requeue_false', 'Reject'], ['ack_requeue_false', 'Acknowledge']], {
+        help: 'Rejected messages go to the dead-letter exchange, if the queue has one. All others are deleted for good.',
+      }),
+    ],
+    action: 'Discard',
+    isDangerous: true,
+    run: ({ ackmode, total }) => inBatches(Number(total), 'discarded',
+      async (count) => (await send('POST', `${target}/get`, { count, ackmode, encoding: 'auto', truncate: 0 })).length),
+  };
+}
+
+function pause({ name, target }) {
+  return {
+    title: `Pause ${name}?`,
+    consequence: 'Consumers get no more messages until you resume the queue. Publishers continue, so messages will collect.',
+    action: 'Pause',
+    run: () => send('PUT', `${target}/pause`).then(() => 'Deliveries are paused.'),
+  };
+}
+
+function resume({ name, target, owner, messages_ready: ready, consumers }) {
+  return {
+    title: `Resume ${name}?`,
+    owner,
+    consequence: `The queue has ${counted(ready, 'ready message')} and ${counted(consumers, 'consumer')}.`,
+    action: 'Resume',
+    run: () => send('PUT', `${target}/resume`).then(() => 'Deliveries continue.'),
+  };
+}
+
+function purge({ name, target, messages_ready: ready, messages_delayed: delayed = 0, messages_dlx: dead = 0 }) {
+  const waiting = delayed + dead;
+  const others = waiting ? ` It also deletes up to ${counted(waiting, 'message')} in a retry delay or waiting as dead letters.` : '';
+  return {
+    title: `Purge ${name}?`,
+    consequence: `This deletes ${counted(ready, 'ready message')} for good, and those that arrive until you confirm.${others}`,
+    action: 'Delete the messages',
+    isDangerous: true,
+    run: () => send('DELETE', `${target}/contents`).then(() => 'The queue is purged.'),
+  };
+}
+
+function remove({ name, target, owner, messages, consumers }) {
+  const rest = consumers ? ` ${counted(consumers, 'consumer')} will be cancelled.` : '';
+  return {
+    title: `Delete the queue ${name}?`,
+    owner,
+    consequence: `This deletes the queue with its bindings and ${counted(messages, 'message')} for good, and those that arrive until you confirm.${rest}`,
+    action: 'Delete the queue',
+    isDangerous: true,
+    async run() {
+      await send('DELETE', target);
+      open('queues');
+      return `${name} is deleted.`;
+    },
+  };
+}

@@ -1,0 +1,112 @@
+// The list of queues, those that need attention first.
+
+import { create, get, path } from '../api.js';
+import { QUEUE_KEYS, argumentsField, readArguments } from '../arguments.js';
+import { loadOwners, ownerTag } from '../declared.js';
+import { ask } from '../dialog.js';
+import { element } from '../elements.js';
+import { checkbox, nameField, options, row, selectField, vhostField } from '../fields.js';
+import { count, rate } from '../format.js';
+import { button, heading, marked, noneFound, objectLink, open, pageQuery, pager, searchField } from '../layout.js';
+
+const COLUMNS = [
+  'name', 'vhost', 'type', 'state', 'diagnosis', 'consumers', 'messages_ready', 'messages_unacknowledged',
+  'message_stats.publish_details.rate', 'message_stats.ack_details.rate',
+].join();
+
+/** The numbers in a row: label, name for `sort`, and text. */
+const NUMBERS = [
+  ['Ready', 'messages_ready', (queue) => count(queue.messages_ready)],
+  ['Unacknowledged', 'messages_unacknowledged', (queue) => count(queue.messages_unacknowledged)],
+  ['Published/s', 'publish', (queue) => rate(queue.message_stats?.publish_details?.rate)],
+  ['Acknowledged/s', 'ack', (queue) => rate(queue.message_stats?.ack_details?.rate)],
+  ['Consumers', 'consumers', (queue) => count(queue.consumers)],
+];
+
+export const QUEUE_TYPES = ['classic', 'quorum', 'stream'];
+
+const ARGUMENTS = [
+  ...QUEUE_KEYS.map(([name, ...rest]) => [`x-${name}`, ...rest]),
+  ['x-max-priority', 'Number', 'The highest message priority of a classic queue, up to 255.'],
+  ['x-single-active-consumer', 'Boolean', 'With true, the queue delivers to one consumer at a time.'],
+];
+
+export const queues = {
+  title: 'Queues',
+  load: ({ query, vhost }, signal) => loadQueues({ vhost, sort: query.sort, type: query.type, ...pageQuery(query) }, signal),
+  render: (page, place) => [
+    heading('Queues', typeFilter(place), searchField(place), addQueueButton(place)),
+    page.items.length ? queueTable(page.items, place) : noneFound('queues', place, 'Add one, or let a client declare it.'),
+    pager(page, place),
+  ],
+};
+
+/** Loads a page of queues. Each has its diagnosis, and an `owner` if the operator manages it. */
+export async function loadQueues(query, signal) {
+  const [page, ownerOf] = await Promise.all([
+    get('warren/queues', { columns: COLUMNS, page: 1, ...query }, signal),
+    loadOwners('queue', query.vhost, signal),
+  ]);
+  return { ...page, items: page.items.map((queue) => ({ ...queue, owner: ownerOf(queue) })) };
+}
+
+function typeFilter({ query, go }) {
+  return element('select', { 'aria-label': 'Filter by type', onchange: ({ target }) => go({ type: target.value, page: '' }) },
+    options([['', 'All types'], ...QUEUE_TYPES], query.type ?? ''));
+}
+
+/** A table of queues. With a `place`, a click on a column sorts it. */
+export function queueTable(items, place = undefined) {
+  const head = (label, field, kind, order) => {
+    const isSorted = place?.query.sort === field;
+    return element('th', { scope: 'col', class: kind, 'aria-sort': isSorted && order },
+      place ? button(label, () => place.go({ sort: isSorted ? '' : field, page: '' })) : label);
+  };
+  return element('table', { class: 'queues' },
+    element('thead', {}, element('tr', {},
+      head('Queue', 'name', undefined, 'ascending'),
+      element('th', { scope: 'col', class: 'type' }, 'Type'),
+      NUMBERS.map(([label, field]) => head(label, field, `number ${field}`, 'descending')))),
+    element('tbody', {}, items.map(queueRow)),
+  );
+}
+
+function queueRow(queue) {
+  const { severity, explanation } = queue.diagnosis;
+  return element('tr', {},
+    element('th', { scope: 'row' }, marked(severity,
+      objectLink('queue', queue),
+      queue.state === 'paused' && element('span', { class: 'tag' }, 'paused'),
+      ownerTag(queue.owner),
+      severity !== 'fine' && element('p', { class: 'explanation' }, explanation))),
+    element('td', { class: 'type' }, queue.type),
+    NUMBERS.map(([, field, text]) => element('td', { class: `number ${field}${text(queue) === '0' ? ' zero' : ''}` }, text(queue))),
+  );
+}
+
+export function addQueueButton(place) {
+  return button('Add a queue', () => add(place), { class: 'primary' });
+}
+
+function add(place) {
+  ask({
+    title: 'Add a queue',
+    consequence: 'Type and arguments cannot change later. Use a policy for settings that may change.',
+    fields: [
+      nameField(),
+      row(vhostField(place), selectField('Type', 'type', [['', 'Default of the virtual host'], ...QUEUE_TYPES])),
+      checkbox('Durable', 'durable', { checked: true, help: 'Survives a restart of the broker.' }),
+      checkbox('Auto-delete', 'autoDelete', { help: 'Is deleted with its messages when its last consumer ends.' }),
+      argumentsField('Arguments', ARGUMENTS),
+    ],
+    action: 'Add',
+    async run({ vhost, name, type, durable, autoDelete }, form) {
+      const given = readArguments(form);
+      if (type) given['x-queue-type'] = type;
+      await create(path('queues', vhost, name), {
+        durable: Boolean(durable), auto_delete: Boolean(autoDelete), arguments: given,
+      }, { strict: true });
+      open('queues', vhost, name);
+    },
+  });
+}

@@ -1,0 +1,119 @@
+// Shovels with their states.
+
+import { create, get, path, send } from '../api.js';
+import { argumentsField, readArguments } from '../arguments.js';
+import { ask, attempt } from '../dialog.js';
+import { element } from '../elements.js';
+import { nameField, row, selectField, textField, vhostField } from '../fields.js';
+import { count, counted } from '../format.js';
+import {
+  actions, button, dangerButton, heading, hint, marked, noneFound, pageOf, pager, qualified, searchField, table, valueText,
+} from '../layout.js';
+
+const ADVICE = 'A shovel moves messages from a queue or exchange to another one, also of another broker.';
+
+/** The severity and the label of each state. */
+const STATES = {
+  running: ['fine', 'Running'],
+  starting: ['notice', 'Connecting'],
+  blocked: ['warning', 'Blocked'],
+  terminated: ['critical', 'Stopped'],
+};
+
+const SETTINGS = [
+  ['src-exchange-key', 'String', 'The binding key for a source exchange.'],
+  ['dest-exchange-key', 'String', 'Replaces the routing key for a destination exchange.'],
+  ['src-delete-after', 'String', 'With queue-length, the shovel moves the present messages and deletes itself.'],
+  ['src-prefetch-count', 'Number', 'Maximum number of messages on their way.'],
+  ['reconnect-delay', 'Number', 'Seconds between two attempts to connect.'],
+];
+
+export const shovels = {
+  title: 'Shovels',
+  needs: 'monitoring',
+  load: async ({ query, vhost }, signal) => pageOf(await get(path('shovels', vhost), { definitions: true }, signal), query),
+  render: (page, place) => [
+    heading('Shovels', searchField(place),
+      place.user.has('policymaker') && button('Add a shovel', () => add(place), { class: 'primary' })),
+    page.items.length
+      ? table(['Shovel', 'From', 'To', 'State', '#Moved', 'Actions'], page.items.map((shovel) => shovelRow(shovel, place)))
+      : noneFound('shovels', place, ADVICE),
+    pager(page, place),
+    hint('This list has only the virtual hosts in which you have permissions.'),
+  ],
+};
+
+function shovelRow(shovel, { user, refresh }) {
+  const target = path('shovels', 'vhost', shovel.vhost, shovel.name);
+  return [
+    element('span', { class: 'name' }, qualified(shovel.name, shovel.vhost)),
+    end(shovel.definition, 'src'),
+    end(shovel.definition, 'dest'),
+    state(shovel),
+    'forwarded' in shovel && count(shovel.forwarded),
+    user.has('policymaker') && actions(
+      button('Restart', () => attempt(() => send('DELETE', `${target}/restart`).then(refresh))),
+      dangerButton('Delete', () => remove(shovel, target))),
+  ];
+}
+
+/** A queue or an exchange with the addresses of its broker. `side`: `src` or `dest`. */
+function end(definition, side) {
+  const kind = ['queue', 'exchange'].find((known) => `${side}-${known}` in definition);
+  return [
+    kind ? [`${kind} `, valueText(definition[`${side}-${kind}`])] : 'the exchange of each message',
+    hint([definition[`${side}-uri`]].flat().join(', ')),
+  ];
+}
+
+function state({ state: name, reason, set_aside: aside }) {
+  const [severity, label] = STATES[name];
+  return marked(aside && severity === 'fine' ? 'warning' : severity, label,
+    reason && hint(reason),
+    aside && hint(`${counted(aside.messages, 'message')} set aside in ${aside.queue}: ${aside.reason}`));
+}
+
+function endFields(label, side) {
+  return [
+    row(
+      selectField(`Kind of ${label.toLowerCase()}`, `${side}-kind`, ['queue', 'exchange']),
+      textField(`${label} name`, `${side}-name`, { required: true })),
+    textField(`${label} URI`, `${side}-uri`, { placeholder: 'This broker and virtual host' }),
+  ];
+}
+
+function add(place) {
+  ask({
+    title: 'Add a shovel',
+    consequence: 'Another broker needs a URI such as amqp://user:password@host/vhost.',
+    fields: [
+      row(nameField(), vhostField(place)),
+      endFields('Source', 'src'),
+      endFields('Destination', 'dest'),
+      argumentsField('Settings', SETTINGS),
+    ],
+    action: 'Add',
+    async run({ vhost, name, ...ends }, form) {
+      const value = readArguments(form);
+      for (const side of ['src', 'dest']) {
+        value[`${side}-uri`] = ends[`${side}-uri`] || `amqp:///${path(vhost)}`;
+        value[`${side}-${ends[`${side}-kind`]}`] = ends[`${side}-name`];
+      }
+      await create(path('parameters', 'shovel', vhost, name), { value });
+      return `The shovel ${name} is added in ${vhost}.`;
+    },
+  });
+}
+
+function remove({ vhost, name, definition }, target) {
+  ask({
+    title: `Delete the shovel ${name}?`,
+    vhost,
+    consequence: 'src-queue' in definition
+      ? 'Messages that it has not moved stay in the source queue.'
+      : 'Messages that it has not moved are deleted with its temporary queue.',
+    action: 'Delete the shovel',
+    isDangerous: true,
+    run: () => send('DELETE', target).then(() => `${name} is deleted.`),
+  });
+}

@@ -1,0 +1,146 @@
+// Users with their tags, permissions and limits.
+
+import { create, get, path, send } from '../api.js';
+import { loadOwners, ownerNote, ownerTag } from '../declared.js';
+import { ask } from '../dialog.js';
+import { element } from '../elements.js';
+import { checkbox, nameField, row, splitList, textField } from '../fields.js';
+import {
+  actions, button, dangerButton, exactText, heading, link, noneFound, open, pageQuery, pager, pairs, searchField, table,
+} from '../layout.js';
+import { limitSection } from './limits.js';
+import { loadPermissions, permissionSections } from './permissions.js';
+
+const TAGS = new Map([
+  ['management', 'Uses this UI and the API in its virtual hosts.'],
+  ['policymaker', 'The same, and sets policies and shovels there.'],
+  ['monitoring', 'Like management, and sees all connections and nodes.'],
+  ['administrator', 'Manages all users and virtual hosts.'],
+]);
+
+export const users = {
+  title: 'Users',
+  needs: 'administrator',
+  async load({ query }, signal) {
+    const [page, permissions, ownerOf] = await Promise.all([
+      get('users', { sort: 'name', columns: 'name,tags', ...pageQuery(query) }, signal),
+      get('permissions', { columns: 'user,vhost' }, signal),
+      loadOwners('user', undefined, signal),
+    ]);
+    return { page, ownerOf, permissions: Map.groupBy(permissions, (entry) => entry.user) };
+  },
+  render: ({ page, permissions, ownerOf }, place) => [
+    heading('Users', searchField(place), button('Add a user', add, { class: 'primary' })),
+    page.items.length
+      ? table(['User', 'Tags', 'Virtual hosts'], page.items.map((item) => [
+        [link(['users', item.name], exactText(item.name)), ownerTag(ownerOf(item))],
+        item.tags.join(', '),
+        permissions.get(item.name)?.map(({ vhost }) => vhost).join(', ') ?? element('i', { class: 'hint' }, 'no permissions'),
+      ]))
+      : noneFound('users', { query: place.query }),
+    pager(page, place),
+  ],
+};
+
+export const user = {
+  title: 'User',
+  needs: 'administrator',
+  async load({ names: [name], user: self }, signal) {
+    const [details, permissions] = await Promise.all([get(path('users', name), {}, signal), loadPermissions({ user: name }, signal)]);
+    return { details: { ...details, owner: permissions.subject.owner, isSelf: name === self.name }, permissions };
+  },
+  render: ({ details, permissions }, place) => [
+    heading(['User ', exactText(details.name)], actions(
+      button('Change password', () => changePassword(details)),
+      button('Change tags', () => changeTags(details)),
+      dangerButton('Delete', () => remove(details)))),
+    ownerNote(details.owner),
+    pairs({ Tags: details.tags.join(', ') || 'none', 'Has a password': details.password_hash !== '' }),
+    permissionSections(permissions, place),
+    limitSection(permissions.subject, details.limits, place),
+  ],
+};
+
+function passwordFields() {
+  const secret = { type: 'password', autocomplete: 'new-password' };
+  return [
+    row(textField('Password', 'password', secret), textField('Repeat the password', 'repeated', secret)),
+    checkbox('No password', 'hasNone', { help: 'For a login with a client certificate or a token.' }),
+  ];
+}
+
+function readPassword({ password, repeated, hasNone }) {
+  if (Boolean(hasNone) === Boolean(password)) throw new Error('Either enter a password, or check “No password”.');
+  if (password !== repeated) throw new Error('The two passwords differ.');
+  return hasNone ? { password_hash: '' } : { password };
+}
+
+function tagFields(tags) {
+  return element('fieldset', {}, element('legend', {}, 'Tags (applications need none)'),
+    [...TAGS].map(([tag, help]) => checkbox(tag, tag, { checked: tags.includes(tag), help })),
+    textField('Other tags', 'others', { value: tags.filter((tag) => !TAGS.has(tag)).join(', '), help: 'With commas between them.' }));
+}
+
+function readTags(values) {
+  return [...TAGS.keys()].filter((tag) => tag in values).concat(splitList(values.others));
+}
+
+function add() {
+  ask({
+    title: 'Add a user',
+    fields: [nameField(), passwordFields(), tagFields([])],
+    action: 'Add',
+    async run(values) {
+      await create(path('users', values.name), { ...readPassword(values), tags: readTags(values) });
+      open('users', values.name);
+      return 'The user is added. Now set its permissions.';
+    },
+  });
+}
+
+function changePassword({ name, owner, isSelf }) {
+  ask({
+    title: `Change the password of ${name}`,
+    owner,
+    consequence: `The present password stops working at once.${isSelf ? ' You will have to log in again.' : ''}`,
+    fields: passwordFields(),
+    action: 'Save',
+    async run(values) {
+      // The API replaces the whole user, whose tags may have changed since the dialog opened.
+      const { tags } = await get(path('users', name));
+      await send('PUT', path('users', name), { ...readPassword(values), tags });
+      return 'The password is changed.';
+    },
+  });
+}
+
+function changeTags({ name, tags, owner, isSelf }) {
+  ask({
+    title: `Change the tags of ${name}`,
+    owner,
+    consequence: isSelf && 'This is your own user. Without the tag administrator, you cannot undo the change.',
+    fields: tagFields(tags),
+    action: 'Save',
+    async run(values) {
+      // Without the hash, the API would remove the password.
+      const password = await get(path('users', name), { columns: 'password_hash,hashing_algorithm' });
+      await send('PUT', path('users', name), { ...password, tags: readTags(values) });
+      return 'The tags are changed.';
+    },
+  });
+}
+
+function remove({ name, owner, isSelf }) {
+  ask({
+    title: `Delete the user ${name}?`,
+    owner,
+    consequence: `The user loses its permissions, connections and shovels in all virtual hosts.${isSelf ? ' This is your own user.' : ''}`,
+    action: 'Delete the user',
+    isDangerous: true,
+    async run() {
+      await send('DELETE', path('users', name));
+      open('users');
+      return `${name} is deleted.`;
+    },
+  });
+}

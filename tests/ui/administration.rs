@@ -1,0 +1,227 @@
+//! Objects that a person creates, changes and deletes in the UI.
+
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
+use warren_amqp::{ToServer, basic};
+use warren_testkit::{Broker, Cluster, Connection, DataDirectory, HANG, wait_until};
+
+use super::UiSession;
+
+#[test]
+fn newcomer_does_the_first_steps_without_a_terminal() -> Result<()> {
+    let ui = UiSession::start()?;
+    ui.go("#/vhosts")?;
+    ui.submit("Add a virtual host", &[("Name", "shop")])?;
+    ui.go("#/users")?;
+    ui.submit(
+        "Add a user",
+        &[
+            ("Name", "app"),
+            ("Password", "secret"),
+            ("Repeat", "secret"),
+        ],
+    )?;
+    ui.submit("Set permissions", &[("Virtual host", "shop")])?;
+    for name in ["failed", "orders"] {
+        let object = [("Name", name), ("Virtual host", "shop")];
+        ui.go("#/exchanges")?;
+        ui.submit("Add an exchange", &object)?;
+        ui.go("#/queues")?;
+        ui.submit("Add a queue", &object)?;
+        ui.submit(
+            "Add a binding",
+            &[("From exchange", name), ("Routing key", "new")],
+        )?;
+    }
+    ui.go("#/policies")?;
+    ui.browser.click("Add a policy")?;
+    ui.browser.click("+ dead-letter-exchange")?;
+    ui.complete(&[
+        ("Name", "keep"),
+        ("Virtual host", "shop"),
+        ("Pattern", "^orders$"),
+        ("Value", "failed"),
+    ])?;
+    ui.go("#/exchanges/shop/orders")?;
+    ui.submit("Publish", &[("Routing key", "new"), ("Payload", "order 1")])?;
+
+    let mut app = Connection::open_as(ui.broker.address, "app", "secret", "shop")?;
+    let message = app.get_to_acknowledge("orders")?.context("a message")?;
+    let reject = basic::Reject {
+        delivery_tag: message.delivery_tag,
+        requeue: false,
+    };
+    app.send(1, ToServer::BasicReject(reject))?;
+    wait_until(HANG, || Ok(app.declare_queue("failed", true, true)?.0 == 1))?;
+    ui.read_first_message("#/queues/shop/failed")?;
+    ui.browser.wait_for("order 1")?;
+    ui.browser.wait_for(r#"It had the exchange "orders""#)?;
+    ui.check_console()
+}
+
+#[test]
+fn user_keeps_its_password_through_other_changes() -> Result<()> {
+    let ui = UiSession::start()?;
+    ui.broker.put(
+        "/api/users/app",
+        &json!({"password": "secret", "tags": "own"}),
+    )?;
+    ui.go("#/users")?;
+    ui.browser.click("Add a user")?;
+    ui.confirm(&[("Name", "app"), ("Password", "other"), ("Repeat", "other")])?;
+    ui.browser.wait_for("This name exists already.")?;
+    ui.browser.click("Cancel")?;
+    ui.go("#/users/app")?;
+    ui.submit("Set permissions", &[])?;
+    ui.submit("Set", &[("Limit", "3")])?;
+    ui.browser.click("Change tags")?;
+    ui.browser.click_at("//input[@name='monitoring']")?;
+    ui.complete(&[])?;
+    let user = ui.broker.api("/api/users/app")?;
+    assert_eq!(user["tags"], json!(["monitoring", "own"]));
+    assert_eq!(user["limits"], json!({"max-connections": 3}));
+    Connection::open_as(ui.broker.address, "app", "secret", "/").map(drop)
+}
+
+#[test]
+fn dangerous_dialogs_name_the_virtual_host_and_change_only_that_one() -> Result<()> {
+    let ui = UiSession::start()?;
+    for vhost in ["billing", "staging"] {
+        ui.add_objects(vhost, "a/b%")?;
+    }
+    ui.browser.choose("//header/select", "staging")?;
+    for (view, button) in [
+        ("#/policies", "Delete"),
+        ("#/queues/staging/a%2Fb%25", "Purge"),
+        ("#/queues/staging/a%2Fb%25", "Unbind"),
+        ("#/queues/staging/a%2Fb%25", "Delete"),
+        ("#/exchanges/staging/a%2Fb%25", "Delete"),
+    ] {
+        ui.go(view)?;
+        ui.browser.click(button)?;
+        ui.browser
+            .wait_at("//dialog//h2[contains(., 'Virtual host staging')]")?;
+        ui.complete(&[])?;
+    }
+    let definitions = ui.broker.api("/api/definitions")?;
+    for kind in ["policies", "queues", "bindings", "exchanges"] {
+        let left = definitions[kind].as_array().context("a list")?;
+        ensure!(left.len() == 1 && left[0]["vhost"] == "billing", "{left:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn exported_definitions_restore_a_deleted_virtual_host() -> Result<()> {
+    let ui = UiSession::start()?;
+    ui.add_objects("shop", "orders")?;
+    let before = ui.broker.api("/api/definitions/shop")?;
+    let downloads = tempfile::tempdir()?;
+    ui.go("#/definitions")?;
+    let file = ui
+        .browser
+        .download(downloads.path(), || ui.submit("Export definitions", &[]))?;
+    ui.go("#/vhosts/shop")?;
+    ui.submit("Delete", &[("Type its name", "shop")])?;
+    ensure!(ui.broker.api("/api/queues")? == json!([]));
+    ui.go("#/definitions")?;
+    ui.submit("Import definitions", &[("File", &file.to_string_lossy())])?;
+    // The policy has a number that JavaScript would round.
+    ui.go("#/policies")?;
+    ui.submit("Edit", &[])?;
+    assert_eq!(ui.broker.api("/api/definitions/shop")?, before);
+    Ok(())
+}
+
+#[test]
+fn objects_of_the_operator_name_their_declaration() -> Result<()> {
+    let ui = UiSession::start()?;
+    ui.add_objects("shop", "orders")?;
+    let inventory = json!({"value": {"objects": [{"queue": ["shop", "orders"]}]}});
+    ui.broker
+        .put("/api/global-parameters/warren_namespace_shop_0", &inventory)?;
+    ui.go("#/queues")?;
+    ui.browser.wait_for("Kubernetes")?;
+    ui.go("#/queues/shop/orders")?;
+    ui.browser.click("Delete")?;
+    ui.browser
+        .wait_at("//dialog[contains(., 'its Queue resource in the namespace shop')]")
+}
+
+#[test]
+fn stopped_follower_is_a_problem() -> Result<()> {
+    let mut cluster = Cluster::start(3)?;
+    cluster.wait_until_complete()?;
+    let followers = cluster.followers()?;
+    let ui = UiSession::start_logged_out("")?;
+    ui.browser.open(&format!(
+        "http://{}/#/nodes",
+        cluster.node(followers[0])?.management
+    ))?;
+    ui.log_in("guest")?;
+    let version = env!("CARGO_PKG_VERSION");
+    ui.browser.wait_at(&format!(
+        "//tbody[tr[td = 'leader']]/tr[td = 'follower' and td = '{version}'][2]"
+    ))?;
+    cluster.kill(followers[1])?;
+    ui.browser.wait_for("Does not answer")?;
+    ui.go("#/")?;
+    ui.browser
+        .wait_for("does not answer, so it protects no messages")
+}
+
+#[test]
+fn purged_messages_return_from_the_backup() -> Result<()> {
+    let bucket = tempfile::tempdir()?;
+    let config = format!(
+        "[backup]\ndestination = 'file://{}'\ninterval_seconds = 1\n",
+        bucket.path().display()
+    );
+    let mut ui = UiSession::start_with(&config)?;
+    ui.client.declare_queue("orders", true, false)?;
+    ui.go("#/queues/%2F/orders")?;
+    ui.submit("Publish", &[("Payload", "one")])?;
+    let mut backup = json!({});
+    wait_until(HANG, || {
+        backup = ui.broker.api("/api/warren/backup")?["backup"].take();
+        Ok(backup["complete"] == true)
+    })?;
+    ui.submit("Purge", &[])?;
+    ensure!(ui.ready("orders")? == 0);
+    ui.go("#/backup")?;
+    let moment = backup["latest"].as_str().context("a moment")?;
+    ui.submit(
+        "Restore messages",
+        &[("Queue", "orders"), ("Moment", moment)],
+    )?;
+    ui.browser.wait_for("are restored.")?;
+    ensure!(ui.ready("orders")? == 1);
+    ui.check_appearance()
+}
+
+#[test]
+fn virtual_host_migrates_from_another_broker() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let source = Broker::start(&directory)?;
+    source.put("/api/vhosts/shop", &json!({}))?;
+    source.put("/api/queues/shop/orders", &json!({"durable": true}))?;
+    let ui = UiSession::start()?;
+    ui.go("#/migration")?;
+    let url = format!("http://{}", source.management);
+    ui.submit(
+        "Plan a migration",
+        &[
+            ("Management URL", &url),
+            ("Administrator", "guest"),
+            ("Password", "guest"),
+            ("Virtual hosts", "shop"),
+        ],
+    )?;
+    for step in ["Prepare", "Switch", "Finish"] {
+        ui.submit(step, &[])?;
+        ui.browser
+            .wait_for(&format!("The step {} is complete.", step.to_lowercase()))?;
+    }
+    ui.broker.api("/api/queues/shop/orders")?;
+    ui.check_appearance()
+}
