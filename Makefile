@@ -5,7 +5,7 @@
 RUNNER := echo "Compiling the test runner" && exec cargo run --profile quick --package warren-runner -- $(if $(ONLY),--only "$$ONLY")
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-all test-list check imports docs e2e faults overload differential fuzz soak night limits bench conformance management ui kubernetes clean-kubernetes image chart crds release
+.PHONY: help demo test test-all test-list check imports docs e2e faults overload differential fuzz soak night limits bench conformance management ui kubernetes clean-kubernetes image image-alpine chart crds release
 
 help: ## List the recipes
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 18
@@ -80,6 +80,11 @@ clean-kubernetes: ## Stop that Kubernetes and remove its data
 
 image: ## Build the two container images as archives in target/images
 	@cargo run --quiet --profile quick --package warren-images
+
+image-alpine: image ## Build and test the image that replaces RabbitMQ's, with Docker: BUILD_FLAGS go to docker build
+	@broker=$$(docker load --quiet --input "$${CARGO_TARGET_DIR:-target}/images/broker.tar" | sed -n 's/^Loaded image: //p' | grep -m 1 .) && \
+		docker build --build-arg BROKER="$$broker" $(BUILD_FLAGS) --tag "$$broker-alpine" deploy/alpine && \
+		tests/image/test.sh "$$broker-alpine"
 
 chart: ## Check the Helm chart and its generated files
 	@$(RUNNER) chart

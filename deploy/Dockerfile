@@ -4,7 +4,7 @@
 # `the --mount option requires BuildKit` means that the engine's old builder runs: set DOCKER_BUILDKIT=1, or install
 # the buildx plugin. The images contain no binaries but Warren's static ones. The broker's image also contains the sidecar and the
 # public CA certificates, which the broker needs to connect to token issuers. `make image` reads the settings of both images
-# from here.
+# from here. deploy/alpine has the image with a shell, which replaces that of RabbitMQ.
 
 FROM rust:1.95.0-slim-bookworm AS build
 # The image has a C compiler. The allocator also needs make.
@@ -22,18 +22,15 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
        "target/$(rustc -vV | sed -n 's/^host: //p')/dist/warren-operator" /out/
 # This binary creates the data directory in a volume of another user. Without `allowPrivilegeEscalation`, it has no capabilities.
 RUN setcap cap_chown,cap_dac_override+ep /out/warren-volume
-# The broker's binary understands the commands of RabbitMQ's CLI tools if it is called by their names. Health checks run them
-# with /bin/sh, which is the same binary and has a few built-in commands.
-RUN for link in bin/bash bin/sh opt/rabbitmq/sbin/rabbitmq-diagnostics opt/rabbitmq/sbin/rabbitmqctl usr/bin/env \
-        usr/local/bin/docker-entrypoint.sh usr/sbin/rabbitmq-diagnostics usr/sbin/rabbitmq-plugins usr/sbin/rabbitmq-server \
+# The broker's binary understands the commands of RabbitMQ's CLI tools if it is called by their names.
+RUN for link in usr/sbin/rabbitmq-diagnostics usr/sbin/rabbitmq-plugins usr/sbin/rabbitmq-server \
         usr/sbin/rabbitmqadmin usr/sbin/rabbitmqctl; do \
         mkdir -p "/out/links/$(dirname "$link")" && ln -s /warren-broker "/out/links/$link"; \
     done
-# Dockerfiles for RabbitMQ's image contain `COPY --chown=rabbitmq:rabbitmq`, Compose files contain `user: root`, and scripts
-# export definitions to /tmp.
+# For `--user root`, and for an export of definitions to /tmp.
 RUN mkdir /out/links/etc && mkdir -m 1777 /out/links/tmp && \
-    printf '%s\n' root:x:0:0::/:/bin/sh rabbitmq:x:65532:65532::/:/bin/sh > /out/links/etc/passwd && \
-    printf '%s\n' root:x:0: rabbitmq:x:65532: > /out/links/etc/group
+    echo root:x:0:0::/: > /out/links/etc/passwd && \
+    echo root:x:0: > /out/links/etc/group
 
 FROM scratch AS operator
 COPY --from=build /out/warren-operator /warren-operator

@@ -35,6 +35,16 @@ jobs:
           # Names of images are in lower case.
           echo "IMAGES=ghcr.io/${GITHUB_REPOSITORY,,}" >> "$GITHUB_ENV"
           make release TAG="$GITHUB_REF_NAME" IMAGES="ghcr.io/${GITHUB_REPOSITORY,,}"
+      - uses: docker/setup-qemu-action@v3
+      - name: Build and test the image on Alpine
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          broker=$IMAGES/broker:$version
+          for architecture in amd64 arm64; do
+            docker load --input "target/distrib/image-broker-$version-linux-$architecture.tar"
+            docker build --platform "linux/$architecture" --build-arg BROKER="$broker" --tag "$broker-alpine-$architecture" deploy/alpine
+          done
+          tests/image/test.sh "$broker-alpine-amd64"
       - name: Log in
         env:
           TOKEN: ${{ github.token }}
@@ -56,11 +66,27 @@ jobs:
               platforms+=("$image-$architecture")
             done
             docker buildx imagetools create --tag "$image" "${platforms[@]}"
-            digest=$(docker buildx imagetools inspect "$image" --format '{{.Manifest.Digest}}')
+            digest=$(docker buildx imagetools inspect "$image" --format '{{json .Manifest}}' | jq -r .digest)
             echo "$part=$digest" >> "$GITHUB_OUTPUT"
             cosign sign --yes "$IMAGES/$part@$digest"
             cosign attest --yes --type cyclonedx --predicate "target/distrib/warren-$part-$version.cdx.json" "$IMAGES/$part@$digest"
           done
+      - name: Push and sign the image on Alpine
+        id: alpine
+        run: |
+          image=$IMAGES/broker:${GITHUB_REF_NAME#v}-alpine
+          docker push "$image-amd64"
+          docker push "$image-arm64"
+          docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
+          digest=$(docker buildx imagetools inspect "$image" --format '{{json .Manifest}}' | jq -r .digest)
+          echo "digest=$digest" >> "$GITHUB_OUTPUT"
+          cosign sign --yes "$IMAGES/broker@$digest"
+      - name: Attest the provenance of the image on Alpine
+        uses: actions/attest-build-provenance@v3
+        with:
+          subject-name: ${{ env.IMAGES }}/broker
+          subject-digest: ${{ steps.alpine.outputs.digest }}
+          push-to-registry: true
       - name: Attest the provenance of the broker's image
         uses: actions/attest-build-provenance@v3
         with:

@@ -45,3 +45,11 @@ jobs:
         with:
           name: only-rust
           path: target/test-runs
+
+  # Needs a Docker engine and Alpine's packages, which `make test` does not.
+  image-alpine:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+      - run: make image-alpine

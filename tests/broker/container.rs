@@ -15,6 +15,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tempfile::TempDir;
 use warren_amqp::ToClient;
 use warren_images::{Configuration, USER, capability_attribute};
+use warren_testkit::machine::packages::install_missing;
 use warren_testkit::release::{VOLUME, VOLUME_CAPABILITIES, workspace};
 use warren_testkit::{Broker, Connection, HANG, test_logs, to_queue, wait_until};
 
@@ -30,6 +31,9 @@ const START: &str = "if [ \"$VOLUME\" ]; then \
                      ip link set lo up && ip address add 192.0.2.1/32 dev lo && \
                      mount --rbind /proc \"$1/proc\" && mount --rbind /dev \"$1/dev\" && \
                      exec chroot --userspec=\"$0\" \"$@\"";
+
+/// The image has no shell. A command that begins with this one gets it from this machine, and replaces the entry point.
+const SHELL: &str = "/bin/bash-static";
 
 /// A running container.
 struct Container {
@@ -77,7 +81,6 @@ impl Container {
             XattrFlags::empty(),
         )?;
         for link in [
-            "bin/sh",
             "usr/sbin/rabbitmq-diagnostics",
             "usr/sbin/rabbitmq-server",
             "usr/sbin/rabbitmqctl",
@@ -93,18 +96,22 @@ impl Container {
         }
         // `chroot` as the image's user has to pass the directory.
         chown(root.path(), Some(USER), Some(USER))?;
-        let command: Vec<&str> = if arguments.is_empty() {
-            image.command.iter().map(String::as_str).collect()
-        } else {
-            arguments.to_vec()
-        };
+        let mut command = image.entrypoint.clone();
+        if arguments.is_empty() {
+            command.extend(image.command.clone());
+        } else if arguments[0] == SHELL {
+            install_missing(&[(SHELL, "bash-static")])?;
+            std::fs::create_dir(root.path().join("bin"))?;
+            std::fs::copy(SHELL, root.path().join(&SHELL[1..]))?;
+            command.clear();
+        }
         let log = test_logs::next_path("broker")?.unwrap_or_else(|| root.path().join("broker.log"));
         let mut container = Command::new("unshare");
         container
             .args(["--net", "--mount", "sh", "-c", START, &image.user])
             .arg(root.path())
-            .args(&image.entrypoint)
-            .args(command);
+            .args(command)
+            .args(arguments);
         let process = with_environment(&mut container, &image, variables)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -224,8 +231,8 @@ fn image_accepts_guest_through_a_published_port() -> Result<()> {
         ensure!(volume.join("log").is_dir(), "the log is not in the volume");
         let queues = container.exec(&[], &["queues", "name", "messages"])?;
         ensure!(queues == "name   messages\nhello  1\n", "{queues}");
-        let check = ["-c", "rabbitmq-diagnostics -q ping || exit 1"];
-        let answer = container.run("/bin/sh", &[], &check)?;
+        let check = ["-q", "ping"];
+        let answer = container.run("rabbitmq-diagnostics", &[], &check)?;
         ensure!(answer == "Ping succeeded\n", "{answer}");
         let shown = container.exec(&[], &["config", "show", "--origin"])?;
         let origin = "data_dir = \"/var/lib/warren\"  # container defaults\n";
@@ -327,27 +334,11 @@ fn start_command_creates_a_user_beside_the_broker() -> Result<()> {
             false,
         ),
     ] {
-        let container = Container::start(&[], &["sh", "-c", &script])?;
+        let container = Container::start(&[], &[SHELL, "-c", &script])?;
         let done = container.root.path().join("var/lib/warren/done");
         wait_until(HANG, || Ok(runs_on || done.exists())).context(script.clone())?;
         let log_in = |address| Connection::open_as(address, "app", "secret", "/");
         wait_until(HANG, || Ok(container.inside(log_in).is_ok())).context(script)?;
     }
-    Ok(())
-}
-
-#[test]
-fn script_file_runs_with_its_arguments() -> Result<()> {
-    let container = Container::start(&[], &[])?;
-    let script = "#!/bin/sh\n(false || echo $@) && rabbitmq-diagnostics -q ping\n";
-    std::fs::write(container.root.path().join("init.sh"), script)?;
-    std::fs::write(container.root.path().join("docker-entrypoint.sh"), script)?;
-    for command in [&["/init.sh"][..], &["bash", "/docker-entrypoint.sh"]] {
-        let output = container.exec(&[], &[command, &["a", "b"]].concat())?;
-        ensure!(output == "a b\nPing succeeded\n", "{command:?}: {output}");
-    }
-    let line = "export A=1; true & (echo $A; exit 3) & wait $! || echo failed";
-    let output = container.exec(&[], &["sh", "-c", line])?;
-    ensure!(output == "1\nfailed\n", "{output}");
     Ok(())
 }

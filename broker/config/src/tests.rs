@@ -657,12 +657,30 @@ fn ambiguous_or_missing_credentials_of_the_default_user_are_refused() {
         invalid_settings(load("", &of_rabbitmq, &[])),
         "RABBITMQ_DEFAULT_USER: needs a password in RABBITMQ_DEFAULT_PASS"
     );
-    let empty = [variables[0], CONTAINER, ("RABBITMQ_DEFAULT_PASS", "")];
+}
+
+#[test]
+fn empty_variable_of_rabbitmq_counts_as_not_set() {
+    let with_user = |name| {
+        let variables = [
+            CONTAINER,
+            ("RABBITMQ_DEFAULT_USER", name),
+            ("RABBITMQ_DEFAULT_PASS", ""),
+        ];
+        load("", &variables, &[])
+    };
+    assert!(with_user("").is_ok());
     assert_eq!(
-        invalid_settings(load("", &empty, &[])),
-        "RABBITMQ_DEFAULT_PASS: must not be empty; set a value or remove the variable\n\
-         WARREN_DEFAULT_USER: needs a password in WARREN_DEFAULT_PASS"
+        invalid_settings(with_user("app")),
+        "RABBITMQ_DEFAULT_USER: needs a password in RABBITMQ_DEFAULT_PASS"
     );
+}
+
+#[test]
+fn variable_of_an_application_does_not_prevent_the_start() {
+    for name in ["WARREN_URL", "WARREN_HOST", "WARREN_TOKEN"] {
+        assert!(load("", &[(name, "x")], &[]).is_ok(), "{name}");
+    }
 }
 
 #[test]

@@ -32,13 +32,7 @@ const DOCKERFILE: &str = "deploy/Dockerfile";
 
 /// Links to the broker's program in its image. They have the names of programs in RabbitMQ's image, which health checks and start
 /// commands use.
-const LINKS: [&str; 11] = [
-    "bin/bash",
-    "bin/sh",
-    "opt/rabbitmq/sbin/rabbitmq-diagnostics",
-    "opt/rabbitmq/sbin/rabbitmqctl",
-    "usr/bin/env",
-    "usr/local/bin/docker-entrypoint.sh",
+const LINKS: [&str; 5] = [
     "usr/sbin/rabbitmq-diagnostics",
     "usr/sbin/rabbitmq-plugins",
     "usr/sbin/rabbitmq-server",
@@ -46,15 +40,8 @@ const LINKS: [&str; 11] = [
     "usr/sbin/rabbitmqctl",
 ];
 
-/// The lines of `/etc/passwd` and `/etc/group` in the broker's image. Dockerfiles for RabbitMQ's image contain
-/// `COPY --chown=rabbitmq:rabbitmq`, and Compose files contain `user: root`.
-const USERS: [(&str, [&str; 2]); 2] = [
-    (
-        "etc/passwd",
-        ["root:x:0:0::/:/bin/sh", "rabbitmq:x:65532:65532::/:/bin/sh"],
-    ),
-    ("etc/group", ["root:x:0:", "rabbitmq:x:65532:"]),
-];
+/// The files `/etc/passwd` and `/etc/group` in the broker's image, so that `--user root` works.
+const USERS: [(&str, &str); 2] = [("etc/passwd", "root:x:0:0::/:"), ("etc/group", "root:x:0:")];
 
 /// Public CA certificates (Debian's package `ca-certificates`). The broker verifies token issuers
 /// with them.
@@ -191,10 +178,8 @@ impl BuiltImage {
             }
             image.layer.directory("var/lib/rabbitmq", 0o755, USER);
             image.layer.directory("tmp", 0o1777, 0);
-            for (path, lines) in USERS {
-                image
-                    .layer
-                    .file(path, 0o644, (lines.join("\n") + "\n").into());
+            for (path, line) in USERS {
+                image.layer.file(path, 0o644, format!("{line}\n").into());
             }
             for link in LINKS {
                 image.layer.link(link, "/warren-broker");
@@ -306,8 +291,8 @@ mod tests {
         let line = format!("for link in {}; do", LINKS.join(" "));
         assert!(words.join(" ").contains(&line), "{line} is not in:\n{text}");
         assert!(text.contains("mkdir -m 1777 /out/links/tmp"));
-        for (path, lines) in USERS {
-            let line = format!("printf '%s\\n' {} > /out/links/{path}", lines.join(" "));
+        for (path, user) in USERS {
+            let line = format!("echo {user} > /out/links/{path}");
             assert!(text.contains(&line), "{line} is not in:\n{text}");
         }
         assert!(text.contains("COPY --from=build /out/links /\n"));

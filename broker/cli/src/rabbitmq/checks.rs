@@ -52,6 +52,9 @@ pub(super) enum CheckCommand {
     /// Check that all virtual hosts run.
     #[command(name = "check_virtual_hosts")]
     VirtualHosts,
+    /// Check that the cluster keeps its majority if this node stops.
+    #[command(name = "check_if_node_is_quorum_critical")]
+    QuorumCritical,
     /// Check that the node serves clients and has no alarm.
     #[command(name = "node_health_check")]
     NodeHealth,
@@ -93,6 +96,12 @@ impl CheckCommand {
                 question: "Checking if all vhosts are running on node NODE ...",
                 path: "virtual-hosts",
                 answer: "Node NODE reported all vhosts as running",
+            }
+            .run(node),
+            Self::QuorumCritical => Check {
+                question: "Checking if node NODE is critical for quorum of any queues/streams ...",
+                path: "node-is-quorum-critical",
+                answer: "Node NODE reported no queues/streams with minimum quorum",
             }
             .run(node),
             Self::PortConnectivity => check_connectivity(node),

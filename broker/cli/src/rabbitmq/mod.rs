@@ -14,14 +14,14 @@ mod parameters;
 mod plugins;
 mod queues;
 mod reports;
-mod shell;
 mod unsupported;
 mod users;
 mod vhosts;
 
 use std::ffi::{OsStr, OsString};
+use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode, Stdio};
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
@@ -31,19 +31,13 @@ use crate::error::CommandError;
 use node::{Flags, Node};
 
 /// The names of the links that run the commands of [`Control`].
-const CONTROL: [&str; 2] = ["rabbitmqctl", "rabbitmq-diagnostics"];
+const CONTROL: [&str; 3] = ["rabbitmqctl", "rabbitmq-diagnostics", "rabbitmq-queues"];
 
 /// The name of the link that runs the commands of [`plugins::Plugins`].
 const PLUGINS: &str = "rabbitmq-plugins";
 
 /// The name of the link for `warren-broker serve`.
 const SERVER: &str = "rabbitmq-server";
-
-/// The arguments of the shell for `rabbitmq-server -detached`.
-const DETACHED: [&str; 2] = ["-c", "rabbitmq-server &"];
-
-/// The start script of RabbitMQ's image, whose arguments are a program with its own arguments.
-const ENTRYPOINT: &str = "docker-entrypoint.sh";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -86,37 +80,14 @@ enum ControlCommand {
     Other(Vec<String>),
 }
 
-/// Returns the arguments behind the name of the program, if a container runs another program than the image's own. As
-/// `command: rabbitmqctl status`, Compose starts `warren-broker rabbitmqctl status`. The shell runs a file named `*.sh`.
+/// Removes the name of the binary if one of RabbitMQ's names follows it, as in `warren-broker rabbitmqctl status`.
 pub fn without_entrypoint(mut arguments: Vec<OsString>) -> Vec<OsString> {
-    while starts_program(&arguments) {
+    if let Some(name) = arguments.get(1).and_then(|word| file_name(word))
+        && ([PLUGINS, SERVER, admin::NAME].contains(&name) || CONTROL.contains(&name))
+    {
         arguments.remove(0);
     }
-    let name = |index: usize| arguments.get(index).and_then(|word| file_name(word));
-    let is_entrypoint = matches!(name(0), Some("warren-broker" | ENTRYPOINT));
-    if is_entrypoint && name(1).is_some_and(|name| name.ends_with(".sh")) {
-        arguments[0] = "sh".into();
-    }
     arguments
-}
-
-/// Returns whether the first argument after the binary's name is another command of the image.
-fn starts_program(arguments: &[OsString]) -> bool {
-    let Some(command) = arguments.get(1) else {
-        return false;
-    };
-    let Some(name) = file_name(command) else {
-        return false;
-    };
-    if name == ENTRYPOINT {
-        // The commands of the image are links. A file with this name is the user's own script.
-        let path = Path::new(command);
-        let is_user_script = path.is_file() && !path.is_symlink();
-        return !is_user_script;
-    }
-    [PLUGINS, SERVER, admin::NAME].contains(&name)
-        || CONTROL.contains(&name)
-        || shell::NAMES.contains(&name)
 }
 
 /// Returns the arguments of `warren-broker serve` if the program is called `rabbitmq-server`.
@@ -129,7 +100,7 @@ pub fn server_arguments(arguments: &[OsString]) -> Option<Vec<OsString>> {
     Some(command.iter().chain(arguments).cloned().collect())
 }
 
-/// Runs the command if the program, which is the first argument, has one of RabbitMQ's names or that of a shell.
+/// Runs the command if the program, which is the first argument, has one of RabbitMQ's names.
 pub fn run(arguments: &[OsString]) -> Option<ExitCode> {
     let (program, rest) = arguments.split_first()?;
     let result = match file_name(program)? {
@@ -144,10 +115,7 @@ pub fn run(arguments: &[OsString]) -> Option<ExitCode> {
                 .collect();
             admin::run(&arguments.unwrap_or_default()).map_err(Failure::Command)
         }
-        name if shell::NAMES.contains(&name) => return Some(ExitCode::from(shell::run(rest))),
-        SERVER if rest == ["-detached"] => {
-            return Some(ExitCode::from(shell::run(&DETACHED.map(OsString::from))));
-        }
+        SERVER if rest == ["-detached"] => start_detached().map_err(Failure::Command),
         _ => return None,
     };
     let code = match result {
@@ -159,6 +127,18 @@ pub fn run(arguments: &[OsString]) -> Option<ExitCode> {
         }
     };
     Some(ExitCode::from(code))
+}
+
+/// Starts a broker that outlives this process, and keeps its standard error for the log.
+fn start_detached() -> Result<(), CommandError> {
+    Command::new("/proc/self/exe")
+        .arg0(SERVER)
+        .process_group(0)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .spawn()
+        .map(drop)
+        .map_err(|error| node::failure(error.to_string(), "run `rabbitmq-server &` instead"))
 }
 
 /// The reason why a command did not succeed.
@@ -275,10 +255,6 @@ mod tests {
         assert_eq!(arguments("/usr/sbin/rabbitmq-server --log warn"), expected);
         assert_eq!(
             arguments("/warren-broker rabbitmq-server --log warn"),
-            expected
-        );
-        assert_eq!(
-            arguments("/warren-broker docker-entrypoint.sh rabbitmq-server --log warn"),
             expected
         );
         assert_eq!(arguments("/warren-broker serve"), None);

@@ -54,8 +54,25 @@ const REPLACEMENTS: &[(&[&str], &str)] = &[
         &["report", "maybe_stuck", "consume_event_stream"],
         "`warren-broker doctor` finds problems of the node and its queues",
     ),
+    (&["hash_password"], "use `warren-broker hash-password`"),
     (
-        &["sync_queue", "cancel_sync_queue"],
+        &["list_vhost_limits"],
+        "use `rabbitmqadmin list vhost_limits`",
+    ),
+    (
+        &["quorum_status"],
+        "`rabbitmqctl cluster_status` lists the nodes, which all have each queue",
+    ),
+    (
+        &[
+            "sync_queue",
+            "cancel_sync_queue",
+            "rebalance",
+            "grow",
+            "shrink",
+            "add_member",
+            "delete_member",
+        ],
         "all nodes of a cluster have the same queues",
     ),
 ];

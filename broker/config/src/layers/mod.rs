@@ -303,8 +303,10 @@ impl Layers {
         variables: impl Iterator<Item = &'v String>,
     ) -> Option<&'v str> {
         let variables = variables.map(String::as_str).chain(DEFAULT_VARIABLES);
-        let nearest = nearest(name, variables, str::to_owned)?;
-        let rest = name.strip_prefix(VARIABLE_PREFIX)?.to_lowercase();
+        // With their common prefix, all short names would resemble a setting.
+        let without_prefix = |name: &str| name.trim_start_matches(VARIABLE_PREFIX).to_lowercase();
+        let rest = without_prefix(name);
+        let nearest = nearest(&rest, variables, without_prefix)?;
         (nearest.1 >= NEAR || self.begins_with_section(&rest)).then_some(nearest.0)
     }
 

@@ -10,7 +10,8 @@ use toml::Value;
 
 use super::unsupported::{self, Verdict};
 use super::{
-    Converted, Entry, InvalidSettings, Origin, listeners, logins, plugins, tls, tokens, users,
+    Converted, Entry, InvalidSettings, Origin, cluster, listeners, logins, plugins, tls, tokens,
+    users,
 };
 use crate::limits::{CHANNEL_MAX, FRAME_MAX, MESSAGE_BYTES_MAX};
 
@@ -52,6 +53,7 @@ pub(super) fn convert(entries: &[Entry], invalid: &mut InvalidSettings) -> Conve
     let https = listeners::convert(&mut converter);
     tls::convert(&mut converter, &https);
     logins::convert(&mut converter);
+    cluster::check(&mut converter);
     converter.converted.token_restrictions = tokens::restrictions(&converter);
     converter.converted.first_user = users::convert(&mut converter);
     for entry in entries {

@@ -196,6 +196,7 @@ impl Settings<'_> {
                 [Term::Text(address), Term::Text(port)] if key.starts_with("listeners.") => {
                     self.push(join(key, address), &format!("{address}:{port}"), *line);
                 }
+                [nodes, _node_type] if key == "cluster_nodes" => self.add(key, nodes, *line),
                 [Term::Text(name), term] => self.add(&join(key, name), term, *line),
                 [Term::Text(a), Term::Text(b), Term::Text(c), Term::Text(d)]
                     if key.ends_with(".ip") =>

@@ -26,9 +26,6 @@ impl File {
 const DIRECTORY: &str = "/etc/rabbitmq";
 const FRAGMENTS: &str = "/etc/rabbitmq/conf.d";
 
-/// The file of RabbitMQ's image that lets `guest` log in from other hosts.
-const IMAGE_DEFAULTS: &str = "/etc/rabbitmq/conf.d/10-defaults.conf";
-
 /// Variables with the name of a configuration file.
 const VARIABLES_OF_PATHS: [&str; 3] = [
     "RABBITMQ_CONFIG_FILE",
@@ -198,7 +195,8 @@ impl Files<'_> {
         }
     }
 
-    /// Returns whether RabbitMQ would read the unchanged [`IMAGE_DEFAULTS`] beside this configuration.
+    /// Returns whether `guest` may log in from other hosts in the image without `conf.d`. In RabbitMQ's image and in the one on
+    /// Alpine, a file in that directory permits it.
     fn has_image_defaults(&self) -> bool {
         // A main file in another directory may come from an installation without the image.
         let main = self.path("RABBITMQ_CONFIG_FILE", DIRECTORY);
@@ -207,7 +205,7 @@ impl Files<'_> {
             && fragments == Path::new(FRAGMENTS)
             && !is_mounted(self.mounts, DIRECTORY)
             && !is_mounted(self.mounts, FRAGMENTS)
-            && !Path::new(IMAGE_DEFAULTS).exists()
+            && !Path::new(FRAGMENTS).exists()
     }
 
     /// Returns the content of a file, or `None` if it does not exist.
@@ -219,7 +217,9 @@ impl Files<'_> {
             }),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => {
-                let text = format!("cannot be read: {error}; run `chmod a+r` on the file");
+                let text = format!(
+                    "cannot be read: {error}; give the file to the broker's user, which is 999 in the image on Alpine and 65532 in the other"
+                );
                 let name = path.display().to_string();
                 self.invalid.add_at(Origin::Default, name, text);
                 None

@@ -3,6 +3,7 @@
 //! Settings that Warren has apply. Any other setting that restricts access is an error, so that the broker is never more open
 //! than RabbitMQ. The log names the rest. On a host these files may belong to another program, so only a container reads them.
 
+mod cluster;
 mod conf;
 mod convert;
 mod erlang;

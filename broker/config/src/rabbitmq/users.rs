@@ -104,7 +104,7 @@ fn credentials(converter: &mut Converter<'_>) -> DefaultCredentials {
     let name = converter.take("default_user");
     let password = converter.take("default_pass");
     for entry in name.into_iter().chain(password) {
-        // A script that lost its password must not get a broker with a well-known one.
+        // The value is from a file, because an empty variable counts as not set.
         if entry.value.is_empty() {
             converter.refuse(
                 entry,

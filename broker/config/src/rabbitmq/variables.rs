@@ -51,13 +51,6 @@ const OVERRIDES: [(&str, &str); 15] = [
     ),
 ];
 
-/// Variables for which an empty value is not the same as no value.
-const MAY_BE_EMPTY: [&str; 3] = [
-    "RABBITMQ_DEFAULT_USER",
-    "RABBITMQ_DEFAULT_PASS",
-    "RABBITMQ_ENABLED_PLUGINS",
-];
-
 /// Variables that RabbitMQ also reads without [`PREFIX`]. The name with the prefix wins.
 const WITHOUT_PREFIX: [&str; 16] = [
     "ADVANCED_CONFIG_FILE",
@@ -153,7 +146,8 @@ fn is_set(name: &str, value: &str) -> bool {
     if name.ends_with("_PORT") && value.starts_with("tcp://") {
         return false;
     }
-    !value.is_empty() || MAY_BE_EMPTY.contains(&name)
+    // Compose passes an empty value for a variable that its `.env` lacks. Only an empty list of plugins has a meaning.
+    !value.is_empty() || name == "RABBITMQ_ENABLED_PLUGINS"
 }
 
 /// Parses a shell's `NAME=value`. `None`: only a shell knows the effect of the line.

@@ -192,7 +192,7 @@ fn common_settings_that_open_nothing_are_accepted() {
         anonymous_login_user = none
         connection_max = infinity
         channel_max = 128
-        cluster_formation.peer_discovery_backend = rabbit_peer_discovery_k8s
+        cluster_partition_handling = autoheal
         queue_master_locator = min-masters
         management.disable_basic_auth = false
         management.cors.allow_origins.1 = *
@@ -203,6 +203,26 @@ fn common_settings_that_open_nothing_are_accepted() {
         prometheus.return_per_object_metrics = true"
     );
     assert_eq!(read_conf(&text).1, "");
+}
+
+#[test]
+fn cluster_is_refused_unless_it_has_one_node() {
+    for (key, value) in [
+        ("cluster_formation.peer_discovery_backend", "k8s"),
+        ("cluster_formation.classic_config.nodes.1", "rabbit@other"),
+    ] {
+        assert_refuses(read_conf(&format!("{key} = {value}")), key);
+        let single = format!("{key} = {value}\ncluster_formation.target_cluster_size_hint = 1");
+        assert_eq!(read_conf(&single).1, "");
+    }
+    let with_nodes = |nodes| {
+        read_terms(
+            "",
+            &format!("[{{rabbit, [{{cluster_nodes, {{[{nodes}], disc}}}}]}}]."),
+        )
+    };
+    assert_refuses(with_nodes("'rabbit@a', 'rabbit@b'"), "cluster_nodes.1");
+    assert_eq!(with_nodes("").1, "");
 }
 
 #[test]

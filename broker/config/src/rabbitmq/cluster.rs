@@ -1,0 +1,33 @@
+//! The settings with which RabbitMQ forms a cluster.
+//!
+//! Without their effect, each container would be a broker of its own. Behind one address, publishers and consumers would
+//! then reach different queues.
+
+use super::Entry;
+use super::convert::Converter;
+
+/// Refuses a configuration with other nodes.
+pub(super) fn check(converter: &mut Converter<'_>) {
+    // Many Helm charts configure peer discovery also for one replica.
+    if converter.value("cluster_formation.target_cluster_size_hint") == Some("1") {
+        return;
+    }
+    let entries = ["cluster_formation", "cluster_nodes"].map(|key| converter.section(key));
+    if let Some(entry) = entries.into_iter().flatten().find(|it| finds_nodes(it)) {
+        let text = "describes a RabbitMQ cluster, but each container would serve its own queues; remove it, and see \
+                    docs/cluster.md for a cluster of Warren. For a single container, you can instead add \
+                    `cluster_formation.target_cluster_size_hint = 1`";
+        converter.refuse(entry, text);
+    }
+}
+
+fn finds_nodes(entry: &Entry) -> bool {
+    if entry.key == "cluster_formation.peer_discovery_backend" {
+        // The default backend knows only the listed nodes.
+        let backend = entry.value.trim_start_matches("rabbit_peer_discovery_");
+        return !matches!(backend, "classic_config" | "classic" | "config");
+    }
+    let is_list =
+        entry.is_in("cluster_formation.classic_config.nodes") || entry.is_in("cluster_nodes");
+    is_list && entry.is_enabled()
+}

@@ -1,0 +1,29 @@
+#!/bin/sh
+# Runs RabbitMQ's commands as the user rabbitmq, and all other commands as the user of the container.
+set -eu
+
+is_mounted() {
+    grep -q "^[^ ]* $1 " /proc/mounts
+}
+
+command=${1:-}
+
+# The broker would keep its messages in the anonymous volume, and the next container would lack them.
+if [ -z "${WARREN_DATA_DIR:-}" ] && is_mounted /var/lib/warren && is_mounted /var/lib/rabbitmq; then
+    echo "error: this image keeps no data in /var/lib/warren; mount that volume at /var/lib/rabbitmq/warren, or set WARREN_DATA_DIR" >&2
+    exit 1
+fi
+
+if [ "$(id -u)" != 0 ]; then
+    exec "$@"
+fi
+
+if [ "$command" = rabbitmq-server ]; then
+    # A read-only mount in the volume must not prevent the start. The broker reports a directory that it cannot use.
+    find /var/lib/rabbitmq ! -user rabbitmq -exec chown -h rabbitmq {} + || true
+fi
+
+case $command in
+    rabbitmq*) exec su-exec rabbitmq "$@" ;;
+    *) exec "$@" ;;
+esac

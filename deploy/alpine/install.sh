@@ -1,0 +1,38 @@
+#!/bin/sh
+# Creates the user, the directories and the commands that Dockerfiles and scripts for RabbitMQ's image expect.
+set -eu
+
+# RabbitMQ's default image has the user and group 999. Alpine gives this number to its group `ping`.
+sed -i '/^[^:]*:[^:]*:999:/d' /etc/group
+echo 'rabbitmq:x:999:' >>/etc/group
+echo 'rabbitmq:x:999:999::/var/lib/rabbitmq:/bin/sh' >>/etc/passwd
+
+# A container can run as any user, so all users can create files here.
+for directory in /etc/rabbitmq /etc/rabbitmq/conf.d /var/lib/rabbitmq /var/log/rabbitmq; do
+    mkdir -p -m 1777 "$directory"
+    chown rabbitmq:rabbitmq "$directory"
+done
+# The data directory with a container runtime that ignores the volumes of an image.
+mkdir -m 1777 /var/lib/warren
+
+cat >/etc/rabbitmq/conf.d/10-defaults.conf <<'END'
+# Clients behind a published port do not have a loopback address.
+loopback_users.guest = false
+END
+chown rabbitmq:rabbitmq /etc/rabbitmq/conf.d/10-defaults.conf
+
+# Dockerfiles download plugins such as the delayed exchange into these directories. The broker reads no file there.
+mkdir -p /opt/rabbitmq/plugins
+chown rabbitmq:rabbitmq /opt/rabbitmq/plugins
+ln -s /opt/rabbitmq/plugins /plugins
+
+mkdir /opt/rabbitmq/sbin
+for name in rabbitmq-diagnostics rabbitmq-plugins rabbitmq-queues rabbitmq-server rabbitmqadmin rabbitmqctl warren-broker; do
+    ln -s /warren-broker "/opt/rabbitmq/sbin/$name"
+    # A login shell resets the PATH.
+    ln -s /warren-broker "/usr/local/bin/$name"
+done
+
+# Scripts for RabbitMQ's default image call gosu, which has the same arguments.
+ln -s "$(command -v su-exec)" /usr/local/bin/gosu
+chmod 755 /usr/local/bin/docker-entrypoint.sh

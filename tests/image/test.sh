@@ -1,0 +1,101 @@
+#!/usr/bin/env bash
+# Tests the image of deploy/alpine on a Docker engine. Usage: test.sh IMAGE
+set -euo pipefail
+
+image=$1
+# The name of the container, the volume and the derived image of the current test.
+name=warren-image-test-$$
+
+clean_up() {
+    # A test creates only some of these.
+    {
+        docker rm --force --volumes "$name" || true
+        docker volume rm "$name" || true
+        docker rmi "$name" || true
+    } &>/dev/null
+}
+trap '[ $? = 0 ] || docker logs "$name" || true; clean_up' EXIT
+
+# Builds the image $name with these instructions.
+derive() {
+    printf '%s\n' "FROM $image" "$@" | docker build --quiet --tag "$name" -
+}
+
+inside() {
+    docker exec "$name" bash -euc "$1"
+}
+
+# Starts a container with these arguments of `docker run`, and waits for its broker.
+start() {
+    docker run --detach --name "$name" "$@"
+    inside 'rabbitmqctl await_startup --timeout 120'
+}
+
+# Succeeds if a container with the further arguments ends with an error that contains the first one.
+refuses() {
+    local output
+    ! output=$(timeout 120 docker run --name "$name" "${@:2}" 2>&1) && [[ $output == *"$1"* ]]
+}
+
+# Prints whether this user and password can log in from an address that is not a loopback address.
+login() {
+    if inside "rabbitmqadmin --host \$(hostname -i) --username $1 --password $2 list queues" &>/dev/null; then
+        echo accepted
+    else
+        echo refused
+    fi
+}
+
+test_broker_is_the_first_process_and_runs_as_user_999() {
+    start --env RABBITMQ_DEFAULT_USER= --env RABBITMQ_DEFAULT_PASS= "$image"
+    inside 'grep -q "^Uid:.999" /proc/1/status && gosu rabbitmq id | grep -q "gid=999(rabbitmq)"'
+    inside 'timeout 60 rabbitmqctl -q list_users | grep -q guest && : </dev/tcp/127.0.0.1/5672'
+    [ "$(login guest guest)" = accepted ]
+    docker stop -t 120 "$name"
+    [ "$(docker wait "$name")" = 0 ]
+}
+
+test_messages_survive_each_change_of_the_user() {
+    local count=0
+    # With env in front, the broker runs as root.
+    for command in 'env rabbitmq-server' rabbitmq-server 'env rabbitmq-server' rabbitmq-server; do
+        start --volume "$name:/var/lib/rabbitmq" "$image" $command
+        inside 'rabbitmqadmin declare queue name=orders durable=true && echo | warren-broker publish orders'
+        inside "rabbitmqctl -s list_queues messages | grep -qx $((++count))"
+        docker rm --force "$name"
+    done
+}
+
+test_any_user_works_without_capabilities() {
+    start --user 12345 --cap-drop ALL --read-only "$image"
+}
+
+test_private_file_of_a_dockerfile_replaces_guest() {
+    derive 'WORKDIR /etc/rabbitmq/conf.d' \
+        'RUN printf "default_user = shop\ndefault_pass = secret\n" >>own.conf && chown 999 own.conf && chmod 600 own.conf' \
+        'RUN rabbitmq-plugins enable --offline rabbitmq_management'
+    start "$name"
+    [ "$(login shop secret) $(login guest guest)" = 'accepted refused' ]
+}
+
+test_guest_is_local_without_the_default_file() {
+    derive 'RUN rm /etc/rabbitmq/conf.d/10-defaults.conf'
+    start "$name"
+    [ "$(login guest guest)" = refused ]
+}
+
+test_configuration_of_a_cluster_is_refused() {
+    derive 'RUN echo "cluster_formation.peer_discovery_backend = k8s" >/etc/rabbitmq/rabbitmq.conf'
+    refuses 'describes a RabbitMQ cluster' "$name"
+}
+
+test_volume_of_the_other_image_is_refused() {
+    refuses 'mount that volume at' --volume "$name:/var/lib/warren" "$image"
+}
+
+for test in $(compgen -A function test_); do
+    echo "$test"
+    "$test" >/dev/null
+    clean_up
+done
+echo "all tests have passed"
