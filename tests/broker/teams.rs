@@ -93,12 +93,14 @@ impl TwoTeams {
     }
 
     /// The methods and paths of the management API.
-    fn routes(&self) -> Result<Vec<(String, String)>> {
-        let document = self.broker.api("/api/openapi.json")?;
+    fn routes() -> Result<Vec<(String, String)>> {
+        // A test of the API checks that this page has all routes.
         let mut routes = Vec::new();
-        for (path, methods) in document["paths"].as_object().context("paths")? {
-            let methods = methods.as_object().context("methods")?.keys();
-            routes.extend(methods.map(|method| (method.to_uppercase(), path.clone())));
+        for line in include_str!("../../docs/management.md").lines() {
+            let cells: Vec<_> = line.split('|').map(str::trim).collect();
+            if let ["", method @ ("GET" | "PUT" | "POST" | "DELETE"), path, ..] = cells[..] {
+                routes.push((method.to_owned(), format!("/api{}", path.trim_matches('`'))));
+            }
         }
         ensure!(routes.len() > 100, "{routes:?}");
         Ok(routes)
@@ -197,7 +199,7 @@ fn connection_open_does_not_reveal_whether_a_virtual_host_exists() -> Result<()>
 #[test]
 fn no_route_of_the_management_api_reveals_names_of_another_team() -> Result<()> {
     let teams = TwoTeams::start()?;
-    for (method, path) in teams.routes()? {
+    for (method, path) in TwoTeams::routes()? {
         let request = |team| teams.request(&method, &with_names(&path, team), &json!({}));
         if method == "GET" {
             let own = request(OWN)?;
@@ -248,7 +250,7 @@ fn sender_cannot_see_or_change_its_receiver_through_the_management_api() -> Resu
         json!({"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"}),
         json!({"pattern": "", "definition": {"message-ttl": 0}}),
     ];
-    for (method, route) in teams.routes()? {
+    for (method, route) in TwoTeams::routes()? {
         let path = route
             .replace("{connection}", &connection)
             .replace("{channel}", &format!("{connection}%20(1)"));

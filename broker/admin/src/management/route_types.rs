@@ -1,6 +1,6 @@
 //! Routes of the management API.
 //!
-//! The router, the OpenAPI document, the table in `docs/management.md` and the test of access rights are all made from
+//! The router, the table in `docs/management.md` and the test of access rights are all made from
 //! the tables of routes.
 
 use std::pin::Pin;
@@ -22,7 +22,8 @@ pub(super) struct Route {
     pub(super) path: &'static str,
     pub(super) method: Method,
     pub(super) access: Access,
-    /// A sentence for the OpenAPI document and `docs/management.md`.
+    /// A sentence for `docs/management.md`.
+    #[cfg_attr(not(test), expect(dead_code, reason = "a test writes that page"))]
     pub(super) summary: &'static str,
     pub(super) handler: Handler,
     pub(super) response_size: ResponseSize,

@@ -27,7 +27,7 @@ const LIMIT: &str = "/api/user-limits/{}/{}";
 const LIMIT_NAMES: [&str; 2] = ["max-connections", "max-channels"];
 
 /// A path that every user may read.
-const LOGIN: &str = "/api/openapi.json";
+const LOGIN: &str = "/api/version";
 
 #[derive(Debug, Args)]
 pub(super) struct Credentials {

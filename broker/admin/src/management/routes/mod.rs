@@ -10,7 +10,6 @@ mod exchanges;
 mod health;
 pub(super) mod messages;
 mod nodes;
-mod openapi;
 mod overview;
 mod parameters;
 mod permissions;
@@ -62,7 +61,6 @@ pub(super) fn all() -> impl Iterator<Item = &'static Route> {
         warren::declared::ROUTES,
         health::ROUTES,
         definitions::ROUTES,
-        openapi::ROUTES,
     ];
     tables.iter().copied().flatten()
 }

@@ -1,4 +1,4 @@
-//! The OpenAPI document and docs/management.md list exactly the existing routes.
+//! docs/management.md lists exactly the existing routes.
 
 use super::*;
 use crate::management::route_types::{Access, Route};
@@ -39,25 +39,4 @@ fn manual_has_the_table_of_routes() {
         text[begin..end] == table,
         "docs/management.md is out of date: run WARREN_UPDATE=1 cargo test -p warren-admin"
     );
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn openapi_document_has_exactly_the_routes() {
-    let world = World::start().await;
-    let document = world.get("/openapi.json").await;
-    let mut named = Vec::new();
-    for (path, methods) in document["paths"].as_object().expect("paths") {
-        for (method, operation) in methods.as_object().expect("methods") {
-            let parameters = operation["parameters"].as_array().expect("a list").len();
-            assert_eq!(parameters, path.matches('{').count(), "{path}");
-            named.push((path.clone(), method.to_uppercase()));
-        }
-    }
-    let mut expected: Vec<_> = routes::all()
-        .map(|route| (route.path.to_owned(), route.method.name().to_owned()))
-        .collect();
-    named.sort_unstable();
-    expected.sort_unstable();
-    assert_eq!(named, expected);
-    world.stop().await;
 }
