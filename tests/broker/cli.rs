@@ -365,3 +365,39 @@ fn definitions_can_be_copied_to_another_node() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn flags_accept_a_port_localhost_and_none() -> Result<()> {
+    let arguments = [
+        "config",
+        "show",
+        "--amqp=5673",
+        "--management=localhost:1",
+        "--metrics=none",
+    ];
+    for (defaults, amqp) in [("host", "127.0.0.1:5673"), ("container", "[::]:5673")] {
+        let result = run(&arguments, &[("WARREN_DEFAULTS", defaults)])?;
+        for expected in [amqp, "management = \"127.0.0.1:1\"", "metrics = \"none\""] {
+            ensure!(
+                result.output.contains(expected),
+                "{}{}",
+                result.output,
+                result.errors
+            );
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn start_prints_the_version_and_the_address_of_the_ui() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
+    let line = broker.wait_for_line(|line| line["message"] == "ready")?;
+    ensure!(
+        line["version"] == env!("CARGO_PKG_VERSION") && line["amqps"].is_null(),
+        "{line}"
+    );
+    let url = format!("http://{}/", broker.management);
+    broker.wait_for_line(|line| line["url"] == url).map(drop)
+}

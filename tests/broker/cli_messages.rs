@@ -93,7 +93,10 @@ fn messages_are_published_read_and_replayed() -> Result<()> {
 
     let missing = orders.publish("none")?;
     ensure!(
-        missing.code == Some(3) && missing.errors.contains("has no queue 'none'"),
+        missing.code == Some(3)
+            && missing
+                .errors
+                .contains("queue 'none' in virtual host '/' not found"),
         "{}",
         missing.errors
     );

@@ -7,6 +7,7 @@ mod cli;
 mod cli_files;
 mod cli_lists;
 mod cli_messages;
+mod cli_objects;
 mod cli_tls;
 mod cluster_limits;
 mod cluster_strangers;

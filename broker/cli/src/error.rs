@@ -1,7 +1,7 @@
 //! Errors of commands, with a remedy and an exit code, and their input.
 
 use std::fmt;
-use std::io::{self, Read};
+use std::io::{self, IsTerminal, Read};
 use std::path::Path;
 
 /// A failed command, with the reason and a remedy.
@@ -70,6 +70,11 @@ impl CommandError {
         }
     }
 
+    /// Replaces the reason by a more exact one.
+    pub(crate) fn with_reason(self, why: String) -> Self {
+        Self { why, ..self }
+    }
+
     /// Creates an error from the failure `what`, its exit code, its reason and its remedy.
     pub fn new(what: &str, code: u8, why: impl fmt::Display, hint: &str) -> Self {
         Self {
@@ -96,6 +101,18 @@ pub fn read(what: &str, file: &Path, content: &str) -> Result<Vec<u8>, CommandEr
         let hint = format!("name a readable file with {content}");
         CommandError::new(what, 2, why, &hint)
     })
+}
+
+/// Reads a password as [`read`] does, without the line end behind it.
+pub(crate) fn read_password(what: &str, file: &Path) -> Result<String, CommandError> {
+    if file.as_os_str() == "-" && io::stdin().is_terminal() {
+        eprintln!("type the password, then Enter and Ctrl-D");
+    }
+    let text = String::from_utf8(read(what, file, "only the password")?).map_err(|_| {
+        let hint = "name a file with the password in UTF-8";
+        CommandError::new(what, 2, "the password is not UTF-8", hint)
+    })?;
+    Ok(text.trim_end_matches(['\n', '\r']).to_owned())
 }
 
 /// Returns the text of an error and of its causes. Many errors already contain the text of their cause, which

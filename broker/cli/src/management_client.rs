@@ -1,6 +1,7 @@
 //! A client for the management API of a running node, with errors that name a remedy.
 
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use base64::Engine;
@@ -41,9 +42,9 @@ pub struct ManagementClient {
     /// File with the user's password; - is standard input. Default: the password `guest`.
     #[arg(long, value_name = "FILE", help_heading = "Connection")]
     password_file: Option<PathBuf>,
-    /// Password of `rabbitmqadmin`.
+    /// Password of `rabbitmqadmin`, or that of the file after the first request. Standard input can be read only once.
     #[arg(skip)]
-    password: Option<String>,
+    password: OnceLock<String>,
     /// PEM file with the CAs for the server; required for https.
     #[arg(long, value_name = "FILE", help_heading = "Connection")]
     ca: Option<PathBuf>,
@@ -61,6 +62,9 @@ pub struct ManagementClient {
 
 /// The user tags that permit most requests.
 pub(crate) const MANAGEMENT: &str = "management, monitoring or administrator";
+
+/// The user tag that permits all requests.
+pub(crate) const ADMINISTRATOR: &str = "administrator";
 
 /// A request to the management API.
 pub(crate) struct Call<'a> {
@@ -123,7 +127,7 @@ impl ManagementClient {
             url: None,
             user: None,
             password_file: None,
-            password: None,
+            password: OnceLock::new(),
             ca: None,
             timeout,
             data_directory: DataDirectory::from_settings(),
@@ -141,7 +145,7 @@ impl ManagementClient {
         Self {
             url: Some(url),
             user: Some(user.to_owned()),
-            password: Some(password.to_owned()),
+            password: password.to_owned().into(),
             ca: ca.map(Path::to_owned),
             ..self
         }
@@ -177,8 +181,7 @@ impl ManagementClient {
         call: &Call<'_>,
         accepted: StatusCode,
     ) -> Result<Response<Bytes>, CommandError> {
-        let server = self.server(call)?;
-        let response = self.send_to(&server, call)?;
+        let (server, response) = self.send_with_current_token(call)?;
         if response.status().is_success() || response.status() == accepted {
             Ok(response)
         } else {
@@ -188,7 +191,24 @@ impl ManagementClient {
 
     /// Makes a request and returns the response with any status.
     pub(crate) fn send(&self, call: &Call<'_>) -> Result<Response<Bytes>, CommandError> {
-        self.send_to(&self.server(call)?, call)
+        Ok(self.send_with_current_token(call)?.1)
+    }
+
+    /// A request during the start of a node waits with the token of the previous process, and is then refused.
+    fn send_with_current_token(
+        &self,
+        call: &Call<'_>,
+    ) -> Result<(Server, Response<Bytes>), CommandError> {
+        let mut server = self.server(call)?;
+        let mut response = self.send_to(&server, call)?;
+        if response.status() == StatusCode::UNAUTHORIZED {
+            let current = self.server(call)?;
+            if current.local_token.is_some() && current.local_token != server.local_token {
+                response = self.send_to(&current, call)?;
+                server = current;
+            }
+        }
+        Ok((server, response))
     }
 
     /// Returns the URL and the credentials: those of the flags, or the token of the node on this host.
@@ -277,21 +297,14 @@ impl ManagementClient {
     }
 
     fn password(&self, call: &Call<'_>) -> Result<String, CommandError> {
-        if let Some(password) = &self.password {
+        if let Some(password) = self.password.get() {
             return Ok(password.clone());
         }
         let Some(file) = &self.password_file else {
             return Ok("guest".to_owned());
         };
-        let bytes = error::read(call.purpose, file, "only the password")?;
-        let text = String::from_utf8(bytes).map_err(|_| {
-            call.error(
-                2,
-                "the password is not UTF-8",
-                "name a file with the password in UTF-8",
-            )
-        })?;
-        Ok(text.trim_end_matches(['\n', '\r']).to_owned())
+        let password = error::read_password(call.purpose, file)?;
+        Ok(self.password.get_or_init(|| password).clone())
     }
 
     fn explain(&self, server: &Server, call: &Call<'_>, error: HttpsError) -> CommandError {

@@ -6,6 +6,7 @@ mod config;
 mod config_files;
 mod definitions;
 mod hash_password;
+mod help;
 mod log;
 mod serve;
 mod settings;
@@ -88,7 +89,9 @@ pub(crate) fn run() -> ExitCode {
         kubectl::Plugin::from_arguments().run()
     } else {
         let arguments = rabbitmq::server_arguments(&arguments).unwrap_or(arguments);
-        let matches = command().get_matches_from(arguments);
+        let matches = command()
+            .try_get_matches_from(arguments)
+            .unwrap_or_else(|error| help::with_hint(error).exit());
         let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
         cli.run().map(|()| ExitCode::SUCCESS)
     };
@@ -138,7 +141,7 @@ fn command() -> clap::Command {
         "{}\n\nSettings, their variables and defaults:\n{settings}",
         serve::EXAMPLES
     );
-    Cli::command().mut_subcommand("serve", |serve| serve.after_long_help(help))
+    help::with_groups(Cli::command()).mut_subcommand("serve", |serve| serve.after_long_help(help))
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! The flags for settings, for all commands that read them.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use clap::Args;
-use warren_config::{ConfigError, FILE_VARIABLE, Flag, Settings, Sources};
+use warren_config::{ConfigError, DEFAULTS_VARIABLE, FILE_VARIABLE, Flag, Settings, Sources};
 use warren_platform::socket::socket_address;
 
 /// The flags for settings. docs/configuration.md describes them.
@@ -20,20 +20,20 @@ pub(super) struct SettingsFlags {
     #[arg(long, value_name = "FILE")]
     definitions: Option<String>,
     // Rustdoc would read the brackets in a doc comment as a link.
-    #[arg(long, value_name = "ADDRESS:PORT", value_parser = socket_address)]
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = address)]
     #[arg(
-        help = "Address for AMQP; can be repeated. Port 0 selects a free port. Default: 127.0.0.1:5672 and [::1]:5672"
+        help = "Address or port for AMQP; can be repeated. Port 0 selects a free port. Default: 127.0.0.1:5672 and [::1]:5672"
     )]
     amqp: Vec<SocketAddr>,
     /// Address for AMQP over TLS; can be repeated.
-    #[arg(long, value_name = "ADDRESS:PORT", value_parser = socket_address)]
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = address)]
     amqps: Vec<SocketAddr>,
-    /// Address for probes and metrics. Default: 127.0.0.1:15692.
-    #[arg(long, value_name = "ADDRESS:PORT", value_parser = socket_address)]
-    metrics: Option<SocketAddr>,
-    /// Address for the management API. Default: 127.0.0.1:15672.
-    #[arg(long, value_name = "ADDRESS:PORT", value_parser = socket_address)]
-    management: Option<SocketAddr>,
+    /// Address for probes and metrics, or none. Default: 127.0.0.1:15692.
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = optional_address)]
+    metrics: Option<String>,
+    /// Address for the management API and UI, or none. Default: 127.0.0.1:15672.
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = optional_address)]
+    management: Option<String>,
     /// Format of log lines: text (default) or json.
     #[arg(long, value_name = "FORMAT")]
     log_format: Option<String>,
@@ -78,16 +78,8 @@ impl SettingsFlags {
             ("--definitions", "definitions", definitions.clone()),
             ("--amqp", "listeners.amqp", list(amqp)),
             ("--amqps", "listeners.amqps", list(amqps)),
-            (
-                "--metrics",
-                "listeners.metrics",
-                metrics.map(|address| address.to_string()),
-            ),
-            (
-                "--management",
-                "listeners.management",
-                management.map(|address| address.to_string()),
-            ),
+            ("--metrics", "listeners.metrics", metrics.clone()),
+            ("--management", "listeners.management", management.clone()),
             ("--log-format", "logging.format", log_format.clone()),
             ("--log", "logging.filter", log.clone()),
         ];
@@ -105,6 +97,25 @@ impl SettingsFlags {
         });
         named.chain(set).collect()
     }
+}
+
+/// Parses an address, `localhost:PORT`, or a port alone. That gets the IP address of the default ports.
+fn address(text: &str) -> Result<SocketAddr, String> {
+    let Ok(port) = text.parse::<u16>() else {
+        return socket_address(&text.replacen("localhost:", "127.0.0.1:", 1));
+    };
+    if std::env::var_os(DEFAULTS_VARIABLE).is_some_and(|defaults| defaults == "container") {
+        Ok((Ipv6Addr::UNSPECIFIED, port).into())
+    } else {
+        Ok((Ipv4Addr::LOCALHOST, port).into())
+    }
+}
+
+fn optional_address(text: &str) -> Result<String, String> {
+    if text == "none" {
+        return Ok(text.to_owned());
+    }
+    Ok(address(text)?.to_string())
 }
 
 fn list(addresses: &[SocketAddr]) -> Option<String> {

@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 use warren_contract::names::SHOVELS_STOPPED;
 
 use crate::error::{CommandError, NOT_FOUND};
-use crate::management_client::{Call, MANAGEMENT, ManagementClient, json as response_json};
+use crate::management_client::{
+    ADMINISTRATOR, Call, MANAGEMENT, ManagementClient, json as response_json,
+};
 use crate::output::{Format, OutputFlags, bytes, escape_control_characters};
 use crate::stdout;
 
@@ -17,8 +19,6 @@ const PATH: &str = "/api/warren/backup";
 const DEMOTION: &str = "/api/warren/backup/demotion";
 const FULL_COPY: &str = "/api/warren/backup/full-copy";
 const QUEUE_RESTORE: &str = "/api/warren/backup/queue-restore";
-
-const ADMINISTRATOR: &str = "administrator";
 
 /// Pause between two looks at work that runs in the node.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

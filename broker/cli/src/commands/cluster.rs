@@ -5,12 +5,9 @@ use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
 
-use crate::management_client::{Call, ManagementClient, json as response_json};
+use crate::management_client::{ADMINISTRATOR, Call, ManagementClient, json as response_json};
 use crate::output::{Format, OutputFlags, escape_control_characters};
 use crate::stdout;
-
-/// The user tag that permits changes.
-const ADMINISTRATOR: &str = "administrator";
 
 /// The subcommands of `cluster` that need a leader.
 #[derive(Debug, Subcommand)]

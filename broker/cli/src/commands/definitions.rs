@@ -6,11 +6,8 @@ use clap::Subcommand;
 use hyper::Method;
 
 use crate::error::{self, CommandError};
-use crate::management_client::{self, Call, ManagementClient};
+use crate::management_client::{self, ADMINISTRATOR, Call, ManagementClient};
 use crate::stdout;
-
-/// The user tag that exports and imports require.
-const ADMINISTRATOR: &str = "administrator";
 
 const PATH: &str = "/api/definitions";
 

@@ -1,10 +1,11 @@
-//! `warren-broker queues`, `connections` and `consumers`: lists of a running node's objects.
+//! `warren-broker queues` and the other lists of a running node's objects.
 
 use clap::Args;
 use serde_json::Value;
 
-use crate::error::{CommandError, NOT_FOUND};
-use crate::management_client::{Call, MANAGEMENT, ManagementClient, encode, json};
+use super::names::ObjectName;
+use crate::error::CommandError;
+use crate::management_client::{ADMINISTRATOR, Call, MANAGEMENT, ManagementClient, encode, json};
 use crate::output::{Format, OutputFlags, table, unknown_columns};
 use crate::stdout;
 
@@ -89,14 +90,43 @@ pub(super) const CONSUMERS: ObjectKind = ObjectKind {
     ],
 };
 
+pub(super) const EXCHANGES: ObjectKind = ObjectKind {
+    purpose: "the exchanges cannot be listed",
+    path: "/api/exchanges",
+    vhost_path: "/api/exchanges/{vhost}",
+    columns: &["vhost", "name", "type", "durable"],
+};
+
+pub(super) const BINDINGS: ObjectKind = ObjectKind {
+    purpose: "the bindings cannot be listed",
+    path: "/api/bindings",
+    vhost_path: "/api/bindings/{vhost}",
+    columns: &[
+        "vhost",
+        "source",
+        "destination_type",
+        "destination",
+        "routing_key",
+        "arguments",
+    ],
+};
+
+/// The arguments for objects in virtual hosts.
 #[derive(Debug, Args)]
 pub struct List {
-    /// Columns to print.
-    #[arg(value_name = "COLUMN")]
-    columns: Vec<String>,
     /// List the objects of one virtual host. Default: all virtual hosts.
     #[arg(short = 'p', long, value_name = "NAME")]
     vhost: Option<String>,
+    #[command(flatten)]
+    columns: Columns,
+}
+
+/// The arguments of each list.
+#[derive(Debug, Args)]
+pub struct Columns {
+    /// Columns to print.
+    #[arg(value_name = "COLUMN")]
+    names: Vec<String>,
     #[command(flatten)]
     output: OutputFlags,
     #[command(flatten)]
@@ -104,17 +134,54 @@ pub struct List {
 }
 
 impl List {
-    /// Prints a table, or the objects as a JSON array. Without columns, JSON contains all fields.
     pub(super) fn run(&self, kind: &ObjectKind) -> anyhow::Result<()> {
-        let chosen: Vec<&str> = self.columns.iter().map(String::as_str).collect();
+        let print = |path| {
+            self.columns
+                .print(&Call::get(kind.purpose, path, MANAGEMENT), kind.columns)
+        };
+        let Some(vhost) = &self.vhost else {
+            return Ok(print(kind.path)?);
+        };
+        let path = kind.vhost_path.replace("{vhost}", &encode(vhost));
+        Ok(print(&path)
+            .map_err(|error| ObjectName::vhost(vhost).explain(&self.columns.client, error))?)
+    }
+}
+
+impl Columns {
+    pub(super) fn print_vhosts(&self) -> anyhow::Result<()> {
+        let call = Call::get(
+            "the virtual hosts cannot be listed",
+            "/api/vhosts",
+            MANAGEMENT,
+        );
+        Ok(self.print(
+            &call,
+            &["name", "default_queue_type", "messages", "description"],
+        )?)
+    }
+
+    pub(super) fn print_users(&self) -> anyhow::Result<()> {
+        let call = Call::get("the users cannot be listed", "/api/users", ADMINISTRATOR);
+        Ok(self.print(&call, &["name", "tags"])?)
+    }
+
+    /// Prints a table, or the objects as a JSON array. Without chosen columns, JSON contains all fields.
+    fn print(&self, call: &Call<'_>, defaults: &[&str]) -> Result<(), CommandError> {
+        let chosen: Vec<&str> = self.names.iter().map(String::as_str).collect();
         let columns = match self.output.format() {
-            Format::Text if chosen.is_empty() => kind.columns,
+            Format::Text if chosen.is_empty() => defaults,
             Format::Text | Format::Json => &chosen,
         };
-        let path = self.path(kind, columns);
-        let call = Call::get(kind.purpose, &path, MANAGEMENT);
-        let response = self.client.call(&call);
-        let list = json(&response.map_err(|error| self.explain(&call, error))?);
+        let mut path = call.path.to_owned();
+        if !columns.is_empty() {
+            path += &format!("?columns={}", encode(&columns.join(",")));
+        }
+        let list = json(
+            &self
+                .client
+                .call(&Call::get(call.purpose, &path, call.tags))?,
+        );
         let text = match (self.output.format(), &list) {
             (Format::Text, Value::Array(items)) => table(columns, items),
             _ => format!("{list:#}\n"),
@@ -128,28 +195,5 @@ impl List {
             }
         }
         Ok(())
-    }
-
-    /// Names the virtual host that does not exist.
-    fn explain(&self, call: &Call<'_>, error: CommandError) -> CommandError {
-        match &self.vhost {
-            Some(vhost) if error.code == NOT_FOUND => {
-                let hint = "without --vhost, the command lists the objects of all virtual hosts";
-                call.error(NOT_FOUND, format!("virtual host '{vhost}' not found"), hint)
-            }
-            _ => error,
-        }
-    }
-
-    fn path(&self, kind: &ObjectKind, columns: &[&str]) -> String {
-        let path = match &self.vhost {
-            Some(vhost) => kind.vhost_path.replace("{vhost}", &encode(vhost)),
-            None => kind.path.to_owned(),
-        };
-        if columns.is_empty() {
-            return path;
-        }
-        let columns: Vec<_> = columns.iter().map(|column| encode(column)).collect();
-        format!("{path}?columns={}", columns.join(","))
     }
 }

@@ -10,6 +10,7 @@ use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
 
+use super::names::ObjectName;
 use crate::error::{self, CommandError, NOT_FOUND};
 use crate::management_client::{Call, MANAGEMENT, ManagementClient, encode, json as response_json};
 use crate::output::{Format, OutputFlags, table};
@@ -22,6 +23,7 @@ Examples:
 
 pub(super) const PUBLISH_EXAMPLES: &str = "\
 Examples:
+  warren-broker publish orders --body hello
   echo '{\"id\": 7}' | warren-broker publish orders
   warren-broker publish orders order.json --vhost shop";
 
@@ -76,6 +78,9 @@ pub struct Publish {
     /// File with the body of the message; - is standard input.
     #[arg(default_value = "-")]
     file: PathBuf,
+    /// The body of the message, instead of a file.
+    #[arg(long, value_name = "TEXT", conflicts_with = "file")]
+    body: Option<String>,
     #[command(flatten)]
     client: ManagementClient,
 }
@@ -121,20 +126,21 @@ impl QueueName {
         format!("/api/warren/queues/{vhost}/{queue}/{resource}")
     }
 
-    /// Returns the path of the queue in RabbitMQ's part of the API.
-    fn object_path(&self) -> String {
-        format!(
-            "/api/queues/{}/{}",
-            encode(&self.vhost),
-            encode(&self.queue)
-        )
+    pub(super) fn name(&self) -> ObjectName<'_> {
+        ObjectName::queue(&self.vhost, &self.queue)
+    }
+
+    /// Makes a request for the queue, and returns the answer.
+    fn call(&self, client: &ManagementClient, call: &Call<'_>) -> Result<Value, CommandError> {
+        match client.call(call) {
+            Ok(response) => Ok(response_json(&response)),
+            Err(error) => Err(self.name().explain(client, error)),
+        }
     }
 
     /// Returns the number of messages in the queue, also of those that consumers hold.
     fn length(&self, client: &ManagementClient) -> Result<u64, CommandError> {
-        let path = self.object_path();
-        let call = Call::get("the queue cannot be read", &path, MANAGEMENT);
-        let queue = response_json(&client.call(&call)?);
+        let queue = self.name().read(client, "the queue cannot be read")?;
         Ok(queue["messages"].as_u64().unwrap_or_default())
     }
 
@@ -204,7 +210,7 @@ impl QueueName {
     ) -> Result<Value, CommandError> {
         let path = self.path(change);
         let call = Call::post("the messages cannot be moved", &path, body);
-        Ok(response_json(&client.call(&call)?))
+        self.call(client, &call)
     }
 }
 
@@ -217,7 +223,7 @@ impl Peek {
             path += &format!("&truncate={SHOWN_BYTES}");
         }
         let call = Call::get("the messages cannot be read", &path, MANAGEMENT);
-        let messages = response_json(&self.client.call(&call)?);
+        let messages = self.queue.call(&self.client, &call)?;
         let text = match (self.output.format(), &messages) {
             (Format::Text, Value::Array(items)) => table(
                 &[
@@ -240,7 +246,14 @@ impl Publish {
     /// Publishes a persistent message to the queue.
     pub(super) fn run(&self) -> anyhow::Result<()> {
         let what = "the message cannot be published";
-        let payload = error::read(what, &self.file, "the body of the message")?;
+        let payload = match &self.body {
+            Some(text) => text.clone().into_bytes(),
+            None => error::read(
+                what,
+                &self.file,
+                "the body of the message, or pass a text with --body",
+            )?,
+        };
         let queue = &self.queue.queue;
         let body = json!({
             "routing_key": queue,
@@ -251,14 +264,13 @@ impl Publish {
         let vhost = encode(&self.queue.vhost);
         let path = format!("/api/exchanges/{vhost}/amq.default/publish");
         let call = Call::post(what, &path, &body);
-        let answer = response_json(&self.client.call(&call)?);
+        let answer = self.queue.call(&self.client, &call)?;
         if answer["routed"] == true {
             return Ok(());
         }
         let reason = format!("the virtual host has no queue '{queue}'");
-        Err(call
-            .error(NOT_FOUND, reason, "`warren-broker queues` lists all queues")
-            .into())
+        let error = call.error(NOT_FOUND, reason, "`warren-broker queues` lists all queues");
+        Err(self.queue.name().explain(&self.client, error).into())
     }
 }
 
@@ -285,7 +297,7 @@ impl Purge {
     /// Deletes the messages that no consumer holds.
     pub(super) fn run(&self) -> anyhow::Result<()> {
         let QueueName { queue, vhost } = &self.queue;
-        let path = format!("{}/contents", self.queue.object_path());
+        let path = format!("{}/contents", self.queue.name().path());
         let call = Call {
             method: Method::DELETE,
             ..Call::get("the queue is not purged", &path, MANAGEMENT)
@@ -295,7 +307,7 @@ impl Purge {
             let reason = format!("messages of '{queue}' in the virtual host '{vhost}': {length}");
             return Err(call.error(2, reason, "add --yes to delete them").into());
         }
-        self.client.call(&call)?;
+        self.queue.call(&self.client, &call)?;
         stdout::print(format!("purged queue '{queue}'\n").as_bytes())?;
         self.queue.report_rest(&self.client);
         Ok(())

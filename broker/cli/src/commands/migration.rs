@@ -10,7 +10,7 @@ use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use crate::error::{self, CommandError};
-use crate::management_client::{Call, ManagementClient, json as response_json};
+use crate::management_client::{ADMINISTRATOR, Call, ManagementClient, json as response_json};
 use crate::output::{Format, OutputFlags, table};
 use crate::stdout;
 
@@ -26,9 +26,6 @@ Example:
   warren-broker migration finish";
 
 const PATH: &str = "/api/warren/migration";
-
-/// The user tag that permits changes.
-const ADMINISTRATOR: &str = "administrator";
 
 /// Pause between two looks at a running step.
 const INTERVAL: Duration = Duration::from_millis(200);

@@ -2,13 +2,16 @@
 
 pub mod backup;
 pub mod cluster;
+mod create;
 pub mod definitions;
+mod delete;
 mod doctor;
 mod drain;
 mod list;
 mod messages;
 pub mod migration;
 mod moves;
+mod names;
 pub(crate) mod relay;
 mod status;
 pub mod token;
@@ -17,7 +20,7 @@ use clap::Subcommand;
 
 use crate::error;
 
-/// The commands without subcommands.
+/// The commands for the objects and messages of a node.
 #[derive(Debug, Subcommand)]
 pub enum RemoteCommand {
     /// Print memory, disk, connections, queues and messages of a running node.
@@ -35,6 +38,24 @@ pub enum RemoteCommand {
     /// List the consumers of a running node.
     #[command(alias = "list_consumers", after_help = list::CONSUMERS_EXAMPLES, after_long_help = format!("{}\n\n{}", list::CONSUMERS_EXAMPLES, error::EXIT_CODES))]
     Consumers(list::List),
+    /// List the exchanges of a running node.
+    #[command(after_help = "Example:\n  warren-broker exchanges --vhost shop")]
+    Exchanges(list::List),
+    /// List the bindings of a running node.
+    #[command(after_help = "Example:\n  warren-broker bindings --vhost shop")]
+    Bindings(list::List),
+    /// List the virtual hosts of a running node.
+    #[command(after_help = "Example:\n  warren-broker vhosts name messages")]
+    Vhosts(list::Columns),
+    /// List the users of a running node.
+    #[command(after_help = "Example:\n  warren-broker users name tags limits")]
+    Users(list::Columns),
+    /// Create a queue, an exchange, a binding, a virtual host or a user.
+    #[command(subcommand, after_help = create::EXAMPLES)]
+    Create(create::Create),
+    /// Delete a queue, an exchange, a binding, a virtual host or a user.
+    #[command(subcommand, after_help = delete::EXAMPLES)]
+    Delete(delete::Delete),
     /// Print alarms and the queues that need attention, with the remedy. Exits with 1 if there are any.
     #[command(after_help = doctor::EXAMPLES, after_long_help = format!("{}\n\n{}", doctor::EXAMPLES, error::EXIT_CODES))]
     Doctor(doctor::Doctor),
@@ -73,6 +94,12 @@ impl RemoteCommand {
             Self::Queues(list) => list.run(&list::QUEUES),
             Self::Connections(list) => list.run(&list::CONNECTIONS),
             Self::Consumers(list) => list.run(&list::CONSUMERS),
+            Self::Exchanges(list) => list.run(&list::EXCHANGES),
+            Self::Bindings(list) => list.run(&list::BINDINGS),
+            Self::Vhosts(columns) => columns.print_vhosts(),
+            Self::Users(columns) => columns.print_users(),
+            Self::Create(create) => create.run(),
+            Self::Delete(delete) => delete.run(),
             Self::Doctor(doctor) => doctor.run(),
             Self::Peek(peek) => peek.run(),
             Self::Publish(publish) => publish.run(),

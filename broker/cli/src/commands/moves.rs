@@ -73,6 +73,7 @@ pub struct Move {
 
 impl Move {
     pub(super) fn run(&self) -> anyhow::Result<()> {
+        self.queue.name().read(&self.client, PURPOSE)?;
         if self.queue_type.is_some() || !self.arguments.is_empty() {
             return Ok(self.replace()?);
         }

@@ -100,6 +100,11 @@ pub fn server_arguments(arguments: &[OsString]) -> Option<Vec<OsString>> {
     Some(command.iter().chain(arguments).cloned().collect())
 }
 
+/// Returns whether `rabbitmqctl` has a command with this name.
+pub fn is_control_command(name: &str) -> bool {
+    Control::command().find_subcommand(name).is_some()
+}
+
 /// Runs the command if the program, which is the first argument, has one of RabbitMQ's names.
 pub fn run(arguments: &[OsString]) -> Option<ExitCode> {
     let (program, rest) = arguments.split_first()?;

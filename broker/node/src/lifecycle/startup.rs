@@ -10,6 +10,7 @@ use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 use warren_config::{AuthenticationConfig, Config, Sources};
+use warren_contract::local_access::local_host;
 
 use super::Node;
 use super::follower::{Follower, FormerFollower};
@@ -248,6 +249,7 @@ impl Node {
         let amqp = &self.handles.amqp;
         self.servers = self.ports.serve(&self.tls, amqp, admission, management);
         self.servers.http.extend(metrics_servers);
+        log_management_url(&self.ports, &self.config);
         log_ports(&self.ports, amqp.started, "ready");
     }
 
@@ -309,18 +311,37 @@ fn recover_alone(config: &Config, mut state: RecoveredState) -> anyhow::Result<R
     })
 }
 
-/// Logs `message` with the addresses of all ports.
+/// Logs `message` with the version and the addresses of all ports.
 pub(super) fn log_ports(ports: &Ports, started: Instant, message: &str) {
+    let open = |service| {
+        let addresses = ports.addresses(service);
+        (!addresses.is_empty()).then_some(tracing::field::debug(addresses))
+    };
     info!(
-        amqp = ?ports.addresses(Service::Amqp),
-        amqps = ?ports.addresses(Service::Amqps),
-        metrics = ?ports.addresses(Service::Metrics),
-        metrics_https = ?ports.addresses(Service::MetricsHttps),
-        management = ?ports.addresses(Service::Management),
-        management_https = ?ports.addresses(Service::ManagementHttps),
+        version = %env!("CARGO_PKG_VERSION"),
+        amqp = open(Service::Amqp),
+        amqps = open(Service::Amqps),
+        metrics = open(Service::Metrics),
+        metrics_https = open(Service::MetricsHttps),
+        management = open(Service::Management),
+        management_https = open(Service::ManagementHttps),
         elapsed = ?started.elapsed(),
         "{message}"
     );
+}
+
+/// Logs the URL at which a browser on this host reaches the management UI, if it has a port.
+pub(super) fn log_management_url(ports: &Ports, config: &Config) {
+    // Without the setting, the HTTP port serves only the commands on this host.
+    let (scheme, service) = match config.listeners.management {
+        Some(_) => ("http", Service::Management),
+        None => ("https", Service::ManagementHttps),
+    };
+    if let Some(mut address) = ports.addresses(service).first().copied() {
+        address.set_ip(local_host(address.ip()));
+        let prefix = config.management.normalized_prefix();
+        info!(url = %format!("{scheme}://{address}{prefix}/"), "management UI");
+    }
 }
 
 /// Raises the limit of open files to its maximum. Each connection needs a file descriptor, and the

@@ -1,0 +1,277 @@
+//! `warren-broker create`: queues, exchanges, bindings, virtual hosts and users.
+
+use std::path::PathBuf;
+
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+use hyper::{Method, StatusCode};
+use serde_json::{Map, Value, json};
+
+use super::names::ObjectName;
+use crate::error::{self, CONFLICT, CommandError};
+use crate::management_client::{ADMINISTRATOR, Call, MANAGEMENT, ManagementClient, encode};
+use crate::stdout;
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  warren-broker create vhost shop
+  warren-broker create user app --vhost shop < password.txt
+  warren-broker create queue orders --vhost shop --type quorum --argument x-max-length=10000
+  warren-broker create exchange events --vhost shop --type topic
+  warren-broker create binding events orders --vhost shop --routing-key 'order.*'";
+
+const PURPOSE: &str = "the object cannot be created";
+
+/// The subcommands of `create`.
+#[derive(Debug, Subcommand)]
+pub enum Create {
+    /// Create a durable queue. Succeeds if an equal one exists.
+    Queue {
+        #[command(flatten)]
+        target: Target,
+        /// Default: the type that the virtual host has for new queues.
+        #[arg(long = "type", value_name = "TYPE", value_parser = ["classic", "quorum", "stream"])]
+        kind: Option<String>,
+        #[command(flatten)]
+        arguments: Arguments,
+        #[command(flatten)]
+        client: ManagementClient,
+    },
+    /// Create a durable exchange. Succeeds if an equal one exists.
+    Exchange {
+        #[command(flatten)]
+        target: Target,
+        /// direct, topic, fanout, headers, or another type of the broker.
+        #[arg(long = "type", value_name = "TYPE", default_value = "direct")]
+        kind: String,
+        #[command(flatten)]
+        arguments: Arguments,
+        #[command(flatten)]
+        client: ManagementClient,
+    },
+    /// Bind a queue to an exchange.
+    Binding(Binding),
+    /// Create a virtual host. An existing one stays as it is.
+    Vhost {
+        /// Name of the virtual host.
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
+        name: String,
+        #[command(flatten)]
+        client: ManagementClient,
+    },
+    /// Create a user with all permissions in one virtual host. Fails if the user exists.
+    User(NewUser),
+}
+
+/// A name with a virtual host.
+#[derive(Debug, Args)]
+pub struct Target {
+    /// Name of the object.
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    pub(super) name: String,
+    /// Its virtual host.
+    #[arg(short = 'p', long, value_name = "NAME", default_value = "/", value_parser = NonEmptyStringValueParser::new())]
+    pub(super) vhost: String,
+}
+
+#[derive(Debug, Args)]
+pub struct Arguments {
+    /// An argument; can be repeated. A value that is not JSON is a string.
+    #[arg(long = "argument", value_name = "NAME=VALUE", value_parser = argument)]
+    pairs: Vec<(String, Value)>,
+}
+
+#[derive(Debug, Args)]
+pub struct Binding {
+    /// Name of the exchange.
+    exchange: String,
+    /// Name of the queue.
+    queue: String,
+    /// Virtual host of both.
+    #[arg(short = 'p', long, value_name = "NAME", default_value = "/")]
+    vhost: String,
+    /// Routing key of the binding.
+    #[arg(long, value_name = "KEY", default_value = "")]
+    pub(super) routing_key: String,
+    #[command(flatten)]
+    pub(super) arguments: Arguments,
+    #[command(flatten)]
+    pub(super) client: ManagementClient,
+}
+
+#[derive(Debug, Args)]
+pub struct NewUser {
+    #[command(flatten)]
+    target: Target,
+    /// File with the password of the new user; - is standard input.
+    #[arg(long, value_name = "FILE", default_value = "-")]
+    new_password_file: PathBuf,
+    /// A tag for the management API and UI; can be repeated. Applications need none.
+    #[arg(long = "tag", value_name = "TAG", value_parser = ["management", "policymaker", "monitoring", "administrator"])]
+    tags: Vec<String>,
+    #[command(flatten)]
+    client: ManagementClient,
+}
+
+impl Create {
+    pub(super) fn run(&self) -> anyhow::Result<()> {
+        let outcome = match self {
+            Self::Queue {
+                target,
+                kind,
+                arguments,
+                client,
+            } => {
+                let mut body = json!({"durable": true, "arguments": arguments.to_json()});
+                if let Some(kind) = kind {
+                    body["arguments"]["x-queue-type"] = json!(kind);
+                }
+                declare(
+                    client,
+                    ObjectName::queue(&target.vhost, &target.name),
+                    &body,
+                )?
+            }
+            Self::Exchange {
+                target,
+                kind,
+                arguments,
+                client,
+            } => {
+                let body = json!({"type": kind, "durable": true, "arguments": arguments.to_json()});
+                declare(
+                    client,
+                    ObjectName::exchange(&target.vhost, &target.name),
+                    &body,
+                )?
+            }
+            Self::Binding(binding) => binding.create()?,
+            Self::Vhost { name, client } => create_vhost(client, ObjectName::vhost(name))?,
+            Self::User(user) => user.create()?,
+        };
+        Ok(stdout::print(format!("{outcome}\n").as_bytes())?)
+    }
+}
+
+fn declare(
+    client: &ManagementClient,
+    object: ObjectName<'_>,
+    body: &Value,
+) -> Result<String, CommandError> {
+    let path = format!("{}?strict=true", object.path());
+    match put(client, &path, body, MANAGEMENT) {
+        Ok(StatusCode::CREATED) => Ok(format!("created {object}")),
+        Ok(_) => Ok(format!("{object} exists already")),
+        Err(error) => Err(object.explain(client, error)),
+    }
+}
+
+fn create_vhost(client: &ManagementClient, vhost: ObjectName<'_>) -> Result<String, CommandError> {
+    // The request would remove the description and the tags.
+    if exists(client, vhost)? {
+        return Ok(format!("{vhost} exists already"));
+    }
+    put(client, &vhost.path(), &json!({}), ADMINISTRATOR)?;
+    Ok(format!("created {vhost}"))
+}
+
+impl Binding {
+    fn create(&self) -> Result<String, CommandError> {
+        let path = self.checked_path(PURPOSE)?;
+        let body = json!({"routing_key": self.routing_key, "arguments": self.arguments.to_json()});
+        self.client.call(&Call::post(PURPOSE, &path, &body))?;
+        let queue = ObjectName::queue(&self.vhost, &self.queue);
+        Ok(format!("bound {queue} to exchange '{}'", self.exchange))
+    }
+
+    /// Returns the path of the bindings between the exchange and the queue, or an error for a missing end.
+    pub(super) fn checked_path(&self, purpose: &str) -> Result<String, CommandError> {
+        ObjectName::exchange(&self.vhost, &self.exchange).read(&self.client, purpose)?;
+        ObjectName::queue(&self.vhost, &self.queue).read(&self.client, purpose)?;
+        let [vhost, exchange, queue] =
+            [&self.vhost, &self.exchange, &self.queue].map(|name| encode(name));
+        Ok(format!("/api/bindings/{vhost}/e/{exchange}/q/{queue}"))
+    }
+}
+
+impl NewUser {
+    fn create(&self) -> Result<String, CommandError> {
+        let Self { target, client, .. } = self;
+        let user = ObjectName::user(&target.name);
+        let vhost = ObjectName::vhost(&target.vhost);
+        if exists(client, user)? {
+            let hint =
+                "change it with `warren-broker rabbitmqctl change_password` or `set_permissions`";
+            return Err(CommandError::new(
+                PURPOSE,
+                CONFLICT,
+                format!("{user} exists already"),
+                hint,
+            ));
+        }
+        vhost.read(client, PURPOSE)?;
+        let password = error::read_password(PURPOSE, &self.new_password_file)?;
+        if password.is_empty() {
+            let hint = "pass it on standard input, or with --new-password-file";
+            return Err(CommandError::new(PURPOSE, 2, "the password is empty", hint));
+        }
+        put(
+            client,
+            &user.path(),
+            &json!({"password": password, "tags": self.tags}),
+            ADMINISTRATOR,
+        )?;
+        let path = format!(
+            "/api/permissions/{}/{}",
+            encode(&target.vhost),
+            encode(&target.name)
+        );
+        put(
+            client,
+            &path,
+            &json!({"configure": ".*", "write": ".*", "read": ".*"}),
+            ADMINISTRATOR,
+        )
+        .map_err(|error| {
+            error.with_hint("the user exists without permissions; delete it, and try again")
+        })?;
+        Ok(format!("created {user} with all permissions in {vhost}"))
+    }
+}
+
+impl Arguments {
+    pub(super) fn to_json(&self) -> Value {
+        Map::from_iter(self.pairs.clone()).into()
+    }
+}
+
+fn argument(text: &str) -> Result<(String, Value), &'static str> {
+    let (name, value) = text
+        .split_once('=')
+        .ok_or("must be a name and a value, such as x-max-length=5")?;
+    let value = serde_json::from_str(value).unwrap_or_else(|_| value.into());
+    Ok((name.to_owned(), value))
+}
+
+fn exists(client: &ManagementClient, object: ObjectName<'_>) -> Result<bool, CommandError> {
+    let path = object.path();
+    let response = client.call_accepting(
+        &Call::get(PURPOSE, &path, ADMINISTRATOR),
+        StatusCode::NOT_FOUND,
+    )?;
+    Ok(response.status().is_success())
+}
+
+fn put(
+    client: &ManagementClient,
+    path: &str,
+    body: &Value,
+    tags: &str,
+) -> Result<StatusCode, CommandError> {
+    let call = Call {
+        method: Method::PUT,
+        tags,
+        ..Call::post(PURPOSE, path, body)
+    };
+    Ok(client.call(&call)?.status())
+}

@@ -1,0 +1,138 @@
+//! `warren-broker delete`: queues, exchanges, bindings, virtual hosts and users.
+
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+use hyper::Method;
+
+use super::create::{Binding, Target};
+use super::names::ObjectName;
+use crate::error::{CommandError, NOT_FOUND};
+use crate::management_client::{Call, MANAGEMENT, ManagementClient, encode, json};
+use crate::stdout;
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  warren-broker delete queue orders --vhost shop --yes
+  warren-broker delete binding events orders --routing-key 'order.*'
+  warren-broker delete user app --yes";
+
+const PURPOSE: &str = "the object is not deleted";
+
+/// The subcommands of `delete`.
+#[derive(Debug, Subcommand)]
+pub enum Delete {
+    /// Delete a queue with its messages and bindings.
+    Queue {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        deletion: Deletion,
+    },
+    /// Delete an exchange with its bindings and delayed messages.
+    Exchange {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        deletion: Deletion,
+    },
+    /// Unbind a queue from an exchange.
+    Binding(Binding),
+    /// Delete a virtual host with all its objects and messages.
+    Vhost {
+        /// Name of the virtual host.
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
+        name: String,
+        #[command(flatten)]
+        deletion: Deletion,
+    },
+    /// Delete a user with its permissions and shovels, and close its connections.
+    User {
+        /// Name of the user.
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
+        name: String,
+        #[command(flatten)]
+        deletion: Deletion,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct Deletion {
+    /// Confirm the deletion. Without it, the command only names the object, and fails.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    client: ManagementClient,
+}
+
+impl Delete {
+    pub(super) fn run(&self) -> anyhow::Result<()> {
+        Ok(match self {
+            Self::Queue { target, deletion } => {
+                deletion.run(ObjectName::queue(&target.vhost, &target.name))
+            }
+            Self::Exchange { target, deletion } => {
+                deletion.run(ObjectName::exchange(&target.vhost, &target.name))
+            }
+            Self::Binding(binding) => unbind(binding),
+            Self::Vhost { name, deletion } => deletion.run(ObjectName::vhost(name)),
+            Self::User { name, deletion } => deletion.run(ObjectName::user(name)),
+        }?)
+    }
+}
+
+impl Deletion {
+    fn run(&self, object: ObjectName<'_>) -> Result<(), CommandError> {
+        let found = object.read(&self.client, PURPOSE)?;
+        if !self.yes {
+            let reason = match found["messages"].as_u64() {
+                Some(messages) => format!("messages of {object}: {messages}"),
+                None => format!("the deletion of {object} needs a confirmation"),
+            };
+            return Err(CommandError::new(
+                PURPOSE,
+                2,
+                reason,
+                "add --yes to delete it",
+            ));
+        }
+        delete(&self.client, &object.path())?;
+        stdout::print(format!("deleted {object}\n").as_bytes())
+    }
+}
+
+fn unbind(binding: &Binding) -> Result<(), CommandError> {
+    let path = binding.checked_path(PURPOSE)?;
+    let between = json(
+        &binding
+            .client
+            .call(&Call::get(PURPOSE, &path, MANAGEMENT))?,
+    );
+    let arguments = binding.arguments.to_json();
+    let found = between
+        .as_array()
+        .into_iter()
+        .flatten()
+        .find(|it| it["routing_key"] == binding.routing_key && it["arguments"] == arguments);
+    let Some(key) = found.and_then(|found| found["properties_key"].as_str()) else {
+        let reason = format!(
+            "no binding between the two has the routing key '{}' and the arguments {arguments}",
+            binding.routing_key
+        );
+        return Err(CommandError::new(
+            PURPOSE,
+            NOT_FOUND,
+            reason,
+            "`warren-broker bindings` lists all bindings",
+        ));
+    };
+    delete(&binding.client, &format!("{path}/{}", encode(key)))?;
+    stdout::print(b"deleted the binding\n")
+}
+
+fn delete(client: &ManagementClient, path: &str) -> Result<(), CommandError> {
+    let call = Call {
+        method: Method::DELETE,
+        ..Call::get(PURPOSE, path, MANAGEMENT)
+    };
+    client.call(&call).map(drop)
+}

@@ -1,0 +1,104 @@
+//! The commands `create` and `delete`, and their errors for misspelt names.
+
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
+use warren_testkit::{Broker, Connection, DataDirectory};
+
+/// Runs a command for the broker in `directory`, and checks its exit code and a part of its output.
+fn expect(directory: &DataDirectory, line: &str, code: i32, part: &str) -> Result<()> {
+    let words: Vec<_> = line.split(' ').collect();
+    let output = Broker::command(&words)?
+        .arg("--data-dir")
+        .arg(directory.path())
+        .current_dir(directory.path())
+        .output()?;
+    let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+    ensure!(
+        output.status.code() == Some(code) && text.contains(part),
+        "{line}: {}: {text}",
+        output.status
+    );
+    Ok(())
+}
+
+#[test]
+fn objects_are_created_listed_and_deleted() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
+    std::fs::write(directory.path().join("password"), "secret\n")?;
+    for (line, code, part) in [
+        ("create vhost shop", 0, "created"),
+        ("create user app -p shop", 2, "the password is empty"),
+        (
+            "create user app -p shop --new-password-file password",
+            0,
+            "created",
+        ),
+        ("create user app", 4, "exists already"),
+        (
+            "create queue orders -p shop --argument x-max-lenght=5",
+            1,
+            "x-max-lenght",
+        ),
+        ("create queue orders -p shop --type quorum", 0, "created"),
+        (
+            "create queue orders -p shop --type quorum",
+            0,
+            "exists already",
+        ),
+        ("create exchange events -p shop --type topic", 0, "created"),
+        (
+            "create binding events orders -p shop --routing-key a/#",
+            0,
+            "bound",
+        ),
+        ("bindings", 0, "a/#"),
+        ("exchanges -p shop", 0, "events"),
+        ("users", 0, "app"),
+        ("vhosts", 0, "shop"),
+        ("publish orders hello -p shop", 2, "--body"),
+        ("publish orders --body hello -p shop", 0, ""),
+        (
+            "delete queue orders -p shop",
+            2,
+            "in virtual host 'shop': 1",
+        ),
+    ] {
+        expect(&directory, line, code, part)?;
+    }
+    let mut app = Connection::open_as(broker.address, "app", "secret", "shop")?;
+    ensure!(app.get("orders")?.context("a message")?.body == b"hello");
+    for line in [
+        "delete binding events orders -p shop --routing-key a/#",
+        "delete exchange events -p shop --yes",
+        "delete queue orders -p shop --yes",
+        "delete user app --yes",
+        "delete vhost shop --yes",
+    ] {
+        expect(&directory, line, 0, "deleted")?;
+        expect(&directory, line, 3, "not deleted")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn error_for_a_misspelt_name_has_the_right_one() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
+    broker.put("/api/vhosts/shop", &json!({}))?;
+    broker.put("/api/queues/%2F/orders", &json!({"durable": true}))?;
+    for (line, name) in [
+        ("peek ordres", "orders"),
+        ("publish ordres --body x", "orders"),
+        ("purge ordres --yes", "orders"),
+        ("replay ordres", "orders"),
+        ("move ordres other", "orders"),
+        ("create binding amq.topci orders", "amq.topic"),
+        ("create queue new -p shpo", "shop"),
+        ("queues -p shpo", "shop"),
+        ("delete user geust", "guest"),
+    ] {
+        expect(&directory, line, 3, &format!("did you mean '{name}'?"))?;
+    }
+    Ok(())
+}
