@@ -60,12 +60,14 @@ fn newcomer_does_the_first_steps_without_a_terminal() -> Result<()> {
 }
 
 #[test]
-fn user_keeps_its_password_through_other_changes() -> Result<()> {
+fn user_keeps_its_passwords_through_other_changes() -> Result<()> {
     let ui = UiSession::start()?;
     ui.broker.put(
         "/api/users/app",
         &json!({"password": "secret", "tags": "own"}),
     )?;
+    let rotation = json!({"password": "next", "previous_password_seconds": 3_600, "tags": "own"});
+    ui.broker.put("/api/users/app", &rotation)?;
     ui.go("#/users")?;
     ui.browser.click("Add a user")?;
     ui.confirm(&[("Name", "app"), ("Password", "other"), ("Repeat", "other")])?;
@@ -80,7 +82,10 @@ fn user_keeps_its_password_through_other_changes() -> Result<()> {
     let user = ui.broker.api("/api/users/app")?;
     assert_eq!(user["tags"], json!(["monitoring", "own"]));
     assert_eq!(user["limits"], json!({"max-connections": 3}));
-    Connection::open_as(ui.broker.address, "app", "secret", "/").map(drop)
+    for password in ["secret", "next"] {
+        Connection::open_as(ui.broker.address, "app", password, "/")?;
+    }
+    Ok(())
 }
 
 #[test]

@@ -106,7 +106,7 @@ pub fn read(what: &str, file: &Path, content: &str) -> Result<Vec<u8>, CommandEr
 /// Reads a password as [`read`] does, without the line end behind it.
 pub(crate) fn read_password(what: &str, file: &Path) -> Result<String, CommandError> {
     if file.as_os_str() == "-" && io::stdin().is_terminal() {
-        eprintln!("type the password, then Enter and Ctrl-D");
+        eprintln!("type the password, which stays visible; then Enter and Ctrl-D");
     }
     let text = String::from_utf8(read(what, file, "only the password")?).map_err(|_| {
         let hint = "name a file with the password in UTF-8";

@@ -1,7 +1,7 @@
 //! Sessions of the management UI, so that a browser does not keep a password.
 //!
 //! The token of a session contains the header `Authorization` of the login, encrypted with a key that only this process has.
-//! So neither side can read the password alone. Each request authenticates these credentials again: a changed password,
+//! So neither side can read the password alone. Each request authenticates these credentials again: a revoked password,
 //! a deleted user or an expired access token ends the session at once.
 //!
 //! A token is the Base64 of a session id of 16 bytes and the AES-256-GCM ciphertext.

@@ -177,7 +177,7 @@ fn create_vhost(client: &ManagementClient, vhost: ObjectName<'_>) -> Result<Stri
 
 impl Binding {
     fn create(&self) -> Result<String, CommandError> {
-        let path = self.checked_path(PURPOSE)?;
+        let path = self.checked_path(PURPOSE)? + "?strict=true";
         let body = json!({"routing_key": self.routing_key, "arguments": self.arguments.to_json()});
         self.client.call(&Call::post(PURPOSE, &path, &body))?;
         let queue = ObjectName::queue(&self.vhost, &self.queue);

@@ -65,7 +65,8 @@ fn show<'a>(request: &ApiRequest, vhosts: impl Iterator<Item = &'a Vhost>) -> Ap
     let caller = &request.caller.identity;
     let visible = vhosts.filter(|vhost| topology.may_access_vhost(caller, vhost.name()));
     let shovels = visible.flat_map(Vhost::shovels);
-    request.sorted(shovels.map(|shovel| to_json(request, shovel)).collect())
+    let described = shovels.map(|shovel| to_json(request, shovel));
+    request.sorted(request.memory.collect(described)?)
 }
 
 fn one(request: &ApiRequest) -> ApiResult {

@@ -41,16 +41,23 @@ fn list(request: &ApiRequest) -> ApiResult {
     let objects = request
         .topology
         .global_parameters()
-        .flat_map(|(name, value)| objects_of(name, value))
+        .flat_map(|(name, value)| objects_of(request, name, value))
         .filter(|object| is_visible(request, object) && is_selected(request, object));
     Ok(ApiResponse::Json(request.memory.collect(objects)?.into()))
 }
 
 /// Returns the objects in a global parameter, if it is a part of an inventory.
-fn objects_of(parameter: &str, value: &str) -> Vec<Json> {
+fn objects_of(request: &ApiRequest, parameter: &str, value: &str) -> Vec<Json> {
     let (inventory, part_number) = parameter.rsplit_once('_').unwrap_or_default();
     let namespace = inventory.strip_prefix("warren_namespace_");
     if namespace.is_none() && inventory != "warren_declared" {
+        return Vec::new();
+    }
+    // The objects of a team are in its virtual host, so the inventories of other teams need no parsing.
+    if let Some(vhost) = namespace
+        && !(request.caller.sees(&request.topology, vhost)
+            && request.query.get("vhost").is_none_or(|it| it == vhost))
+    {
         return Vec::new();
     }
     let Ok(InventoryPart { mut objects }) = serde_json::from_str(value) else {

@@ -9,7 +9,7 @@ export const SESSION_KEY = storageKey('session');
 
 /** Sentences for the terse reasons that the API has in common with RabbitMQ's. */
 const REASONS = new Map([
-  ['Not Found', 'This object does not exist. It may have been deleted.'],
+  ['Not Found', 'This object does not exist, or you have no permission for its virtual host.'],
   ['vhost_not_found', 'The virtual host does not exist, or you have no permission for it.'],
   ['queue_not_found', 'The queue does not exist.'],
   ['exchange_not_found', 'The exchange does not exist.'],

@@ -12,6 +12,9 @@ const UNDO = 5000;
 /** Time for which a note about a success stays, in milliseconds. */
 const NOTE = 6000;
 
+/** The failure of an action that may have done a part of its work. Its dialog closes, because a repetition would do too much. */
+export class PartialFailure extends Error {}
+
 /**
  * Asks before an action, and runs it. The dialog stays open with the reason if the action fails.
  *
@@ -45,6 +48,7 @@ export function ask({ title, vhost, owner, consequence, fields = [], action, isD
     } catch (error) {
       failure.textContent = error.message;
       failure.scrollIntoView({ block: 'nearest' });
+      if (error instanceof PartialFailure) dialog.close();
       if (!dialog.open) notifyFailure(error);
     }
     cancel.disabled = false;
@@ -88,7 +92,7 @@ function notify(text) {
 }
 
 /** An error stays until the user has read it. */
-function notifyFailure({ message }) {
+export function notifyFailure({ message }) {
   const note = addNote(message, button('Dismiss', () => note.remove()));
 }
 

@@ -1,6 +1,7 @@
 // The login with a password, with a token issuer or with a link, and the logout.
 
 import { forgetSession, isLoggedIn, openSession, send, storageKey } from './api.js';
+import { notifyFailure } from './dialog.js';
 import { element } from './elements.js';
 import { textField } from './fields.js';
 import { button, icon, show } from './layout.js';
@@ -22,7 +23,10 @@ export async function logIn() {
   } catch (error) {
     notice = error.isLoginNeeded ? 'The broker has refused the token. Its log has the reason.' : error.message;
   }
-  if (isLoggedIn()) return;
+  if (isLoggedIn()) {
+    if (notice) notifyFailure({ message: `${notice} Your earlier session continues.` });
+    return;
+  }
   const issuers = await loadIssuers();
   await new Promise((done) => {
     show(loginForm(issuers, notice, done));

@@ -78,7 +78,7 @@ function restoreSection(report, place) {
 function diagnoseRestore({ state, reason, time, handled, total, queues, lost }) {
   if (state === 'running') return { severity: 'notice', explanation: `The restore runs, and has handled ${counted(handled, 'message')}.` };
   if (state === 'failed') {
-    const remedy = handled > 0 && `To continue without duplicates, use \`warren-broker backup\` with --skip ${handled} --total ${total}.`;
+    const remedy = handled > 0 && `To continue, run warren-broker backup restore-queue or restore-vhost with --skip ${handled} --total ${total}, unless the restored messages were deleted meanwhile.`;
     return { severity: 'critical', explanation: `The restore has failed: ${reason}`, remedy };
   }
   if (lost.length || queues.some(({ damaged }) => damaged > 0)) {

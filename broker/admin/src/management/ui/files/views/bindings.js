@@ -102,7 +102,7 @@ function bind(title, otherEnd, known) {
     ],
     action: 'Bind',
     async run({ key, ...end }, form) {
-      await send('POST', pathOf({ ...known, ...end }), { routing_key: key, arguments: readArguments(form) });
+      await send('POST', `${pathOf({ ...known, ...end })}?strict=true`, { routing_key: key, arguments: readArguments(form) });
       return 'The binding exists now.';
     },
   });

@@ -59,8 +59,8 @@ function verdict({ severities, total_count: total }, { user, vhosts }) {
   if (!vhosts.length) return 'You have access to no virtual host';
   const urgent = severities.critical + severities.warning;
   if (urgent > 0) return `${counted(urgent, 'queue')} ${urgent === 1 ? 'needs' : 'need'} attention`;
-  if (total === 0) return 'Ready for the first queue';
-  return user.has('administrator') ? 'No queue needs attention' : 'None of your queues needs attention';
+  if (!user.has('administrator')) return total === 0 ? 'You see no queues' : 'None of your queues needs attention';
+  return total === 0 ? 'Ready for the first queue' : 'No queue needs attention';
 }
 
 function statistics({ message_stats: stats, queue_totals: depth, object_totals: objects }, node) {

@@ -1,7 +1,7 @@
 // Changes of one queue. Each dialog says what will happen.
 
 import { send } from '../api.js';
-import { ask, notifyBefore } from '../dialog.js';
+import { PartialFailure, ask, notifyBefore } from '../dialog.js';
 import { numberField, objectField, selectField } from '../fields.js';
 import { counted } from '../format.js';
 import { actions, button, dangerButton, open } from '../layout.js';
@@ -42,8 +42,8 @@ async function inBatches(total, verb, request) {
       done += handled;
     }
   } catch (error) {
-    if (!done) throw error;
-    throw new Error(`${counted(done, 'message')} ${verb}. The next request failed: ${error.message}`);
+    if (!done && error.status >= 400 && error.status < 500) throw error;
+    throw new PartialFailure(`At least ${counted(done, 'message')} ${verb}. The next request failed: ${error.message}`);
   }
   return `${counted(done, 'message')} ${verb}.`;
 }

@@ -13,7 +13,7 @@ import { loadPermissions, permissionSections } from './permissions.js';
 
 const TAGS = new Map([
   ['management', 'Uses this UI and the API in its virtual hosts.'],
-  ['policymaker', 'The same, and sets policies and shovels there.'],
+  ['policymaker', 'The same, and sets policies there. With monitoring, also shovels.'],
   ['monitoring', 'Like management, and sees all connections and nodes.'],
   ['administrator', 'Manages all users and virtual hosts.'],
 ]);
@@ -124,7 +124,8 @@ function changeTags({ name, tags, owner, isSelf }) {
     async run(values) {
       // Without the hash, the API would remove the password.
       const password = await get(path('users', name), { columns: 'password_hash,hashing_algorithm' });
-      await send('PUT', path('users', name), { ...password, tags: readTags(values) });
+      // With an unchanged hash, any number of seconds lets a rotation of the password continue.
+      await send('PUT', path('users', name), { ...password, previous_password_seconds: 1, tags: readTags(values) });
       return 'The tags are changed.';
     },
   });

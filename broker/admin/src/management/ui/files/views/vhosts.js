@@ -74,7 +74,7 @@ function settingFields({ description, tags = [], default_queue_type: type } = {}
   return [
     textField('Description', 'description', { value: description }),
     textField('Tags', 'tags', { value: tags.join(', '), help: 'With commas between them.' }),
-    selectField('Default queue type', 'type', type ? QUEUE_TYPES : [['', 'Default of the broker'], ...QUEUE_TYPES], { value: type }),
+    selectField('Default queue type', 'type', [['', type ? `Unchanged (${type})` : 'Default of the broker'], ...QUEUE_TYPES]),
   ];
 }
 
