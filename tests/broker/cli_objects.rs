@@ -46,6 +46,11 @@ fn objects_are_created_listed_and_deleted() -> Result<()> {
             0,
             "exists already",
         ),
+        (
+            "create queue orders -p shop --type stream",
+            4,
+            "inequivalent",
+        ),
         ("create exchange events -p shop --type topic", 0, "created"),
         (
             "create binding events orders -p shop --routing-key a/#",
@@ -100,5 +105,23 @@ fn error_for_a_misspelt_name_has_the_right_one() -> Result<()> {
     ] {
         expect(&directory, line, 3, &format!("did you mean '{name}'?"))?;
     }
+    Ok(())
+}
+
+#[test]
+fn move_fails_for_a_paused_source_or_a_destination_that_keeps_nothing() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
+    for line in [
+        "create queue orders",
+        "create queue void --argument x-message-ttl=0",
+        "publish orders --body x",
+    ] {
+        expect(&directory, line, 0, "")?;
+    }
+    expect(&directory, "move orders void --all", 1, "TTL 0")?;
+    broker.put("/api/queues/%2F/orders/pause", &json!({}))?;
+    expect(&directory, "move orders other --all", 1, "is paused")?;
+    ensure!(broker.api("/api/queues/%2F/orders")?["messages"] == 1);
     Ok(())
 }

@@ -126,6 +126,11 @@ fn exported_definitions_restore_a_deleted_virtual_host() -> Result<()> {
     let file = ui
         .browser
         .download(downloads.path(), || ui.submit("Export definitions", &[]))?;
+    ui.browser.click("Import definitions")?;
+    ui.confirm(&[("File", &file.to_string_lossy()), ("Virtual host", "/")])?;
+    ui.browser
+        .wait_for("The file has objects of the virtual host shop.")?;
+    ui.browser.click("Cancel")?;
     ui.go("#/vhosts/shop")?;
     ui.submit("Delete", &[("Type its name", "shop")])?;
     ensure!(ui.broker.api("/api/queues")? == json!([]));
@@ -136,6 +141,19 @@ fn exported_definitions_restore_a_deleted_virtual_host() -> Result<()> {
     ui.submit("Edit", &[])?;
     assert_eq!(ui.broker.api("/api/definitions/shop")?, before);
     Ok(())
+}
+
+#[test]
+fn open_dialog_does_not_restore_a_revoked_tag() -> Result<()> {
+    let ui = UiSession::start()?;
+    ui.broker
+        .put("/api/users/app", &json!({"tags": "administrator"}))?;
+    ui.go("#/users/app")?;
+    ui.browser.click("Change tags")?;
+    ui.broker.put("/api/users/app", &json!({"tags": ""}))?;
+    ui.confirm(&[])?;
+    ui.browser
+        .wait_for("Somebody has changed this object meanwhile.")
 }
 
 #[test]

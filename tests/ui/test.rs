@@ -258,6 +258,9 @@ fn messages_move_to_a_queue_that_exists() -> Result<()> {
     ui.browser.click_at("//dialog//button[. = 'Move']")?;
     ui.browser.wait_for("2 messages moved.")?;
     ensure!((ui.ready("old")?, ui.ready("new")?) == (0, 2));
+    ui.go("#/queues/%2F/new")?;
+    ui.submit("Discard", &[])?;
+    ensure!(ui.ready("new")? == 1);
     Ok(())
 }
 
@@ -401,6 +404,7 @@ fn shovel_moves_the_messages_of_a_queue() -> Result<()> {
     ui.add_shovel("to-archive", "orders", "orders.archive")?;
     ui.browser.wait_for("Running")?;
     wait_until(HANG, || Ok(ui.ready("orders.archive")? == 2))?;
+    ui.submit("Restart", &[])?;
     ui.browser.click("Delete")?;
     ui.browser.click("Delete the shovel")?;
     ui.browser.wait_for("You see no shovels.")?;

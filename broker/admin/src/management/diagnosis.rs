@@ -220,6 +220,13 @@ impl QueueCondition {
             Diagnosis::Delayed => {
                 format!("The delayed exchange keeps {ready} until the delay ends.")
             }
+            Diagnosis::Idle | Diagnosis::KeepsUp if self.settings.paused => {
+                String::from("Deliveries are paused, and no message waits.")
+            }
+            Diagnosis::KeepsUp if self.unsettled_ms >= STUCK_MS => format!(
+                "No message waits. {consumers} {hold} {unacked} and acknowledged none for {}.",
+                duration(self.unsettled_ms as f64 / 1_000.0)
+            ),
             Diagnosis::Idle => String::from("The queue is empty and has no consumers."),
             Diagnosis::KeepsUp => format!(
                 "{consumers} {} up with the messages.",
@@ -486,6 +493,11 @@ mod tests {
             queue.diagnosis(),
             Diagnosis::KeepsUp,
             "a message may need minutes"
+        );
+        assert!(
+            queue
+                .explanation()
+                .ends_with("acknowledged none for 4 min.")
         );
         queue.unsettled_ms = STUCK_ALONE_MS;
         assert_eq!(queue.diagnosis(), Diagnosis::NoAcknowledgements);

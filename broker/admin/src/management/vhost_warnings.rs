@@ -68,12 +68,14 @@ pub(super) fn warnings(
     if let Some(limit) = limits.max_connections
         && handles.connections.count_in_vhost(name) >= limit as usize
     {
+        let remedy = if limit == 0 {
+            "If a migration has closed it, keep this limit. Otherwise ask for a higher one"
+        } else {
+            "Close some, or ask for a higher limit. Connections of other teams that send to it count, too"
+        };
         warnings.push(VhostWarning {
             kind: WarningKind::ConnectionLimit,
-            message: format!(
-                "the virtual host {name} has reached its limit of {limit} connections, so the broker refuses further ones. Close \
-                 some, or ask for a higher limit. Connections of other teams that send to it count, too"
-            ),
+            message: format!("the virtual host {name} has reached its limit of {limit} connections, so the broker refuses further ones. {remedy}"),
         });
     }
     if let Some(limit) = limits.max_queues

@@ -162,6 +162,11 @@ fn declare(
     match put(client, &path, body, MANAGEMENT) {
         Ok(StatusCode::CREATED) => Ok(format!("created {object}")),
         Ok(_) => Ok(format!("{object} exists already")),
+        // Like RabbitMQ, the API reports this conflict with the status 400.
+        Err(mut error) if error.to_string().contains("inequivalent arg") => {
+            error.code = CONFLICT;
+            Err(error.with_hint("a different object has this name; choose another one"))
+        }
         Err(error) => Err(object.explain(client, error)),
     }
 }

@@ -6,7 +6,7 @@ use hyper::Method;
 
 use super::create::{Binding, Target};
 use super::names::ObjectName;
-use crate::error::{CommandError, NOT_FOUND};
+use crate::error::{CONFLICT, CommandError, NOT_FOUND};
 use crate::management_client::{Call, MANAGEMENT, ManagementClient, encode, json};
 use crate::stdout;
 
@@ -83,6 +83,15 @@ impl Delete {
 impl Deletion {
     fn run(&self, object: ObjectName<'_>) -> Result<(), CommandError> {
         let found = object.read(&self.client, PURPOSE)?;
+        if found["protected_from_deletion"] == true {
+            let hint = "remove the protection in the management UI";
+            return Err(CommandError::new(
+                PURPOSE,
+                CONFLICT,
+                format!("{object} is protected"),
+                hint,
+            ));
+        }
         if !self.yes {
             let reason = match found["messages"].as_u64() {
                 Some(messages) => format!("messages of {object}: {messages}"),

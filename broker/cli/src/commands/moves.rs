@@ -73,9 +73,15 @@ pub struct Move {
 
 impl Move {
     pub(super) fn run(&self) -> anyhow::Result<()> {
-        self.queue.name().read(&self.client, PURPOSE)?;
+        let source = self.queue.name().read(&self.client, PURPOSE)?;
         if self.queue_type.is_some() || !self.arguments.is_empty() {
             return Ok(self.replace()?);
+        }
+        // A shovel would wait for the messages without an error.
+        if source["state"] == "paused" {
+            return Err(
+                CommandError::new(PURPOSE, 1, "the queue is paused", "resume it first").into(),
+            );
         }
         if !self.all && self.to.is_none() {
             self.move_first(Amount::AtMost(self.count))?;
@@ -86,7 +92,7 @@ impl Move {
             self.move_first(Amount::All)?;
             return Ok(self.queue.check_empty(&self.client)?);
         }
-        if self.state(&self.queue.queue)?["auto_delete"] == true {
+        if source["auto_delete"] == true {
             let reason = "the broker would delete this auto-delete queue with its messages if the move is interrupted";
             return Err(CommandError::new(PURPOSE, 1, reason, "move them with --count").into());
         }
@@ -120,7 +126,7 @@ impl Move {
         })?)
     }
 
-    /// Returns whether the destination exists with a length limit, at which a shovel would push its messages out.
+    /// Returns whether the destination exists with a length limit or the TTL 0, at which it would drop messages for a shovel.
     fn is_destination_limited(&self) -> bool {
         let Some(Ok(queue)) = self.destination.as_deref().map(|name| self.state(name)) else {
             return false;
@@ -131,7 +137,9 @@ impl Move {
         };
         let has_limit = setting("max-length").is_some() || setting("max-length-bytes").is_some();
         let rejects = setting("overflow").is_some_and(|it| it == "reject-publish");
-        queue["type"] != "stream" && has_limit && !rejects
+        let expires_at_once = queue["arguments"]["x-message-ttl"] == 0
+            || queue["effective_policy_definition"]["message-ttl"] == 0;
+        queue["type"] != "stream" && (expires_at_once || (has_limit && !rejects))
     }
 
     /// Moves the first messages to another queue of the virtual host, and prints their number.

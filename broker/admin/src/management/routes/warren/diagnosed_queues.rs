@@ -56,7 +56,7 @@ pub(crate) fn condition(
 ) -> QueueCondition {
     let is_empty = report.statistics.messages.total() == 0;
     // Most queues are empty, and their settings take longer to compute than the rest.
-    let settings = if is_empty {
+    let settings = if is_empty && !request.topology.is_paused(report.record.id) {
         QueueSettings::default()
     } else {
         request.topology.settings(&report.record)

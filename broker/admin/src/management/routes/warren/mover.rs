@@ -11,6 +11,7 @@ use crate::limits::GET_MESSAGES;
 use crate::management::request::ApiRequest;
 use crate::management::response::ApiError;
 use crate::management::routes::messages::{receive_body, with_mover};
+use crate::management::routes::queues;
 
 /// The header that copies a message to further queues. A moved message does not keep it.
 pub(super) const COPIES: &str = "CC";
@@ -47,6 +48,12 @@ pub(super) async fn move_first(
     removed_headers: &[&str],
     address: impl Fn(usize, &FetchedMessage) -> Option<Address>,
 ) -> Result<usize, ApiError> {
+    if request.topology.is_paused(queues::named(request)?.id) {
+        return Err(ApiError::bad_request(format!(
+            "the queue '{}' is paused, so no message can leave it; resume it first",
+            request.parameter("queue")
+        )));
+    }
     with_mover(request, async |client| {
         let begin = Instant::now();
         let charged = request.memory.charged();
@@ -141,13 +148,23 @@ impl Address {
     }
 }
 
-/// Refuses a message with `bytes` if it would push another one out of the queue `name`.
+/// Refuses a message with `bytes` if the queue `name` would drop it, or another one for it.
 async fn check_room(request: &ApiRequest, name: &str, bytes: u64) -> Result<(), ApiError> {
     let queue = request
         .vhost()?
         .queue(name)
         .ok_or_else(ApiError::not_found)?;
     let settings = request.topology.settings(queue);
+    if settings.kind == QueueKind::Delayed {
+        return Err(ApiError::bad_request(format!(
+            "the queue '{name}' belongs to a delayed exchange; choose another one"
+        )));
+    }
+    if settings.message_ttl == Some(0) && request.topology.dead_letter(queue).is_none() {
+        return Err(ApiError::bad_request(format!(
+            "the queue '{name}' has the message TTL 0, and would drop messages at once; choose another one"
+        )));
+    }
     if !drops_head(&settings) {
         return Ok(());
     }

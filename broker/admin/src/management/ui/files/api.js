@@ -77,6 +77,15 @@ export async function create(target, body, query = {}) {
   await send('PUT', withQuery(target, query), body);
 }
 
+/** Reads an object again before its replacement. Throws if one of these fields differs from the `shown` object. */
+export async function getUnchanged(target, shown, fields) {
+  const current = await get(target);
+  if (fields.some((field) => stringify(current[field]) !== stringify(shown[field]))) {
+    throw new Error('Somebody has changed this object meanwhile. Cancel, and open the dialog again.');
+  }
+  return current;
+}
+
 /** Sends an object as JSON, or a file as it is. Returns the response's object, or null if the response has no body. */
 export async function send(method, target, body = undefined, options = {}) {
   const text = await request(target, { method, body: body instanceof Blob ? body : stringify(body), ...options });

@@ -20,10 +20,12 @@ export class PartialFailure extends Error {}
  *
  * `vhost`: the virtual host of the object. `owner`: the place of its declaration, if the operator manages it.
  * `consequence`: one or more sentences. `run` gets the values of the `fields` by name and the form, and can return a note.
+ * A long action calls its third argument with its progress. That returns false after the user has stopped it.
  */
 export function ask({ title, vhost, owner, consequence, fields = [], action, isDangerous = false, run }) {
   const failure = element('p', { class: 'failure', role: 'alert' });
   const confirm = element('button', { class: isDangerous ? 'danger' : 'primary' }, action);
+  const status = element('p', { class: 'hint', role: 'status', hidden: true });
   const cancel = button('Cancel', () => dialog.close());
   const form = element('form', { method: 'dialog', onsubmit: submit },
     element('h2', { id: 'dialog-title' }, typeof title === 'string' ? exactText(title) : title,
@@ -31,18 +33,27 @@ export function ask({ title, vhost, owner, consequence, fields = [], action, isD
     ownerNote(owner),
     consequence && element('p', {}, consequence),
     fields,
+    status,
     failure,
     actions(cancel, confirm),
   );
   const dialog = element('dialog', { 'aria-labelledby': 'dialog-title' }, form);
+  function progress(text) {
+    status.textContent = text;
+    status.hidden = false;
+    cancel.textContent = 'Stop';
+    cancel.disabled = false;
+    return dialog.open;
+  }
   async function submit(event) {
     event.preventDefault();
     // A request that was sent cannot be cancelled.
     cancel.disabled = true;
+    document.querySelector('.note.success')?.remove();
     confirm.disabled = true;
     failure.textContent = '';
     try {
-      const result = await run(Object.fromEntries(new FormData(form)), form);
+      const result = await run(Object.fromEntries(new FormData(form)), form, progress);
       dialog.close();
       if (result) notify(result);
     } catch (error) {
@@ -56,6 +67,8 @@ export function ask({ title, vhost, owner, consequence, fields = [], action, isD
     document.dispatchEvent(new Event('changed'));
   }
   dialog.addEventListener('close', () => dialog.remove());
+  // A held key that has opened the dialog must not also confirm it.
+  dialog.addEventListener('keydown', (event) => event.repeat && event.key === 'Enter' && event.preventDefault());
   document.body.append(dialog);
   dialog.showModal();
 }
@@ -72,6 +85,8 @@ export async function attempt(run) {
 
 /** Says what will happen, and runs the action after a few seconds unless the user clicks on Undo. */
 export function notifyBefore(text, run) {
+  // A double click must not start a second action, which one Undo would miss.
+  if (document.getElementById('notes').textContent.includes(text)) return;
   const timer = setTimeout(async () => {
     note.remove();
     await attempt(run);

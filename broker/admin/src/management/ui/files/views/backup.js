@@ -3,7 +3,7 @@
 import { find, get, send } from '../api.js';
 import { argumentList } from '../arguments.js';
 import { ask } from '../dialog.js';
-import { checkbox, textField, vhostField } from '../fields.js';
+import { checkbox, textField } from '../fields.js';
 import { bytes, count, counted, duration } from '../format.js';
 import { stringify } from '../json.js';
 import { actions, button, diagnosis, empty, exactText, heading, pageOf, pager, pairs, section, table } from '../layout.js';
@@ -104,7 +104,7 @@ function restore({ earliest, latest }, place) {
     title: 'Restore messages',
     consequence: 'The broker publishes the messages again that queues had at a moment, also those that were consumed later.',
     fields: [
-      vhostField(place),
+      textField('Virtual host', 'vhost', { value: place.vhost ?? '/', required: true, help: 'This can also be a deleted one.' }),
       textField('Queue', 'queue', { help: 'An empty field restores all queues of the virtual host.' }),
       textField('Moment', 'time', { required: true, help: earliest && `Before the loss, from ${earliest} to ${latest}.` }),
       checkbox('Append', 'append', { help: 'Also restore queues that are not empty. Their messages can then be duplicated.' }),

@@ -2,7 +2,7 @@
 
 import { get, path } from '../api.js';
 import { count, rate } from '../format.js';
-import { exactText, heading, link, noneFound, pageQuery, pager, pairs, searchField, section, table, tiles } from '../layout.js';
+import { heading, link, noneFound, pageQuery, pager, pairs, qualified, searchField, section, table, tiles } from '../layout.js';
 import { clientName, connectionLink, consumerSection, stateText } from './clients.js';
 
 export const channels = {
@@ -48,10 +48,10 @@ function connectionOf({ connection_details: connection, user_provided_name: name
 }
 
 export function channelTable(items) {
-  const heads = ['Channel', 'Virtual host', '#Consumers', '#Prefetch', '#Unacknowledged', '#Unconfirmed', '#Published/s', '#Delivered/s'];
+  const heads = ['Channel', 'User', '#Consumers', '#Prefetch', '#Unacknowledged', '#Unconfirmed', '#Published/s', '#Delivered/s'];
   return table(heads, items.map((item) => [
     link(['channels', item.name], clientName(connectionOf(item)), ` (${item.number})`),
-    exactText(item.vhost),
+    qualified(item.user, item.vhost),
     count(item.consumer_count),
     item.prefetch_count || item.global_prefetch_count || 'no limit',
     count(item.messages_unacknowledged),

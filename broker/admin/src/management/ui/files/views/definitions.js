@@ -5,6 +5,11 @@ import { ask } from '../dialog.js';
 import { selectField, textField } from '../fields.js';
 import { actions, button, download, heading, hint, section } from '../layout.js';
 
+/** The lists of a file. */
+const LISTS = [
+  'vhosts', 'users', 'permissions', 'topic_permissions', 'global_parameters', 'parameters', 'policies', 'queues', 'exchanges', 'bindings',
+];
+
 export const definitions = {
   title: 'Definitions',
   needs: 'administrator',
@@ -49,6 +54,7 @@ function importFile(place) {
     action: 'Import',
     isDangerous: true,
     async run({ vhost, file }) {
+      await check(file, vhost);
       const answer = await send('POST', path('definitions', vhost || undefined), file).catch((error) => {
         throw new Error(`${error.message}\nValid entries of the file may have been imported.`);
       });
@@ -56,4 +62,19 @@ function importFile(place) {
       return 'The definitions are imported.';
     },
   });
+}
+
+/** Like RabbitMQ, the API accepts any JSON object, and puts the objects of all virtual hosts into the chosen one. */
+async function check(file, vhost) {
+  let content;
+  try {
+    content = JSON.parse(await file.text());
+  } catch (error) {
+    throw new Error(`${file.name} is not JSON: ${error.message}`);
+  }
+  if (!LISTS.some((list) => content?.[list])) throw new Error(`${file.name} has no definitions. Choose an export of Warren or RabbitMQ.`);
+  const foreign = LISTS.flatMap((list) => content[list]).find((entry) => entry?.vhost && entry.vhost !== vhost);
+  if (vhost && foreign) {
+    throw new Error(`The file has objects of the virtual host ${foreign.vhost}. Import it into the whole broker.`);
+  }
 }

@@ -30,7 +30,7 @@ let peeked = null;
 document.addEventListener('changed', () => { peeked = null; });
 addEventListener('hashchange', () => { peeked = null; });
 
-export function messageSection({ target, messages_ready: ready }, { refresh }) {
+export function messageSection({ target, messages_ready: ready, delayed_exchange: isDelayed }, { refresh }) {
   const read = async (skip) => {
     const messages = await get(`warren/${target}/messages`, { skip, count: PEEKED, truncate: TRUNCATED, typed_headers: true });
     peeked = { target, skip, messages, at: Date.now(), opened: new Set() };
@@ -49,7 +49,7 @@ export function messageSection({ target, messages_ready: ready }, { refresh }) {
     readButton('Next', end, end >= ready));
   if (!messages.length) return section(['Messages', controls], hint(`No ${skip ? 'further ' : ''}message was ready at ${time(at)}.`));
   return section(['Messages', controls],
-    hint(`Ready messages ${count(skip + 1)} to ${count(end)} in the order of delivery, at ${time(at)}`),
+    hint(`Messages ${count(skip + 1)} to ${count(end)} in the order of ${isDelayed ? 'arrival' : 'delivery'}, at ${time(at)}`),
     element('div', { class: 'messages', id: `messages-${at}` }, messages.map((message) => openable(message, peeked))));
 }
 

@@ -16,7 +16,7 @@ const PERMISSIONS = {
     ['Read', 'read', 'Queues that the user may consume from and purge, and sources of its bindings.'],
   ],
   none: 'None. A user needs permissions to connect to a virtual host.',
-  removal: 'The user loses its access to this virtual host.',
+  removal: 'The user can no longer connect, publish or subscribe. Its present consumers continue until you close them under Connections.',
 };
 
 const TOPIC_PERMISSIONS = {
@@ -69,7 +69,7 @@ function set(kind, known, place) {
     title: `Set ${describe(kind, known)}`,
     vhost: known.vhost,
     owner: known.owner,
-    consequence: 'These regular expressions replace any present ones. .* permits all, and an empty one permits nothing.',
+    consequence: 'These regular expressions replace any present ones. .* permits all, and an empty one permits nothing. Present consumers continue.',
     fields: [
       !known.user && objectField('User', 'user', { kind: 'user' }),
       !known.vhost && vhostField(place),

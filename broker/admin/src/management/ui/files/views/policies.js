@@ -1,6 +1,6 @@
 // Policies and operator policies.
 
-import { create, get, path, send } from '../api.js';
+import { create, get, getUnchanged, path, send } from '../api.js';
 import { ALTERNATE_EXCHANGE, QUEUE_KEYS, argumentList, argumentsField, readArguments } from '../arguments.js';
 import { loadOwners, ownerTag } from '../declared.js';
 import { ask } from '../dialog.js';
@@ -111,7 +111,12 @@ function edit(policy) {
     consequence: EFFECT,
     fields: ruleFields(kind, policy),
     action: 'Save',
-    run: (rule, form) => send('PUT', path(kind.collection, vhost, name), readRule(rule, form)).then(() => `${name} is saved.`),
+    async run(rule, form) {
+      const target = path(kind.collection, vhost, name);
+      await getUnchanged(target, policy, ['pattern', 'apply-to', 'priority', 'definition']);
+      await send('PUT', target, readRule(rule, form));
+      return `${name} is saved.`;
+    },
   });
 }
 

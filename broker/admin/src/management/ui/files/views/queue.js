@@ -35,7 +35,7 @@ export const queue = {
     historyCharts(history) ?? hint('Charts appear some seconds after the next activity of this queue.'),
     consumerSection(details, 'Client', place),
     scaling(scaled.filter((consumer) => consumer.queue === end.name)),
-    messageSection(details, place),
+    details.exclusive ? hint('This queue is exclusive. Only its connection can read, bind, purge or delete it.') : messageSection(details, place),
     !details.delayed_exchange && inboundSection(end, bindings, ownerOfBinding, place),
     settings(details),
   ],

@@ -14,16 +14,18 @@ const BATCH = 200;
 export function queueActions(queue, { user }) {
   const opens = (dialog) => () => ask({ vhost: queue.vhost, ...dialog(queue) });
   const purgeButton = dangerButton('Purge', opens(purge));
+  const publishButton = button('Publish', () => publish({ vhost: queue.vhost, queue: queue.name }));
   // The queue of a delayed exchange allows no other change.
   if (queue.delayed_exchange) return actions(purgeButton);
+  if (queue.exclusive) return actions(publishButton);
   return actions(
     queue.diagnosis?.condition === 'dead_letters' && [
       button('Replay first', () => replay(queue, 1)),
       button('Replay all', () => replay(queue, queue.messages_ready), { class: 'primary' }),
     ],
-    button('Publish', () => publish({ vhost: queue.vhost, queue: queue.name })),
+    publishButton,
     user.has('policymaker') && (queue.state === 'paused' ? button('Resume', opens(resume)) : button('Pause', opens(pause))),
-    queue.type !== 'stream' && [button('Move', opens(move)), dangerButton('Discard', opens(discard))],
+    queue.type !== 'stream' && queue.state !== 'paused' && [button('Move', opens(move)), dangerButton('Discard', opens(discard))],
     purgeButton,
     dangerButton('Delete', opens(remove)),
   );
@@ -31,15 +33,16 @@ export function queueActions(queue, { user }) {
 
 /**
  * Handles messages in several requests, and returns a sentence with their number. `request` handles at most as many as
- * its argument, and resolves to their number.
+ * its argument, and resolves to their number. `progress`: see `ask`.
  */
-async function inBatches(total, verb, request) {
+async function inBatches(total, verb, progress, request) {
   let done = 0;
   try {
     while (done < total) {
       const handled = await request(Math.min(BATCH, total - done));
       if (!handled) break;
       done += handled;
+      if (!progress(`${counted(done, 'message')} ${verb} so far.`)) break;
     }
   } catch (error) {
     if (!done && error.status >= 400 && error.status < 500) throw error;
@@ -52,20 +55,20 @@ function replay({ vhost, name, target }, total) {
   const request = async (count) => (await send('POST', `warren/${target}/replay`, { count })).replayed;
   notifyBefore(
     `${counted(total, 'message')} of ${name} in ${vhost} will return to where ${total === 1 ? 'it' : 'they'} came from.`,
-    () => inBatches(total, 'replayed', request),
+    () => inBatches(total, 'replayed', () => true, request),
   );
 }
 
 function move({ vhost, name, target, messages_ready: ready }) {
   return {
     title: `Move messages of ${name}`,
-    consequence: 'The first messages leave this queue and go to the end of the other one, in order.',
+    consequence: 'The first messages leave this queue and go to the end of the other one, in order. Its TTL and its deduplication then apply to them.',
     fields: [
       objectField('To queue', 'destination', { kind: 'queue', vhost }),
       numberField('Messages', 'total', { min: 1, required: true, value: ready || 1 }),
     ],
     action: 'Move',
-    run: ({ destination, total }) => inBatches(Number(total), 'moved',
+    run: ({ destination, total }, _, progress) => inBatches(Number(total), 'moved', progress,
       async (count) => (await send('POST', `warren/${target}/move`, { count, destination })).moved),
   };
 }
@@ -82,7 +85,7 @@ function discard({ name, target }) {
     ],
     action: 'Discard',
     isDangerous: true,
-    run: ({ ackmode, total }) => inBatches(Number(total), 'discarded',
+    run: ({ ackmode, total }, _, progress) => inBatches(Number(total), 'discarded', progress,
       async (count) => (await send('POST', `${target}/get`, { count, ackmode, encoding: 'auto', truncate: 0 })).length),
   };
 }
@@ -90,7 +93,7 @@ function discard({ name, target }) {
 function pause({ name, target }) {
   return {
     title: `Pause ${name}?`,
-    consequence: 'Consumers get no more messages until you resume the queue. Publishers continue, so messages will collect.',
+    consequence: 'Consumers get no more messages until you resume the queue. Publishers continue, so messages will collect. You cannot move, replay or discard them meanwhile.',
     action: 'Pause',
     run: () => send('PUT', `${target}/pause`).then(() => 'Deliveries are paused.'),
   };

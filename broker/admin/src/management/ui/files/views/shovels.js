@@ -2,7 +2,7 @@
 
 import { create, get, path, send } from '../api.js';
 import { argumentsField, readArguments } from '../arguments.js';
-import { ask, attempt } from '../dialog.js';
+import { ask } from '../dialog.js';
 import { element } from '../elements.js';
 import { nameField, row, selectField, textField, vhostField } from '../fields.js';
 import { count, counted } from '../format.js';
@@ -43,7 +43,7 @@ export const shovels = {
   ],
 };
 
-function shovelRow(shovel, { user, refresh }) {
+function shovelRow(shovel, { user }) {
   const target = path('shovels', 'vhost', shovel.vhost, shovel.name);
   return [
     element('span', { class: 'name' }, qualified(shovel.name, shovel.vhost)),
@@ -52,7 +52,7 @@ function shovelRow(shovel, { user, refresh }) {
     state(shovel),
     'forwarded' in shovel && count(shovel.forwarded),
     user.has('policymaker') && actions(
-      button('Restart', () => attempt(() => send('DELETE', `${target}/restart`).then(refresh))),
+      button('Restart', () => restart(shovel, target)),
       dangerButton('Delete', () => remove(shovel, target))),
   ];
 }
@@ -85,7 +85,7 @@ function endFields(label, side) {
 function add(place) {
   ask({
     title: 'Add a shovel',
-    consequence: 'Another broker needs a URI such as amqp://user:password@host/vhost.',
+    consequence: 'Another broker needs a URI such as amqp://user:password@host/vhost. Messages are lost if the destination drops them, as an exchange without bindings or a full queue can.',
     fields: [
       row(nameField(), vhostField(place)),
       endFields('Source', 'src'),
@@ -99,9 +99,28 @@ function add(place) {
         value[`${side}-uri`] = ends[`${side}-uri`] || `amqp:///${path(vhost)}`;
         value[`${side}-${ends[`${side}-kind`]}`] = ends[`${side}-name`];
       }
+      if (['uri', 'kind', 'name'].every((part) => ends[`src-${part}`] === ends[`dest-${part}`]) && 'src-queue' in value) {
+        throw new Error('The shovel would move the messages in a circle. Choose another destination.');
+      }
       await create(path('parameters', 'shovel', vhost, name), { value });
       return `The shovel ${name} is added in ${vhost}.`;
     },
+  });
+}
+
+function consequenceOfStop(definition) {
+  if ('src-queue' in definition) return 'Messages that it has not moved stay in the source queue.';
+  return 'Messages that it has not moved are deleted with its temporary queue.';
+}
+
+function restart({ vhost, name, definition }, target) {
+  ask({
+    title: `Restart the shovel ${name}?`,
+    vhost,
+    consequence: consequenceOfStop(definition),
+    action: 'Restart',
+    isDangerous: true,
+    run: () => send('DELETE', `${target}/restart`).then(() => `${name} connects again.`),
   });
 }
 
@@ -109,9 +128,7 @@ function remove({ vhost, name, definition }, target) {
   ask({
     title: `Delete the shovel ${name}?`,
     vhost,
-    consequence: 'src-queue' in definition
-      ? 'Messages that it has not moved stay in the source queue.'
-      : 'Messages that it has not moved are deleted with its temporary queue.',
+    consequence: consequenceOfStop(definition),
     action: 'Delete the shovel',
     isDangerous: true,
     run: () => send('DELETE', target).then(() => `${name} is deleted.`),

@@ -1,6 +1,6 @@
 // Users with their tags, permissions and limits.
 
-import { create, get, path, send } from '../api.js';
+import { create, get, getUnchanged, path, send } from '../api.js';
 import { loadOwners, ownerNote, ownerTag } from '../declared.js';
 import { ask } from '../dialog.js';
 import { element } from '../elements.js';
@@ -123,7 +123,8 @@ function changeTags({ name, tags, owner, isSelf }) {
     action: 'Save',
     async run(values) {
       // Without the hash, the API would remove the password.
-      const password = await get(path('users', name), { columns: 'password_hash,hashing_algorithm' });
+      const current = await getUnchanged(path('users', name), { tags }, ['tags']);
+      const password = { password_hash: current.password_hash, hashing_algorithm: current.hashing_algorithm };
       // With an unchanged hash, any number of seconds lets a rotation of the password continue.
       await send('PUT', path('users', name), { ...password, previous_password_seconds: 1, tags: readTags(values) });
       return 'The tags are changed.';

@@ -1,6 +1,6 @@
 // Virtual hosts with their permissions and limits.
 
-import { ApiError, create, get, path, send } from '../api.js';
+import { ApiError, create, get, getUnchanged, path, send } from '../api.js';
 import { loadOwners, ownerNote, ownerTag } from '../declared.js';
 import { ask } from '../dialog.js';
 import { nameField, selectField, splitList, textField } from '../fields.js';
@@ -101,7 +101,11 @@ function edit(details) {
     owner: details.owner,
     fields: settingFields(details),
     action: 'Save',
-    run: (values) => send('PUT', path('vhosts', details.name), readSettings(values)).then(() => 'The virtual host is saved.'),
+    async run(values) {
+      await getUnchanged(path('vhosts', details.name), details, ['description', 'tags']);
+      await send('PUT', path('vhosts', details.name), readSettings(values));
+      return 'The virtual host is saved.';
+    },
   });
 }
 
