@@ -2,15 +2,12 @@
 # Runs RabbitMQ's commands as the user rabbitmq, and all other commands as the user of the container.
 set -eu
 
-is_mounted() {
-    grep -q "^[^ ]* $1 " /proc/mounts
-}
-
 command=${1:-}
 
-# The broker would keep its messages in the anonymous volume, and the next container would lack them.
-if [ -z "${WARREN_DATA_DIR:-}" ] && is_mounted /var/lib/warren && is_mounted /var/lib/rabbitmq; then
-    echo "error: this image keeps no data in /var/lib/warren; mount that volume at /var/lib/rabbitmq/warren, or set WARREN_DATA_DIR" >&2
+# With such a mount, the broker would keep its messages in the anonymous volume, and the next container would lack them.
+if [ -z "${WARREN_DATA_DIR:-}${RABBITMQ_MNESIA_DIR:-}" ] &&
+    unused=$(cut -d ' ' -f 2 /proc/mounts | grep -E -x -m 1 '/var/lib/(warren|rabbitmq/mnesia/[^/]*@[^/]*)'); then
+    echo "error: this image keeps no data in $unused; mount that volume at /var/lib/rabbitmq/warren, or set WARREN_DATA_DIR" >&2
     exit 1
 fi
 

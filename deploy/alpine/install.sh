@@ -19,7 +19,9 @@ cat >/etc/rabbitmq/conf.d/10-defaults.conf <<'END'
 # Clients behind a published port do not have a loopback address.
 loopback_users.guest = false
 END
-chown rabbitmq:rabbitmq /etc/rabbitmq/conf.d/10-defaults.conf
+# A new volume at /etc/rabbitmq gets a copy of this list. Without it, the HTTP ports would stay closed.
+echo '[rabbitmq_auth_mechanism_ssl,rabbitmq_management,rabbitmq_prometheus].' >/etc/rabbitmq/enabled_plugins
+chown -R rabbitmq:rabbitmq /etc/rabbitmq
 
 # Dockerfiles download plugins such as the delayed exchange into these directories. The broker reads no file there.
 mkdir -p /opt/rabbitmq/plugins

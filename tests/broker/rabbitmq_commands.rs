@@ -217,6 +217,7 @@ fn objects_are_listed_and_changed_as_in_rabbitmq() -> Result<()> {
     ensure!(errors.contains("delete its data directory"), "{errors}");
     host.output("rabbitmq-plugins enable --offline rabbitmq_management rabbitmq_prometheus")?;
     host.failure("rabbitmq-plugins enable rabbitmq_mqtt", 69)?;
+    host.output("rabbitmq-diagnostics check_if_node_is_quorum_critical")?;
     Ok(())
 }
 
@@ -325,5 +326,23 @@ fn only_a_local_command_changes_a_protected_user() -> Result<()> {
     ensure!(logs_in("vault:second")?);
     host.output("rabbitmqctl delete_user vault")?;
     ensure!(!logs_in("vault:second")?);
+    Ok(())
+}
+
+#[test]
+fn user_with_a_hashed_password_gets_permissions_in_all_virtual_hosts() -> Result<()> {
+    let host = Host::start()?;
+    let hash = host.output("rabbitmqctl -q hash_password secret")?;
+    host.output(&format!(
+        "rabbitmqctl add_user app {} --pre-hashed-password",
+        hash.trim()
+    ))?;
+    host.output("rabbitmqctl authenticate_user app secret")?;
+    host.output("rabbitmqctl add_vhost shop")?;
+    host.output("rabbitmqctl set_permissions_globally app a b c")?;
+    assert_eq!(
+        host.output("rabbitmqctl -s list_user_permissions app")?,
+        "/\ta\tb\tc\nshop\ta\tb\tc\n"
+    );
     Ok(())
 }

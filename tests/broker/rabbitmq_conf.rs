@@ -77,7 +77,7 @@ fn stored_guest_for_all_hosts_causes_a_warning() -> Result<()> {
         &directory,
         "default_vhost = shop\nloopback_users.guest = false",
     )?;
-    ensure!(broker.has_logged("any host can log in as guest"));
+    broker.wait_for_line(|line| line.to_string().contains("any host can log in as guest"))?;
     Ok(())
 }
 

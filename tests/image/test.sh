@@ -79,7 +79,7 @@ test_private_file_of_a_dockerfile_replaces_guest() {
 }
 
 test_guest_is_local_without_the_default_file() {
-    derive 'RUN rm /etc/rabbitmq/conf.d/10-defaults.conf'
+    derive 'RUN rm -r /etc/rabbitmq/conf.d'
     start "$name"
     [ "$(login guest guest)" = refused ]
 }
@@ -89,8 +89,25 @@ test_configuration_of_a_cluster_is_refused() {
     refuses 'describes a RabbitMQ cluster' "$name"
 }
 
-test_volume_of_the_other_image_is_refused() {
+test_volume_that_would_stay_empty_is_refused() {
     refuses 'mount that volume at' --volume "$name:/var/lib/warren" "$image"
+    clean_up
+    refuses 'mount that volume at' --volume "$name:/var/lib/rabbitmq/mnesia/rabbit@host" "$image"
+}
+
+test_volume_for_the_configuration_keeps_the_management_port() {
+    start --volume "$name:/etc/rabbitmq" "$image"
+    [ "$(login guest guest)" = accepted ]
+}
+
+test_plugin_with_a_closed_port_is_not_reported_as_enabled() {
+    refuses 'close its port' --env RABBITMQ_ENABLED_PLUGINS= "$image" rabbitmq-plugins enable rabbitmq_management
+}
+
+test_data_of_an_inner_mount_stays_in_use() {
+    derive 'CMD mkdir -p /var/lib/rabbitmq/mnesia/warren && exec rabbitmq-server'
+    start "$name"
+    inside '[ -d /var/lib/rabbitmq/mnesia/warren/log ]'
 }
 
 for test in $(compgen -A function test_); do

@@ -1,6 +1,7 @@
 //! The lowest configuration layer: defaults for a binary on a host, or for a container.
 
 use std::ffi::{OsStr, OsString};
+use std::path::Path;
 
 /// The environment variable that selects the defaults: `host` or `container`.
 ///
@@ -73,6 +74,13 @@ pub fn container_data_dirs() -> impl Iterator<Item = &'static str> {
     of_rabbitmq.chain([CONTAINER_DATA_DIR])
 }
 
+/// Returns whether a container with a volume at this path keeps its data there by default.
+pub(crate) fn is_rabbitmq_volume(path: &str) -> bool {
+    RABBITMQ_VOLUMES
+        .iter()
+        .any(|(volume, _)| Path::new(volume) == Path::new(path))
+}
+
 /// Returns the mounts of this process, in the format of `/proc/self/mountinfo` (man 5 proc).
 pub(crate) fn mounts() -> String {
     std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default()
@@ -87,9 +95,10 @@ pub(crate) fn is_mounted(mounts: &str, path: &str) -> bool {
 
 /// Returns the data directory for a container with these mounts.
 fn container_data_dir(mounts: &str) -> &'static str {
+    // The data of an earlier container stays in use if the user mounts its parent directory instead.
     let volume = RABBITMQ_VOLUMES
         .iter()
-        .find(|(path, _)| is_mounted(mounts, path));
+        .find(|(path, data_dir)| is_mounted(mounts, path) || Path::new(data_dir).is_dir());
     volume.map_or(CONTAINER_DATA_DIR, |(_, data_dir)| data_dir)
 }
 

@@ -28,17 +28,6 @@ pub(super) async fn create(
     {
         let vhost = config.default_variables.vhost.as_deref();
         create_user(user, vhost.unwrap_or(DEFAULT_VHOST), importer).await;
-        let is_local = config
-            .authentication
-            .loopback_users
-            .iter()
-            .any(|it| it == GUEST);
-        if user.credentials.name == GUEST
-            && user.credentials.password() == GUEST.as_bytes()
-            && !is_local
-        {
-            warn!("any host can log in as guest with the password guest; change the password");
-        }
     }
     definitions_file::apply(definitions, config, importer, problems).await;
     let default_user = config.default_user.as_ref();
@@ -50,6 +39,15 @@ pub(super) async fn create(
             "any host can log in as guest with the password guest; set WARREN_DEFAULT_USER and WARREN_DEFAULT_PASS"
         );
     }
+    if !config
+        .authentication
+        .loopback_users
+        .iter()
+        .any(|it| it == GUEST)
+    {
+        // The hash of a password must not delay the start of a leader.
+        tokio::spawn(warn_about_stored_guest(importer.clone()));
+    }
     let topology = importer.topology.load();
     if matches!(config.default_variables.first_user, FirstUser::Absent)
         && topology.users().next().is_none()
@@ -57,6 +55,27 @@ pub(super) async fn create(
     {
         warn!(
             "the broker has no user; add one to the definitions, or set WARREN_DEFAULT_USER and WARREN_DEFAULT_PASS"
+        );
+    }
+}
+
+/// Logs a warning if the topology has the user `guest` with its well-known password.
+async fn warn_about_stored_guest(importer: Importer) {
+    let stored = importer
+        .topology
+        .load()
+        .user(GUEST)
+        .and_then(|user| user.password.clone());
+    if stored.is_none() || importer.authentication.is_reserved(GUEST) {
+        return;
+    }
+    let hash = importer
+        .authentication
+        .hash_for(GUEST, GUEST.as_bytes().into())
+        .await;
+    if hash.ok() == stored {
+        warn!(
+            "any host can log in as guest with the password guest; change the password, or run `rabbitmqctl delete_user guest`"
         );
     }
 }

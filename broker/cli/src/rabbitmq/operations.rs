@@ -7,7 +7,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde_json::json;
-use warren_config::{FILE_VARIABLE, Settings, Sources};
+use warren_config::{ConfigError, FILE_VARIABLE, Settings, Sources};
 use warren_contract::node;
 
 use super::node::{Node, explain, failure, path};
@@ -103,16 +103,20 @@ fn export(node: &Node, file: &Path) -> Result<(), CommandError> {
 
 /// Returns the settings as a configuration file without secrets.
 fn settings() -> Result<String, CommandError> {
-    let sources = Sources {
-        file: std::env::var_os(FILE_VARIABLE).map(PathBuf::from),
-        variables: std::env::vars_os().collect(),
-        flags: Vec::new(),
-    };
     let invalid = |reason: String| failure(reason, "correct the variables or the file");
-    let settings = Settings::load(&sources).map_err(|error| invalid(error.to_string()))?;
+    let settings = load_settings().map_err(|error| invalid(error.to_string()))?;
     settings
         .show(false)
         .map_err(|error| invalid(error.to_string()))
+}
+
+/// Loads the settings that a node would get from the variables of this process.
+pub(super) fn load_settings() -> Result<Settings, ConfigError> {
+    Settings::load(&Sources {
+        file: std::env::var_os(FILE_VARIABLE).map(PathBuf::from),
+        variables: std::env::vars_os().collect(),
+        flags: Vec::new(),
+    })
 }
 
 /// Sends SIGTERM to the node, and waits for the end of its process.

@@ -5,7 +5,8 @@ use warren_config::rabbitmq::plugins::{CONTAINED, is_contained, replacement};
 use warren_contract::node::RABBITMQ_VERSION;
 
 use super::exit_code;
-use super::node::print;
+use super::node::{failure, print};
+use super::operations::load_settings;
 use crate::error::CommandError;
 
 /// List RabbitMQ's plugins whose features this broker has. None can be added or removed.
@@ -135,6 +136,13 @@ impl Names {
 
 /// Returns an error with a replacement if Warren does not have the plugin.
 fn require(plugin: &str) -> Result<(), CommandError> {
+    if has_closed_port(plugin) {
+        let hint = "add the plugin to the file enabled_plugins, or set the address in `listeners`; then restart the node";
+        return Err(failure(
+            format!("{plugin} is not enabled, because the settings close its port"),
+            hint,
+        ));
+    }
     if is_contained(plugin) {
         return Ok(());
     }
@@ -145,6 +153,21 @@ fn require(plugin: &str) -> Result<(), CommandError> {
         "Warren does not load plugins",
         hint,
     ))
+}
+
+fn has_closed_port(plugin: &str) -> bool {
+    // During the build of an image, the settings can still be incomplete.
+    let Ok(settings) = load_settings() else {
+        return false;
+    };
+    let listeners = settings.config.listeners;
+    match plugin {
+        "rabbitmq_management" => {
+            listeners.management.is_none() && listeners.management_https.is_empty()
+        }
+        "rabbitmq_prometheus" => listeners.metrics.is_none() && listeners.metrics_https.is_empty(),
+        _ => false,
+    }
 }
 
 /// Returns an error if the plugin is a part of Warren.

@@ -7,7 +7,7 @@ use crate::error::CommandError;
 const REPLACEMENTS: &[(&[&str], &str)] = &[
     (
         &["stop_app"],
-        "Warren has no application apart from its process; `rabbitmqctl stop` ends it",
+        "Warren has no application apart from its process; `rabbitmqctl stop` ends it. To form a cluster, see docs/cluster.md",
     ),
     (
         &["reset", "force_reset"],
@@ -54,7 +54,6 @@ const REPLACEMENTS: &[(&[&str], &str)] = &[
         &["report", "maybe_stuck", "consume_event_stream"],
         "`warren-broker doctor` finds problems of the node and its queues",
     ),
-    (&["hash_password"], "use `warren-broker hash-password`"),
     (
         &["list_vhost_limits"],
         "use `rabbitmqadmin list vhost_limits`",

@@ -2,8 +2,12 @@
 
 use std::io::Read;
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use warren_platform::random::random;
 
 use super::exit_code;
 use super::node::{FAILED, Node, explain, path, print};
@@ -114,6 +118,20 @@ pub(super) enum UserCommand {
         #[command(flatten)]
         permissions: Permissions,
     },
+    /// Set the permissions of a user in all present virtual hosts.
+    #[command(name = "set_permissions_globally")]
+    SetPermissionsGlobally {
+        /// Name of the user.
+        user: String,
+        #[command(flatten)]
+        permissions: Permissions,
+    },
+    /// Print the salted SHA-256 hash of a password, for a definitions file. Needs no running node.
+    #[command(name = "hash_password")]
+    HashPassword {
+        /// Password. Default: standard input.
+        password: Option<String>,
+    },
     /// Remove the permissions of a user in a virtual host.
     #[command(name = "clear_permissions")]
     ClearPermissions {
@@ -172,6 +190,13 @@ impl UserCommand {
                 clear_topic_permissions(node, user, exchange.as_deref())
             }
             Self::SetPermissions { user, permissions } => permissions.set(node, user),
+            Self::SetPermissionsGlobally { user, permissions } => {
+                permissions.set_globally(node, user)
+            }
+            Self::HashPassword { password } => {
+                node.introduce("Will hash the password")?;
+                print(&salted_hash(&password_or_input(password.as_deref())?))
+            }
             Self::ClearPermissions { user } => {
                 let vhost = node.vhost();
                 let text = "Clearing permissions for user";
@@ -183,21 +208,35 @@ impl UserCommand {
 }
 
 impl Credentials {
-    /// Returns the password of the arguments, or reads it from standard input.
     fn password(&self) -> Result<String, CommandError> {
-        let mut password = match &self.password {
-            Some(password) => return Ok(password.clone()),
-            None => String::new(),
-        };
-        let read = std::io::stdin().lock().read_to_string(&mut password);
-        let password = password.trim_end_matches(['\n', '\r']).to_owned();
-        if read.is_err() || password.is_empty() {
-            let hint = "add it to the arguments, or write it to standard input in UTF-8";
-            let reason = "Password is not provided via argument or stdin";
-            return Err(CommandError::new(FAILED, exit_code::DATA, reason, hint));
-        }
-        Ok(password)
+        password_or_input(self.password.as_deref())
     }
+}
+
+/// Returns the password of the arguments, or reads it from standard input.
+fn password_or_input(argument: Option<&str>) -> Result<String, CommandError> {
+    if let Some(password) = argument {
+        return Ok(password.to_owned());
+    }
+    let mut password = String::new();
+    let read = std::io::stdin().lock().read_to_string(&mut password);
+    let password = password.trim_end_matches(['\n', '\r']).to_owned();
+    if read.is_err() || password.is_empty() {
+        let hint = "add it to the arguments, or write it to standard input in UTF-8";
+        let reason = "Password is not provided via argument or stdin";
+        return Err(CommandError::new(FAILED, exit_code::DATA, reason, hint));
+    }
+    Ok(password)
+}
+
+/// Returns RabbitMQ's default format. The broker replaces it with Argon2id at the first login.
+fn salted_hash(password: &str) -> String {
+    let salt = &random().to_le_bytes()[..4];
+    let digest = Sha256::new()
+        .chain_update(salt)
+        .chain_update(password)
+        .finalize();
+    BASE64_STANDARD.encode([salt, &digest[..]].concat())
 }
 
 fn add(node: &Node, credentials: &Credentials, is_hash: bool) -> Result<(), CommandError> {
@@ -244,6 +283,8 @@ fn set_tags(node: &Node, user: &str, tags: &[String]) -> Result<(), CommandError
     let body = json!({
         "password_hash": present["password_hash"],
         "hashing_algorithm": present["hashing_algorithm"],
+        // With an unchanged hash, any number lets a rotation of the password continue.
+        "previous_password_seconds": 1,
         "tags": tags,
     });
     node.put(&path(USER, &[user]), &body)
@@ -313,6 +354,20 @@ fn clear_topic_permissions(
 }
 
 impl Permissions {
+    fn set_globally(&self, node: &Node, user: &str) -> Result<(), CommandError> {
+        node.introduce(&format!(
+            "Setting permissions for user \"{user}\" in all virtual hosts ..."
+        ))?;
+        find(node, user)?;
+        let body = json!({"configure": self.configure, "write": self.write, "read": self.read});
+        let vhosts = node.get("/api/vhosts?columns=name&disable_stats=true")?;
+        for vhost in vhosts.as_array().into_iter().flatten() {
+            let vhost = vhost["name"].as_str().unwrap_or_default();
+            node.put(&path(PERMISSIONS, &[vhost, user]), &body)?;
+        }
+        Ok(())
+    }
+
     fn set(&self, node: &Node, user: &str) -> Result<(), CommandError> {
         let vhost = node.vhost();
         let text = "Setting permissions for user";

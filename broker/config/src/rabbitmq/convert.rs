@@ -13,6 +13,7 @@ use super::{
     Converted, Entry, InvalidSettings, Origin, cluster, listeners, logins, plugins, tls, tokens,
     users,
 };
+use crate::defaults::is_rabbitmq_volume;
 use crate::limits::{CHANNEL_MAX, FRAME_MAX, MESSAGE_BYTES_MAX};
 
 /// Settings that describe what Warren always does.
@@ -191,8 +192,8 @@ impl<'e> Converter<'e> {
             "definitions.skip_if_unchanged" => {
                 self.set("skip_unchanged_definitions", boolean(value)?, entry);
             }
-            // The default data directory is in the volume at this path.
-            "mnesia_base" if value.starts_with("/var/lib/rabbitmq") => {}
+            // The default data directory is in the volume at one of these paths.
+            "mnesia_base" if is_rabbitmq_volume(value) => {}
             "mnesia_base" => self.set("data_dir", format!("{value}/warren"), entry),
             _ => return Ok(self.add_limit(entry)? || self.add_log(entry)?),
         }

@@ -201,7 +201,9 @@ impl Files<'_> {
         // A main file in another directory may come from an installation without the image.
         let main = self.path("RABBITMQ_CONFIG_FILE", DIRECTORY);
         let fragments = self.path("RABBITMQ_CONFIG_FILES", FRAGMENTS);
-        main.starts_with(DIRECTORY)
+        // Only the image on Alpine sets this variable.
+        self.variables.get("RABBITMQ_HOME").is_none()
+            && main.starts_with(DIRECTORY)
             && fragments == Path::new(FRAGMENTS)
             && !is_mounted(self.mounts, DIRECTORY)
             && !is_mounted(self.mounts, FRAGMENTS)

@@ -206,6 +206,15 @@ fn common_settings_that_open_nothing_are_accepted() {
 }
 
 #[test]
+fn named_data_directory_applies_also_inside_the_volume_of_the_image() {
+    let variables = [("RABBITMQ_MNESIA_BASE", "/var/lib/rabbitmq/data")];
+    assert_sets(
+        read_file("rabbitmq.conf", "", &variables),
+        "data_dir = \"/var/lib/rabbitmq/data/warren\"",
+    );
+}
+
+#[test]
 fn cluster_is_refused_unless_it_has_one_node() {
     for (key, value) in [
         ("cluster_formation.peer_discovery_backend", "k8s"),
