@@ -104,6 +104,13 @@ test_plugin_with_a_closed_port_is_not_reported_as_enabled() {
     refuses 'close its port' --env RABBITMQ_ENABLED_PLUGINS= "$image" rabbitmq-plugins enable rabbitmq_management
 }
 
+test_data_at_another_path_is_named() {
+    start --volume "$name:/var/lib/rabbitmq" "$image"
+    docker rm --force "$name"
+    start --volume "$name:/var/lib/rabbitmq/warren" "$image"
+    [[ $(docker logs "$name" 2>&1) == *unused=/var/lib/rabbitmq/warren/warren* ]]
+}
+
 test_data_of_an_inner_mount_stays_in_use() {
     derive 'CMD mkdir -p /var/lib/rabbitmq/mnesia/warren && exec rabbitmq-server'
     start "$name"

@@ -227,7 +227,7 @@ fn dead_letters_return_to_their_queue_in_order() -> Result<()> {
     ui.browser
         .wait_for("2 messages wait. The queue can receive dead letters")?;
     ui.browser.click("orders.dead")?;
-    ui.browser.click("Replay all")?;
+    ui.submit("Replay all", &[])?;
     ui.browser.wait_for("2 messages replayed")?;
     ensure!(ui.ready("orders.dead")? == 0);
     for body in ["one", "two"] {
@@ -265,13 +265,13 @@ fn messages_move_to_a_queue_that_exists() -> Result<()> {
 }
 
 #[test]
-fn undone_replay_moves_nothing() -> Result<()> {
+fn cancelled_replay_moves_nothing() -> Result<()> {
     let mut ui = UiSession::start()?;
     ui.reject_orders()?;
     ui.go("#/queues/%2F/orders.dead")?;
     ui.browser.click("Replay all")?;
-    ui.browser.click("Undo")?;
-    ui.browser.wait_for("Nothing was changed.")?;
+    ui.browser.click("Cancel")?;
+    ui.browser.wait_at("//body[not(dialog)]")?;
     ensure!(ui.ready("orders.dead")? == 2);
     Ok(())
 }

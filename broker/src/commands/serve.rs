@@ -53,6 +53,12 @@ const IDLE_THREAD_TIME: Duration = Duration::from_secs(2);
 /// The time that Tokio gets to report a signal that has arrived.
 const SIGNAL_DELAY: Duration = Duration::from_millis(1);
 
+/// The volume of RabbitMQ's image.
+const RABBITMQ_VOLUME: &str = "/var/lib/rabbitmq";
+
+/// The deepest level of a data directory in that volume, as in `mnesia/rabbit@host/warren`.
+const VOLUME_DEPTH: u8 = 3;
+
 /// The exit code if the node did not stop in time.
 const FAILED: i32 = 1;
 
@@ -82,6 +88,13 @@ pub(super) fn run(flags: &SettingsFlags) -> anyhow::Result<()> {
         warn!("{line}");
     }
     report_rabbitmq_data(&settings.config.data_dir);
+    if settings.config.data_dir.starts_with(RABBITMQ_VOLUME) {
+        report_other_data(
+            RABBITMQ_VOLUME.as_ref(),
+            &settings.config.data_dir,
+            VOLUME_DEPTH,
+        );
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .thread_keep_alive(IDLE_THREAD_TIME)
@@ -166,9 +179,28 @@ fn report_rabbitmq_data(data_dir: &Path) {
     if let Some(data) = directories.next() {
         warn!(
             directory = %data.path().display(),
-            "the volume contains messages and definitions of RabbitMQ. This broker does not read or change them. To move them, \
+            "the volume has a directory for messages and definitions of RabbitMQ. This broker does not read or change them. To move them, \
              see docs/migrating-from-rabbitmq.md"
         );
+    }
+}
+
+/// Explains why messages are missing after a change of the mounts or variables. Searches `depth` levels below `directory`.
+fn report_other_data(directory: &Path, data_dir: &Path, depth: u8) {
+    if directory != data_dir && directory.join("log").is_dir() && directory.join("members").exists()
+    {
+        warn!(
+            unused = %directory.display(),
+            used = %data_dir.display(),
+            "the volume has another data directory of Warren. To serve its messages instead, name it in WARREN_DATA_DIR"
+        );
+    }
+    if depth > 0 {
+        for entry in directory.read_dir().into_iter().flatten().flatten() {
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                report_other_data(&entry.path(), data_dir, depth - 1);
+            }
+        }
     }
 }
 

@@ -160,9 +160,9 @@ async fn check_room(request: &ApiRequest, name: &str, bytes: u64) -> Result<(), 
             "the queue '{name}' belongs to a delayed exchange; choose another one"
         )));
     }
-    if settings.message_ttl == Some(0) && request.topology.dead_letter(queue).is_none() {
+    if settings.message_ttl == Some(0) {
         return Err(ApiError::bad_request(format!(
-            "the queue '{name}' has the message TTL 0, and would drop messages at once; choose another one"
+            "the queue '{name}' has the message TTL 0, so messages would expire at once; move them to another one"
         )));
     }
     if !drops_head(&settings) {

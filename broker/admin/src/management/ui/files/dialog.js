@@ -6,9 +6,6 @@ import { ownerNote } from './declared.js';
 import { element } from './elements.js';
 import { actions, button, exactText } from './layout.js';
 
-/** Time in which an action can be undone, in milliseconds. */
-const UNDO = 5000;
-
 /** Time for which a note about a success stays, in milliseconds. */
 const NOTE = 6000;
 
@@ -52,6 +49,8 @@ export function ask({ title, vhost, owner, consequence, fields = [], action, isD
     document.querySelector('.note.success')?.remove();
     confirm.disabled = true;
     failure.textContent = '';
+    // A reload would end an action with several requests halfway.
+    addEventListener('beforeunload', askBeforeLeaving);
     try {
       const result = await run(Object.fromEntries(new FormData(form)), form, progress);
       dialog.close();
@@ -60,8 +59,9 @@ export function ask({ title, vhost, owner, consequence, fields = [], action, isD
       failure.textContent = error.message;
       failure.scrollIntoView({ block: 'nearest' });
       if (error instanceof PartialFailure) dialog.close();
-      if (!dialog.open) notifyFailure(error);
+      if (!dialog.open) notifyFailure({ message: `${form.firstChild.textContent}: ${error.message}` });
     }
+    removeEventListener('beforeunload', askBeforeLeaving);
     cancel.disabled = false;
     confirm.disabled = false;
     document.dispatchEvent(new Event('changed'));
@@ -71,6 +71,10 @@ export function ask({ title, vhost, owner, consequence, fields = [], action, isD
   dialog.addEventListener('keydown', (event) => event.repeat && event.key === 'Enter' && event.preventDefault());
   document.body.append(dialog);
   dialog.showModal();
+}
+
+function askBeforeLeaving(event) {
+  event.preventDefault();
 }
 
 /** Runs an action without a question, and shows its note or its error. */
@@ -83,22 +87,6 @@ export async function attempt(run) {
   }
 }
 
-/** Says what will happen, and runs the action after a few seconds unless the user clicks on Undo. */
-export function notifyBefore(text, run) {
-  // A double click must not start a second action, which one Undo would miss.
-  if (document.getElementById('notes').textContent.includes(text)) return;
-  const timer = setTimeout(async () => {
-    note.remove();
-    await attempt(run);
-    document.dispatchEvent(new Event('changed'));
-  }, UNDO);
-  const note = addNote(text, button('Undo', () => {
-    clearTimeout(timer);
-    note.remove();
-    notify('Nothing was changed.');
-  }));
-}
-
 function notify(text) {
   document.querySelector('.note.success')?.remove();
   const note = addNote(text);
@@ -109,6 +97,11 @@ function notify(text) {
 /** An error stays until the user has read it. */
 export function notifyFailure({ message }) {
   const note = addNote(message, button('Dismiss', () => note.remove()));
+}
+
+/** Returns the errors that the user has not dismissed. */
+export function unreadFailures() {
+  return [...document.querySelectorAll('.note:not(.success) > span')].map((note) => note.textContent);
 }
 
 function addNote(text, control = undefined) {

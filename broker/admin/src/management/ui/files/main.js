@@ -1,6 +1,7 @@
 // The frame of the UI, and the refresh of the view in front.
 
 import { ApiError, SESSION_KEY, get, storageKey, withQuery } from './api.js';
+import { unreadFailures } from './dialog.js';
 import { element } from './elements.js';
 import { options } from './fields.js';
 import { isExact } from './json.js';
@@ -100,7 +101,7 @@ async function showView(at, signal) {
 
 function handleError(error) {
   if (!(error instanceof ApiError)) reportError(error);
-  if (error.isLoginNeeded) leave('Your session has ended. Log in again.');
+  if (error.isLoginNeeded) leave(['Your session has ended. Log in again.', ...unreadFailures()].join('\n'));
   else if (error.error === 'page_out_of_range') go({ page: '', inbound: '' });
   else if (error.status === 404) showInstead(error.message);
   else showProblem(error.message);

@@ -6,9 +6,9 @@ import { selectField, textField } from '../fields.js';
 import { actions, button, download, heading, hint, section } from '../layout.js';
 
 /** The lists of a file. */
-const LISTS = [
-  'vhosts', 'users', 'permissions', 'topic_permissions', 'global_parameters', 'parameters', 'policies', 'queues', 'exchanges', 'bindings',
-];
+const GLOBAL_LISTS = ['vhosts', 'users', 'permissions', 'topic_permissions', 'global_parameters'];
+const VHOST_LISTS = ['parameters', 'policies', 'queues', 'exchanges', 'bindings'];
+const LISTS = [...GLOBAL_LISTS, ...VHOST_LISTS];
 
 export const definitions = {
   title: 'Definitions',
@@ -76,5 +76,10 @@ async function check(file, vhost) {
   const foreign = LISTS.flatMap((list) => content[list]).find((entry) => entry?.vhost && entry.vhost !== vhost);
   if (vhost && foreign) {
     throw new Error(`The file has objects of the virtual host ${foreign.vhost}. Import it into the whole broker.`);
+  }
+  const global = GLOBAL_LISTS.find((list) => content[list]?.length);
+  if (vhost && global) throw new Error(`An import into one virtual host would omit the ${global}. Import the file into the whole broker.`);
+  if (!vhost && VHOST_LISTS.flatMap((list) => content[list] ?? []).some((entry) => !entry?.vhost)) {
+    throw new Error('The file has objects that name no virtual host. Choose one for them.');
   }
 }

@@ -30,7 +30,7 @@ export async function loadAlarmProblems(signal) {
     return [];
   } catch (error) {
     if (error.status !== 503) throw error;
-    return [error.message];
+    return [`${error.message}. During a memory or disk alarm, publishers wait.`];
   }
 }
 

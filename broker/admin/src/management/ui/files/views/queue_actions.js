@@ -1,7 +1,7 @@
 // Changes of one queue. Each dialog says what will happen.
 
 import { send } from '../api.js';
-import { PartialFailure, ask, notifyBefore } from '../dialog.js';
+import { PartialFailure, ask } from '../dialog.js';
 import { numberField, objectField, selectField } from '../fields.js';
 import { counted } from '../format.js';
 import { actions, button, dangerButton, open } from '../layout.js';
@@ -12,7 +12,7 @@ const BATCH = 200;
 
 /** Buttons for the actions that the queue and the user's tags allow. `queue.target`: its path in the API. */
 export function queueActions(queue, { user }) {
-  const opens = (dialog) => () => ask({ vhost: queue.vhost, ...dialog(queue) });
+  const opens = (dialog, ...more) => () => ask({ vhost: queue.vhost, ...dialog(queue, ...more) });
   const purgeButton = dangerButton('Purge', opens(purge));
   const publishButton = button('Publish', () => publish({ vhost: queue.vhost, queue: queue.name }));
   // The queue of a delayed exchange allows no other change.
@@ -20,8 +20,8 @@ export function queueActions(queue, { user }) {
   if (queue.exclusive) return actions(publishButton);
   return actions(
     queue.diagnosis?.condition === 'dead_letters' && [
-      button('Replay first', () => replay(queue, 1)),
-      button('Replay all', () => replay(queue, queue.messages_ready), { class: 'primary' }),
+      button('Replay first', opens(replay, 1)),
+      button('Replay all', opens(replay, queue.messages_ready), { class: 'primary' }),
     ],
     publishButton,
     user.has('policymaker') && (queue.state === 'paused' ? button('Resume', opens(resume)) : button('Pause', opens(pause))),
@@ -42,21 +42,25 @@ async function inBatches(total, verb, progress, request) {
       const handled = await request(Math.min(BATCH, total - done));
       if (!handled) break;
       done += handled;
-      if (!progress(`${counted(done, 'message')} ${verb} so far.`)) break;
+      if (!progress(`${counted(done, 'message')} ${verb} so far. Keep this tab open.`)) break;
     }
   } catch (error) {
-    if (!done && error.status >= 400 && error.status < 500) throw error;
+    const isRefusal = (error.status >= 400 && error.status < 500) || error.error === 'blocked';
+    if (!done && isRefusal) throw error;
     throw new PartialFailure(`At least ${counted(done, 'message')} ${verb}. The next request failed: ${error.message}`);
   }
   return `${counted(done, 'message')} ${verb}.`;
 }
 
-function replay({ vhost, name, target }, total) {
-  const request = async (count) => (await send('POST', `warren/${target}/replay`, { count })).replayed;
-  notifyBefore(
-    `${counted(total, 'message')} of ${name} in ${vhost} will return to where ${total === 1 ? 'it' : 'they'} came from.`,
-    () => inBatches(total, 'replayed', () => true, request),
-  );
+function replay({ name, target }, preset) {
+  return {
+    title: `Replay dead letters of ${name}?`,
+    consequence: 'The first messages return to the queues that they came from, in order.',
+    fields: numberField('Messages', 'total', { min: 1, required: true, value: preset }),
+    action: 'Replay',
+    run: ({ total }, _, progress) => inBatches(Number(total), 'replayed', progress,
+      async (count) => (await send('POST', `warren/${target}/replay`, { count })).replayed),
+  };
 }
 
 function move({ vhost, name, target, messages_ready: ready }) {
@@ -80,7 +84,7 @@ function discard({ name, target }) {
     fields: [
       numberField('Messages', 'total', { min: 1, required: true, value: 1 }),
       selectField('Settlement', 'ackmode', [['reject_requeue_false', 'Reject'], ['ack_requeue_false', 'Acknowledge']], {
-        help: 'Rejected messages go to the dead-letter exchange, if the queue has one. All others are deleted for good.',
+        help: 'Both can delete messages for good. A rejected one survives if a dead-letter exchange routes it to a queue with room. To keep messages, use Move.',
       }),
     ],
     action: 'Discard',

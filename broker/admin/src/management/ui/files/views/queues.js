@@ -7,7 +7,7 @@ import { ask } from '../dialog.js';
 import { element } from '../elements.js';
 import { checkbox, nameField, options, row, selectField, vhostField } from '../fields.js';
 import { count, rate } from '../format.js';
-import { button, heading, marked, noneFound, objectLink, open, pageQuery, pager, searchField } from '../layout.js';
+import { button, heading, hint, marked, noneFound, objectLink, open, pageQuery, pager, searchField } from '../layout.js';
 
 const COLUMNS = [
   'name', 'vhost', 'type', 'state', 'diagnosis', 'consumers', 'messages_ready', 'messages_unacknowledged',
@@ -36,8 +36,9 @@ export const queues = {
   load: ({ query, vhost }, signal) => loadQueues({ vhost, sort: query.sort, type: query.type, ...pageQuery(query) }, signal),
   render: (page, place) => [
     heading('Queues', typeFilter(place), searchField(place), addQueueButton(place)),
-    page.items.length ? queueTable(page.items, place) : noneFound('queues', place, 'Add one, or let a client declare it.'),
+    page.items.length ? queueTable(page.items, place) : noneFound('queues', place),
     pager(page, place),
+    !place.user.has('administrator') && hint('This list has only the virtual hosts in which you have permissions.'),
   ],
 };
 
