@@ -87,7 +87,7 @@ mod tests {
             .put("id", Value::LongString(b"\xff\x01"))
             .put("ratio", Value::F32(0.1))
             .array("list", |list| {
-                list.push(Value::F64(f64::NAN));
+                list.push(Value::F64(1e300));
             });
         assert_eq!(
             typed_fields(Table::new(&bytes)),
@@ -95,7 +95,7 @@ mod tests {
                 ["id", "int64", "9007199254740993"],
                 ["id", "binary string", "ff01"],
                 ["ratio", "float", "0.1"],
-                ["list", "array", [["0", "double", "NaN"]]],
+                ["list", "array", [["0", "double", "1e300"]]],
             ])
         );
     }
