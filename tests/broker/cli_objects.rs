@@ -57,6 +57,11 @@ fn objects_are_created_listed_and_deleted() -> Result<()> {
             0,
             "bound",
         ),
+        (
+            "delete binding events orders -p shop --routing-key a/#",
+            2,
+            "--yes",
+        ),
         ("bindings", 0, "a/#"),
         ("exchanges -p shop", 0, "events"),
         ("users", 0, "app"),
@@ -74,7 +79,7 @@ fn objects_are_created_listed_and_deleted() -> Result<()> {
     let mut app = Connection::open_as(broker.address, "app", "secret", "shop")?;
     ensure!(app.get("orders")?.context("a message")?.body == b"hello");
     for line in [
-        "delete binding events orders -p shop --routing-key a/#",
+        "delete binding events orders -p shop --routing-key a/# --yes",
         "delete exchange events -p shop --yes",
         "delete queue orders -p shop --yes",
         "delete user app --yes",
@@ -98,6 +103,7 @@ fn error_for_a_misspelt_name_has_the_right_one() -> Result<()> {
         ("purge ordres --yes", "orders"),
         ("replay ordres", "orders"),
         ("move ordres other", "orders"),
+        ("move orders ordres", "orders"),
         ("create binding amq.topci orders", "amq.topic"),
         ("create queue new -p shpo", "shop"),
         ("queues -p shpo", "shop"),

@@ -103,10 +103,11 @@ pub fn read(what: &str, file: &Path, content: &str) -> Result<Vec<u8>, CommandEr
     })
 }
 
-/// Reads a password as [`read`] does, without the line end behind it.
-pub(crate) fn read_password(what: &str, file: &Path) -> Result<String, CommandError> {
+/// Reads a password as [`read`] does, without the line end behind it. A terminal shows `prompt`, and hides the input.
+pub(crate) fn read_password(what: &str, file: &Path, prompt: &str) -> Result<String, CommandError> {
     if file.as_os_str() == "-" && io::stdin().is_terminal() {
-        eprintln!("type the password, which stays visible; then Enter and Ctrl-D");
+        return rpassword::prompt_password(prompt)
+            .map_err(|error| CommandError::of_stream(what, &error));
     }
     let text = String::from_utf8(read(what, file, "only the password")?).map_err(|_| {
         let hint = "name a file with the password in UTF-8";

@@ -303,7 +303,7 @@ impl ManagementClient {
         let Some(file) = &self.password_file else {
             return Ok("guest".to_owned());
         };
-        let password = error::read_password(call.purpose, file)?;
+        let password = error::read_password(call.purpose, file, "Your password: ")?;
         Ok(self.password.get_or_init(|| password).clone())
     }
 

@@ -124,13 +124,18 @@ fn cell(item: &Value, column: &str) -> String {
 pub(crate) fn escape_control_characters(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
-        if character.is_control() {
+        if character.is_control() || is_bidi_control(character) {
             escaped.extend(character.escape_default());
         } else {
             escaped.push(character);
         }
     }
     escaped
+}
+
+/// Returns whether a character has Unicode's property `Bidi_Control`, with which it reorders the text around it.
+fn is_bidi_control(character: char) -> bool {
+    matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 #[cfg(test)]
@@ -149,6 +154,11 @@ mod tests {
                         orders         12        app\n\
                         a\\nb\\u{1b}[2J  -         -\n";
         assert_eq!(table(&["name", "messages", "owner.name"], &items), expected);
+    }
+
+    #[test]
+    fn name_cannot_reverse_its_line() {
+        assert_eq!(escape_control_characters("ü\u{202e}b"), "ü\\u{202e}b");
     }
 
     #[test]

@@ -50,7 +50,12 @@ pub enum Create {
         client: ManagementClient,
     },
     /// Bind a queue to an exchange.
-    Binding(Binding),
+    Binding {
+        #[command(flatten)]
+        binding: QueueBinding,
+        #[command(flatten)]
+        client: ManagementClient,
+    },
     /// Create a virtual host. An existing one stays as it is.
     Vhost {
         /// Name of the virtual host.
@@ -82,7 +87,7 @@ pub struct Arguments {
 }
 
 #[derive(Debug, Args)]
-pub struct Binding {
+pub struct QueueBinding {
     /// Name of the exchange.
     exchange: String,
     /// Name of the queue.
@@ -95,8 +100,6 @@ pub struct Binding {
     pub(super) routing_key: String,
     #[command(flatten)]
     pub(super) arguments: Arguments,
-    #[command(flatten)]
-    pub(super) client: ManagementClient,
 }
 
 #[derive(Debug, Args)]
@@ -145,7 +148,7 @@ impl Create {
                     &body,
                 )?
             }
-            Self::Binding(binding) => binding.create()?,
+            Self::Binding { binding, client } => binding.create(client)?,
             Self::Vhost { name, client } => create_vhost(client, ObjectName::vhost(name))?,
             Self::User(user) => user.create()?,
         };
@@ -180,19 +183,23 @@ fn create_vhost(client: &ManagementClient, vhost: ObjectName<'_>) -> Result<Stri
     Ok(format!("created {vhost}"))
 }
 
-impl Binding {
-    fn create(&self) -> Result<String, CommandError> {
-        let path = self.checked_path(PURPOSE)? + "?strict=true";
+impl QueueBinding {
+    fn create(&self, client: &ManagementClient) -> Result<String, CommandError> {
+        let path = self.checked_path(client, PURPOSE)? + "?strict=true";
         let body = json!({"routing_key": self.routing_key, "arguments": self.arguments.to_json()});
-        self.client.call(&Call::post(PURPOSE, &path, &body))?;
+        client.call(&Call::post(PURPOSE, &path, &body))?;
         let queue = ObjectName::queue(&self.vhost, &self.queue);
         Ok(format!("bound {queue} to exchange '{}'", self.exchange))
     }
 
     /// Returns the path of the bindings between the exchange and the queue, or an error for a missing end.
-    pub(super) fn checked_path(&self, purpose: &str) -> Result<String, CommandError> {
-        ObjectName::exchange(&self.vhost, &self.exchange).read(&self.client, purpose)?;
-        ObjectName::queue(&self.vhost, &self.queue).read(&self.client, purpose)?;
+    pub(super) fn checked_path(
+        &self,
+        client: &ManagementClient,
+        purpose: &str,
+    ) -> Result<String, CommandError> {
+        ObjectName::exchange(&self.vhost, &self.exchange).read(client, purpose)?;
+        ObjectName::queue(&self.vhost, &self.queue).read(client, purpose)?;
         let [vhost, exchange, queue] =
             [&self.vhost, &self.exchange, &self.queue].map(|name| encode(name));
         Ok(format!("/api/bindings/{vhost}/e/{exchange}/q/{queue}"))
@@ -215,7 +222,11 @@ impl NewUser {
             ));
         }
         vhost.read(client, PURPOSE)?;
-        let password = error::read_password(PURPOSE, &self.new_password_file)?;
+        let password = error::read_password(
+            PURPOSE,
+            &self.new_password_file,
+            "Password of the new user: ",
+        )?;
         if password.is_empty() {
             let hint = "pass it on standard input, or with --new-password-file";
             return Err(CommandError::new(PURPOSE, 2, "the password is empty", hint));

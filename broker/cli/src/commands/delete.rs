@@ -4,7 +4,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use hyper::Method;
 
-use super::create::{Binding, Target};
+use super::create::{QueueBinding, Target};
 use super::names::ObjectName;
 use crate::error::{CONFLICT, CommandError, NOT_FOUND};
 use crate::management_client::{Call, MANAGEMENT, ManagementClient, encode, json};
@@ -13,7 +13,7 @@ use crate::stdout;
 pub(super) const EXAMPLES: &str = "\
 Examples:
   warren-broker delete queue orders --vhost shop --yes
-  warren-broker delete binding events orders --routing-key 'order.*'
+  warren-broker delete binding events orders --routing-key 'order.*' --yes
   warren-broker delete user app --yes";
 
 const PURPOSE: &str = "the object is not deleted";
@@ -36,7 +36,12 @@ pub enum Delete {
         deletion: Deletion,
     },
     /// Unbind a queue from an exchange.
-    Binding(Binding),
+    Binding {
+        #[command(flatten)]
+        binding: QueueBinding,
+        #[command(flatten)]
+        deletion: Deletion,
+    },
     /// Delete a virtual host with all its objects and messages.
     Vhost {
         /// Name of the virtual host.
@@ -73,7 +78,7 @@ impl Delete {
             Self::Exchange { target, deletion } => {
                 deletion.run(ObjectName::exchange(&target.vhost, &target.name))
             }
-            Self::Binding(binding) => unbind(binding),
+            Self::Binding { binding, deletion } => deletion.unbind(binding),
             Self::Vhost { name, deletion } => deletion.run(ObjectName::vhost(name)),
             Self::User { name, deletion } => deletion.run(ObjectName::user(name)),
         }?)
@@ -92,50 +97,51 @@ impl Deletion {
                 hint,
             ));
         }
-        if !self.yes {
-            let reason = match found["messages"].as_u64() {
-                Some(messages) => format!("messages of {object}: {messages}"),
-                None => format!("the deletion of {object} needs a confirmation"),
-            };
-            return Err(CommandError::new(
-                PURPOSE,
-                2,
-                reason,
-                "add --yes to delete it",
-            ));
-        }
+        let reason = match found["messages"].as_u64() {
+            Some(messages) => format!("messages of {object}: {messages}"),
+            None => format!("the deletion of {object} needs a confirmation"),
+        };
+        self.check_confirmed(&reason)?;
         delete(&self.client, &object.path())?;
         stdout::print(format!("deleted {object}\n").as_bytes())
     }
-}
 
-fn unbind(binding: &Binding) -> Result<(), CommandError> {
-    let path = binding.checked_path(PURPOSE)?;
-    let between = json(
-        &binding
-            .client
-            .call(&Call::get(PURPOSE, &path, MANAGEMENT))?,
-    );
-    let arguments = binding.arguments.to_json();
-    let found = between
-        .as_array()
-        .into_iter()
-        .flatten()
-        .find(|it| it["routing_key"] == binding.routing_key && it["arguments"] == arguments);
-    let Some(key) = found.and_then(|found| found["properties_key"].as_str()) else {
-        let reason = format!(
-            "no binding between the two has the routing key '{}' and the arguments {arguments}",
-            binding.routing_key
-        );
-        return Err(CommandError::new(
+    fn unbind(&self, binding: &QueueBinding) -> Result<(), CommandError> {
+        let path = binding.checked_path(&self.client, PURPOSE)?;
+        let between = json(&self.client.call(&Call::get(PURPOSE, &path, MANAGEMENT))?);
+        let arguments = binding.arguments.to_json();
+        let found =
+            between.as_array().into_iter().flatten().find(|it| {
+                it["routing_key"] == binding.routing_key && it["arguments"] == arguments
+            });
+        let Some(key) = found.and_then(|found| found["properties_key"].as_str()) else {
+            let reason = format!(
+                "no binding between the two has the routing key '{}' and the arguments {arguments}",
+                binding.routing_key
+            );
+            return Err(CommandError::new(
+                PURPOSE,
+                NOT_FOUND,
+                reason,
+                "`warren-broker bindings` lists all bindings",
+            ));
+        };
+        self.check_confirmed("the deletion of a binding needs a confirmation; an auto-delete exchange ends with its last one, and loses its delayed messages")?;
+        delete(&self.client, &format!("{path}/{}", encode(key)))?;
+        stdout::print(b"deleted the binding\n")
+    }
+
+    fn check_confirmed(&self, reason: &str) -> Result<(), CommandError> {
+        if self.yes {
+            return Ok(());
+        }
+        Err(CommandError::new(
             PURPOSE,
-            NOT_FOUND,
+            2,
             reason,
-            "`warren-broker bindings` lists all bindings",
-        ));
-    };
-    delete(&binding.client, &format!("{path}/{}", encode(key)))?;
-    stdout::print(b"deleted the binding\n")
+            "add --yes to delete it",
+        ))
+    }
 }
 
 fn delete(client: &ManagementClient, path: &str) -> Result<(), CommandError> {

@@ -11,6 +11,7 @@ use serde_json::{Map, Value, json};
 use warren_contract::names::{REPLACED, set_aside_queue};
 
 use super::messages::{Amount, QueueName};
+use super::names::ObjectName;
 use crate::error::{self, CommandError};
 use crate::management_client::{Call, MANAGEMENT, ManagementClient, encode, json as response_json};
 use crate::stdout;
@@ -26,6 +27,8 @@ With --type or --argument, the queue keeps its name, bindings and messages. Its 
 basic.cancel: they have to subscribe again, as after a deletion. Applications that declare the queue need the new arguments. New messages \
 overtake old ones that no consumer takes; if the order matters, stop the publishers first. The command refuses a change that \
 would drop messages at once. A new TTL applies to the old messages, too.
+
+The settings of the destination apply to moved messages: they can expire there, or end with a temporary queue.
 
 For an administrator with --all or --to, a shovel in the broker moves the messages. It goes on if you interrupt the command.";
 
@@ -144,6 +147,9 @@ impl Move {
 
     /// Moves the first messages to another queue of the virtual host, and prints their number.
     fn move_first(&self, amount: Amount) -> anyhow::Result<()> {
+        if let Some(name) = &self.destination {
+            ObjectName::queue(&self.queue.vhost, name).read(&self.client, PURPOSE)?;
+        }
         self.queue.move_messages(&self.client, amount, |count| {
             let body = json!({ "count": count, "destination": self.destination });
             let answer = self.queue.change(&self.client, "move", &body)?;
