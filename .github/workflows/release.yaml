@@ -45,6 +45,9 @@ jobs:
             docker build --platform "linux/$architecture" --build-arg BROKER="$broker" --tag "$broker-alpine-$architecture" deploy/alpine
           done
           tests/image/test.sh "$broker-alpine-amd64"
+          docker run --detach --name arm64 --platform linux/arm64 "$broker-alpine-arm64"
+          docker exec arm64 rabbitmqctl await_startup --timeout 120
+          docker rm --force --volumes arm64
       - name: Log in
         env:
           TOKEN: ${{ github.token }}

@@ -4,13 +4,6 @@ set -eu
 
 command=${1:-}
 
-# With such a mount, the broker would keep its messages in the anonymous volume, and the next container would lack them.
-if [ -z "${WARREN_DATA_DIR:-}${RABBITMQ_MNESIA_DIR:-}" ] &&
-    unused=$(cut -d ' ' -f 2 /proc/mounts | grep -E -x -m 1 '/var/lib/warren|/var/lib/rabbitmq/.*@[^/]*|.*/rabbit@[^/]*'); then
-    echo "error: this image keeps no data in $unused; set WARREN_DATA_DIR to this path, or mount that volume at /var/lib/rabbitmq/warren and set no RABBITMQ_MNESIA_BASE" >&2
-    exit 1
-fi
-
 if [ "$(id -u)" != 0 ]; then
     exec "$@"
 fi

@@ -28,11 +28,18 @@ mkdir -p /opt/rabbitmq/plugins
 chown rabbitmq:rabbitmq /opt/rabbitmq/plugins
 ln -s /opt/rabbitmq/plugins /plugins
 
-mkdir /opt/rabbitmq/sbin
+# `su -` and `env -i` clear the variables of the image, so each command is a script that sets them again.
+mkdir /opt/rabbitmq/sbin /opt/rabbitmq/libexec
 for name in rabbitmq-diagnostics rabbitmq-plugins rabbitmq-queues rabbitmq-server rabbitmqadmin rabbitmqctl warren-broker; do
-    ln -s /warren-broker "/opt/rabbitmq/sbin/$name"
+    ln -s /warren-broker "/opt/rabbitmq/libexec/$name"
+    cat >"/opt/rabbitmq/sbin/$name" <<END
+#!/bin/sh
+export WARREN_DEFAULTS="\${WARREN_DEFAULTS:-container}" RABBITMQ_DATA_DIR=/var/lib/rabbitmq
+exec /opt/rabbitmq/libexec/$name "\$@"
+END
+    chmod 755 "/opt/rabbitmq/sbin/$name"
     # A login shell resets the PATH.
-    ln -s /warren-broker "/usr/local/bin/$name"
+    ln -s "/opt/rabbitmq/sbin/$name" "/usr/local/bin/$name"
 done
 
 # Scripts for RabbitMQ's default image call gosu, which has the same arguments.

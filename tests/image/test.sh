@@ -39,10 +39,13 @@ refuses() {
 
 # Prints whether this user and password can log in from an address that is not a loopback address.
 login() {
-    if inside "rabbitmqadmin --host \$(hostname -i) --username $1 --password $2 list queues" &>/dev/null; then
+    local output
+    if output=$(inside "rabbitmqadmin --host \$(hostname -i) --username $1 --password $2 list queues" 2>&1); then
         echo accepted
-    else
+    elif [[ $output == *'401 Unauthorized'* ]]; then
         echo refused
+    else
+        echo "$output" >&2
     fi
 }
 
@@ -90,9 +93,10 @@ test_configuration_of_a_cluster_is_refused() {
 }
 
 test_volume_that_would_stay_empty_is_refused() {
-    refuses 'mount that volume at' --volume "$name:/var/lib/warren" "$image"
-    clean_up
-    refuses 'mount that volume at' --volume "$name:/var/lib/rabbitmq/mnesia/rabbit@host" "$image"
+    for path in /var/lib/warren /var/lib/rabbitmq/mnesia/rabbit@host /bitnami; do
+        refuses 'would stay unused' --volume "$name:$path" --entrypoint rabbitmq-server "$image"
+        clean_up
+    done
 }
 
 test_volume_for_the_configuration_keeps_the_management_port() {
@@ -104,17 +108,42 @@ test_plugin_with_a_closed_port_is_not_reported_as_enabled() {
     refuses 'close its port' --env RABBITMQ_ENABLED_PLUGINS= "$image" rabbitmq-plugins enable rabbitmq_management
 }
 
-test_data_at_another_path_is_named() {
+test_data_at_another_path_prevents_an_empty_start() {
     start --volume "$name:/var/lib/rabbitmq" "$image"
     docker rm --force "$name"
-    start --volume "$name:/var/lib/rabbitmq/warren" "$image"
-    [[ $(docker logs "$name" 2>&1) == *unused=/var/lib/rabbitmq/warren/warren* ]]
+    refuses 'has data in /var/lib/rabbitmq/warren/warren' --volume "$name:/var/lib/rabbitmq/warren" "$image"
 }
 
 test_data_of_an_inner_mount_stays_in_use() {
     derive 'CMD mkdir -p /var/lib/rabbitmq/mnesia/warren && exec rabbitmq-server'
     start "$name"
     inside '[ -d /var/lib/rabbitmq/mnesia/warren/log ]'
+}
+
+test_link_to_a_volume_gets_the_data() {
+    start --volume "$name:/data" "$image" sh -c 'ln -s /data /var/lib/rabbitmq/mnesia && exec rabbitmq-server'
+    inside '[ -d /data/warren/log ]'
+}
+
+test_empty_environment_keeps_the_defaults_of_a_container() {
+    start "$image" env -i /opt/rabbitmq/sbin/rabbitmq-server
+    [ "$(login guest guest)" = accepted ]
+}
+
+test_commands_find_a_broker_with_other_settings() {
+    start "$image" env RABBITMQ_MNESIA_BASE=/data rabbitmq-server
+    inside 'echo "connection_max = 1" >/etc/rabbitmq/rabbitmq.conf && rabbitmq-diagnostics ping'
+}
+
+test_guest_has_no_permissions_in_a_virtual_host_of_rabbitmqctl() {
+    start "$image"
+    inside 'rabbitmqctl add_vhost shop && rabbitmqctl add_user app secret'
+    [ "$(inside 'rabbitmqctl -s list_user_permissions guest | cut -f 1')" = / ]
+}
+
+test_directory_in_the_place_of_the_configuration_is_named() {
+    start --volume "$name:/etc/rabbitmq/rabbitmq.conf" "$image"
+    [[ $(docker logs "$name" 2>&1) == *'rabbitmq.conf (missing)'* ]]
 }
 
 for test in $(compgen -A function test_); do

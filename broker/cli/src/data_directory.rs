@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use warren_config::{CONTAINER_DATA_DIR, Config, ConfigError, FILE_VARIABLE, Settings, Sources};
+use warren_config::{
+    CONTAINER_DATA_DIR, Config, ConfigError, DATA_DIR_POINTER, FILE_VARIABLE, Settings, Sources,
+};
 use warren_contract::local_access::LocalAccess;
 
 /// The flags `--config` and `--data-dir`.
@@ -15,6 +17,9 @@ pub struct DataDirectory {
     /// Data directory of the node. Default: the directory in the settings.
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
+    /// True if `data_dir` comes from the settings, and not from its flag.
+    #[arg(skip)]
+    is_from_settings: bool,
 }
 
 impl DataDirectory {
@@ -23,6 +28,7 @@ impl DataDirectory {
         let mut directory = Self {
             config: std::env::var_os(FILE_VARIABLE).map(PathBuf::from),
             data_dir: None,
+            is_from_settings: true,
         };
         // Another node on the default port must not answer for the node in a directory that the settings name.
         let is_named = |path: &PathBuf| *path != Config::default().data_dir;
@@ -48,12 +54,31 @@ impl DataDirectory {
         Ok(Settings::load(&sources)?.config.data_dir)
     }
 
+    /// Like [`Self::path`], but follows [`DATA_DIR_POINTER`] if the settings lead to no node. They can differ from those at its start.
+    fn of_running_node(&self) -> Result<PathBuf, ConfigError> {
+        let configured = self.path();
+        let is_named = (self.data_dir.is_some() && !self.is_from_settings)
+            || self.config.is_some()
+            || std::env::var_os("WARREN_DATA_DIR").is_some();
+        if is_named
+            || configured
+                .as_ref()
+                .is_ok_and(|path| LocalAccess::read(path).is_ok())
+        {
+            return configured;
+        }
+        match std::fs::read_to_string(DATA_DIR_POINTER) {
+            Ok(path) => Ok(path.into()),
+            Err(_) => configured,
+        }
+    }
+
     /// Returns the token for the node that runs in the directory. `None`: this user cannot read a token there.
     ///
     /// Without flags, this also looks in the data directory of the container image. Pods get their settings by
     /// an argument of `serve`, which `kubectl exec` does not repeat.
     pub(crate) fn local_access(&self) -> Result<Option<LocalAccess>, ConfigError> {
-        let configured = LocalAccess::read(&self.path()?).ok();
+        let configured = LocalAccess::read(&self.of_running_node()?).ok();
         if configured.is_some() || self.data_dir.is_some() || self.config.is_some() {
             return Ok(configured);
         }

@@ -23,6 +23,10 @@ pub(crate) enum Defaults {
 /// The volume of the container image.
 pub const CONTAINER_DATA_DIR: &str = "/var/lib/warren";
 
+/// A file with the path of the container's data directory, if that is another one. The broker writes it for local commands, which
+/// do not know the variables of a start script.
+pub const DATA_DIR_POINTER: &str = "/var/lib/warren/data-dir";
+
 /// Volumes of containers that were written for RabbitMQ's image, and the broker's directory there, beside the data of RabbitMQ.
 const RABBITMQ_VOLUMES: [(&str, &str); 2] = [
     (
@@ -88,17 +92,25 @@ pub(crate) fn mounts() -> String {
 
 /// Returns whether [`mounts`] has a volume at this path.
 pub(crate) fn is_mounted(mounts: &str, path: &str) -> bool {
-    mounts
-        .lines()
-        .any(|line| line.split(' ').nth(4) == Some(path))
+    paths_in(mounts).any(|mounted| mounted == path)
+}
+
+/// Returns the paths at which this process has a mount.
+pub fn mount_points() -> Vec<String> {
+    paths_in(&mounts()).map(str::to_owned).collect()
+}
+
+fn paths_in(mounts: &str) -> impl Iterator<Item = &str> {
+    mounts.lines().filter_map(|line| line.split(' ').nth(4))
 }
 
 /// Returns the data directory for a container with these mounts.
 fn container_data_dir(mounts: &str) -> &'static str {
+    // Scripts link these paths to a volume elsewhere.
     // The data of an earlier container stays in use if the user mounts its parent directory instead.
-    let volume = RABBITMQ_VOLUMES
-        .iter()
-        .find(|(path, data_dir)| is_mounted(mounts, path) || Path::new(data_dir).is_dir());
+    let volume = RABBITMQ_VOLUMES.iter().find(|(path, data_dir)| {
+        is_mounted(mounts, path) || Path::new(path).is_symlink() || Path::new(data_dir).is_dir()
+    });
     volume.map_or(CONTAINER_DATA_DIR, |(_, data_dir)| data_dir)
 }
 

@@ -27,7 +27,9 @@ mod sections;
 #[cfg(test)]
 mod tests;
 
-pub use defaults::{CONTAINER_DATA_DIR, DEFAULTS_VARIABLE, container_data_dirs};
+pub use defaults::{
+    CONTAINER_DATA_DIR, DATA_DIR_POINTER, DEFAULTS_VARIABLE, container_data_dirs, mount_points,
+};
 pub use error::{ConfigError, InvalidSettings};
 pub use layers::{FILE_VARIABLE, Flag, Settings, Sources, overview};
 pub use origin::Origin;

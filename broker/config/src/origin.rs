@@ -19,6 +19,8 @@ pub enum Origin {
         /// The line of the key, starting at 1.
         line: usize,
     },
+    /// The absence of this file.
+    MissingFile(Arc<PathBuf>),
     /// The environment variable of this name.
     Variable(String),
     /// The flag of this name, such as `--data-dir` or `--set`.
@@ -32,6 +34,7 @@ impl fmt::Display for Origin {
             Self::Default => formatter.write_str("default"),
             Self::ContainerDefaults => formatter.write_str("container defaults"),
             Self::File { path, line } => write!(formatter, "{}:{line}", path.display()),
+            Self::MissingFile(path) => write!(formatter, "{} (missing)", path.display()),
             Self::Variable(name) => formatter.write_str(name),
             Self::Flag(name) => formatter.write_str(name),
         }

@@ -10,6 +10,7 @@ mod help;
 mod log;
 mod serve;
 mod settings;
+mod volumes;
 
 use std::process::ExitCode;
 

@@ -1,7 +1,6 @@
 //! `warren-broker serve`: runs a node until SIGTERM or SIGINT.
 
 use std::os::unix::process::CommandExt;
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 use std::{env, io};
@@ -19,6 +18,7 @@ use warren_node::consensus::proof::proof_variable;
 use warren_platform::logging;
 
 use super::settings::SettingsFlags;
+use super::volumes;
 use crate::broker::Broker;
 
 pub(super) const EXAMPLES: &str = "\
@@ -53,12 +53,6 @@ const IDLE_THREAD_TIME: Duration = Duration::from_secs(2);
 /// The time that Tokio gets to report a signal that has arrived.
 const SIGNAL_DELAY: Duration = Duration::from_millis(1);
 
-/// The volume of RabbitMQ's image.
-const RABBITMQ_VOLUME: &str = "/var/lib/rabbitmq";
-
-/// The deepest level of a data directory in that volume, as in `mnesia/rabbit@host/warren`.
-const VOLUME_DEPTH: u8 = 3;
-
 /// The exit code if the node did not stop in time.
 const FAILED: i32 = 1;
 
@@ -87,14 +81,7 @@ pub(super) fn run(flags: &SettingsFlags) -> anyhow::Result<()> {
     for line in &settings.unsupported {
         warn!("{line}");
     }
-    report_rabbitmq_data(&settings.config.data_dir);
-    if settings.config.data_dir.starts_with(RABBITMQ_VOLUME) {
-        report_other_data(
-            RABBITMQ_VOLUME.as_ref(),
-            &settings.config.data_dir,
-            VOLUME_DEPTH,
-        );
-    }
+    volumes::prepare(&settings)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .thread_keep_alive(IDLE_THREAD_TIME)
@@ -110,6 +97,7 @@ pub(super) fn run(flags: &SettingsFlags) -> anyhow::Result<()> {
 async fn serve(sources: Sources, config: Config) -> anyhow::Result<()> {
     let mut signals = StopSignals::new()?;
     let grace = config.shutdown.grace();
+    let tls_listeners = config.amqps();
     let node = tokio::select! {
         node = Broker::start(sources, config) => match node {
             Err(error) if error.is::<MustRestart>() => return restart_unless_stopped(signals, &[]).await,
@@ -126,7 +114,10 @@ async fn serve(sources: Sources, config: Config) -> anyhow::Result<()> {
         }
     };
     if env::var_os(DEFAULTS_VARIABLE).is_some() {
-        // Testcontainers waits for this line of RabbitMQ's log.
+        // Testcontainers waits for these lines of RabbitMQ's log.
+        for address in tls_listeners {
+            info!("started TLS (SSL) listener on {address}");
+        }
         info!("Server startup complete");
     }
     tokio::select! {
@@ -167,41 +158,6 @@ fn missing_nodes(error: &anyhow::Error) -> CommandError {
         format!("{error:#}"),
         hint,
     )
-}
-
-/// Explains why the messages of a RabbitMQ that used the same volume are missing.
-fn report_rabbitmq_data(data_dir: &Path) {
-    let volume = data_dir.parent().and_then(|parent| parent.read_dir().ok());
-    let is_of_rabbitmq = |name: &str| name == "mnesia" || name.starts_with("rabbit@");
-    let mut directories = volume.into_iter().flatten().flatten().filter(|entry| {
-        entry.file_name().to_str().is_some_and(is_of_rabbitmq) && entry.path().is_dir()
-    });
-    if let Some(data) = directories.next() {
-        warn!(
-            directory = %data.path().display(),
-            "the volume has a directory for messages and definitions of RabbitMQ. This broker does not read or change them. To move them, \
-             see docs/migrating-from-rabbitmq.md"
-        );
-    }
-}
-
-/// Explains why messages are missing after a change of the mounts or variables. Searches `depth` levels below `directory`.
-fn report_other_data(directory: &Path, data_dir: &Path, depth: u8) {
-    if directory != data_dir && directory.join("log").is_dir() && directory.join("members").exists()
-    {
-        warn!(
-            unused = %directory.display(),
-            used = %data_dir.display(),
-            "the volume has another data directory of Warren. To serve its messages instead, name it in WARREN_DATA_DIR"
-        );
-    }
-    if depth > 0 {
-        for entry in directory.read_dir().into_iter().flatten().flatten() {
-            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                report_other_data(&entry.path(), data_dir, depth - 1);
-            }
-        }
-    }
 }
 
 /// SIGTERM and SIGINT.

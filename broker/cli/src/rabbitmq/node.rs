@@ -69,7 +69,7 @@ impl Node {
             && !is_this_host(host)
         {
             let reason = format!("'{host}' is another host");
-            let hint = "run the command on that host, without --node";
+            let hint = "run the command on that host without --node, or use `rabbitmqadmin --host`";
             return Err(failure(reason, hint));
         }
         let client = ManagementClient::of_this_host(flags.timeout.unwrap_or(TIMEOUT));

@@ -139,7 +139,8 @@ impl Vhost {
             "tags": self.tags,
             "default_queue_type": self.default_queue_type,
         });
-        node.put(&path, &body)
+        // Scripts for RabbitMQ expect that guest has no permissions in a new virtual host.
+        node.put(&format!("{path}?store_guest=true"), &body)
     }
 }
 

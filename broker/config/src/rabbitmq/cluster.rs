@@ -6,18 +6,28 @@
 use super::Entry;
 use super::convert::Converter;
 
+const REFUSAL: &str = "describes a RabbitMQ cluster, but each container would serve its own queues; remove it, and see \
+                       docs/cluster.md for a cluster of Warren";
+
 /// Refuses a configuration with other nodes.
 pub(super) fn check(converter: &mut Converter<'_>) {
+    let mut listed = converter.section("cluster_formation.classic_config.nodes");
+    listed.extend(converter.section("cluster_nodes"));
+    listed.retain(|entry| entry.value.contains('@'));
+    if let [first, _, ..] = listed[..] {
+        converter.refuse(first, REFUSAL);
+        return;
+    }
     // Many Helm charts configure peer discovery also for one replica.
     if converter.value("cluster_formation.target_cluster_size_hint") == Some("1") {
         return;
     }
     let entries = ["cluster_formation", "cluster_nodes"].map(|key| converter.section(key));
     if let Some(entry) = entries.into_iter().flatten().find(|it| finds_nodes(it)) {
-        let text = "describes a RabbitMQ cluster, but each container would serve its own queues; remove it, and see \
-                    docs/cluster.md for a cluster of Warren. For a single container, you can instead add \
-                    `cluster_formation.target_cluster_size_hint = 1`";
-        converter.refuse(entry, text);
+        let text = format!(
+            "{REFUSAL}. For a single container, you can instead add `cluster_formation.target_cluster_size_hint = 1`"
+        );
+        converter.refuse(entry, &text);
     }
 }
 

@@ -93,6 +93,15 @@ impl Files<'_> {
     }
 
     fn add_missing_files(&mut self) {
+        // Docker mounts a new directory if the file on the host does not exist.
+        for name in ["rabbitmq.conf", "rabbitmq.config", "advanced.config"] {
+            let path = Path::new(DIRECTORY).join(name);
+            if path.is_dir() {
+                let origin = Origin::MissingFile(Arc::new(path));
+                self.entries
+                    .push(Entry::new(&format!("missing_file.{name}"), "", origin));
+            }
+        }
         for name in VARIABLES_OF_PATHS {
             if let Some(path) = self.variables.get(name)
                 && existing_file(path.as_ref()).is_none()
@@ -160,8 +169,7 @@ impl Files<'_> {
             erlang::parse_plugins(&file, &mut self.entries, self.invalid);
         } else if self.variables.get(FILE).is_some() || is_mounted(self.mounts, DIRECTORY) {
             // Without the file, RabbitMQ enables no plugin.
-            let path = Arc::new(path);
-            let origin = Origin::File { path, line: 1 };
+            let origin = Origin::MissingFile(Arc::new(path));
             self.entries.push(Entry::new("plugins", "", origin));
         }
     }

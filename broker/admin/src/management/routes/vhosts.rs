@@ -40,7 +40,7 @@ pub(super) const ROUTES: &[Route] = &[
     put(
         "/api/vhosts/{vhost}",
         Access::Administrator,
-        "Create or change a virtual host.",
+        "Create or change a virtual host. With `store_guest=true`, the built-in `guest` first becomes an ordinary user.",
         Async(|request| Box::pin(make(request))),
     ),
     delete(
@@ -183,7 +183,7 @@ struct Body {
     tracing: bool,
 }
 
-async fn make(request: ApiRequest) -> ApiResult {
+async fn make(mut request: ApiRequest) -> ApiResult {
     let Body {
         description,
         tags,
@@ -194,6 +194,10 @@ async fn make(request: ApiRequest) -> ApiResult {
         return Err(ApiError::bad_request(
             "Warren has no message tracing; remove `tracing`, or set it to false",
         ));
+    }
+    // The built-in user has permissions in all virtual hosts. As a stored user, it has them only in those that exist now.
+    if request.query.flag("store_guest") {
+        request.store_built_in_user().await?;
     }
     let name = request.parameter("vhost");
     let is_new = request.topology.vhost(name).is_none();

@@ -235,6 +235,14 @@ fn cluster_is_refused_unless_it_has_one_node() {
 }
 
 #[test]
+fn size_hint_does_not_excuse_two_listed_nodes() {
+    let lines = "cluster_formation.classic_config.nodes.1 = rabbit@a\n\
+                 cluster_formation.classic_config.nodes.2 = rabbit@b\n\
+                 cluster_formation.target_cluster_size_hint = 1";
+    assert_refuses(read_conf(lines), "cluster_formation.classic_config.nodes.1");
+}
+
+#[test]
 fn definitions_replace_the_default_user() {
     for line in [
         "load_definitions = d",

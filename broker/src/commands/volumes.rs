@@ -1,0 +1,156 @@
+//! The check that a container keeps its data in the volume that its user has meant for it.
+
+use std::path::{Path, PathBuf};
+use std::{env, fs};
+
+use tracing::warn;
+use warren_cli::error::CommandError;
+use warren_config::{CONTAINER_DATA_DIR, DATA_DIR_POINTER, Origin, Settings, mount_points};
+
+/// The volume of RabbitMQ's image.
+const RABBITMQ_VOLUME: &str = "/var/lib/rabbitmq";
+
+/// The deepest level of a data directory in that volume, as in `mnesia/rabbit@host/warren`.
+const VOLUME_DEPTH: u8 = 3;
+
+/// The paths at which users of Bitnami's image mount their data.
+const BITNAMI_VOLUMES: [&str; 3] = ["/bitnami", "/bitnami/rabbitmq", "/bitnami/rabbitmq/mnesia"];
+
+/// Refuses a start that would leave a data volume or earlier messages unused. An explicit `data_dir` is always accepted.
+pub(super) fn prepare(settings: &Settings) -> Result<(), CommandError> {
+    let data_dir = &settings.config.data_dir;
+    report_rabbitmq_data(data_dir);
+    let is_derived = match settings.origin("data_dir") {
+        Origin::ContainerDefaults => true,
+        Origin::Variable(name) => name.contains("MNESIA"),
+        _ => false,
+    };
+    if is_derived {
+        check_mounts(data_dir)?;
+        check_other_data(RABBITMQ_VOLUME.as_ref(), data_dir)?;
+        write_pointer(data_dir);
+    }
+    Ok(())
+}
+
+/// With an unused volume, the messages would be in the anonymous one of the image, and the next container would lack them.
+fn check_mounts(data_dir: &Path) -> Result<(), CommandError> {
+    for path in mount_points() {
+        if is_for_data(&path) && !data_dir.starts_with(&path) {
+            return Err(refusal(
+                format!(
+                    "the volume at {path} would stay unused, because the data directory is {}",
+                    data_dir.display()
+                ),
+                "name a directory of that volume in WARREN_DATA_DIR, or mount that volume at the data directory",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether RabbitMQ or another image would keep data in a volume at this path.
+fn is_for_data(path: &str) -> bool {
+    if path == CONTAINER_DATA_DIR {
+        // The image with this variable has its anonymous volume elsewhere, so the user has mounted this one.
+        return env::var_os("RABBITMQ_DATA_DIR").is_some();
+    }
+    let (parent, name) = path.rsplit_once('/').unwrap_or_default();
+    let is_of_node =
+        name.starts_with("rabbit@") || (parent.starts_with(RABBITMQ_VOLUME) && name.contains('@'));
+    (is_of_node && Path::new(path).is_dir()) || BITNAMI_VOLUMES.contains(&path)
+}
+
+/// Refuses to start empty beside earlier data, as after a change of the mounts or variables.
+fn check_other_data(volume: &Path, data_dir: &Path) -> Result<(), CommandError> {
+    let Some(other) = find_other_data(volume, data_dir, VOLUME_DEPTH) else {
+        return Ok(());
+    };
+    if !has_data(data_dir) {
+        return Err(refusal(
+            format!(
+                "the data directory {} is new, but Warren has data in {}",
+                data_dir.display(),
+                other.display()
+            ),
+            "name one of the two in WARREN_DATA_DIR",
+        ));
+    }
+    warn!(
+        unused = %other.display(),
+        used = %data_dir.display(),
+        "the volume has another data directory of Warren. To serve its messages instead, name it in WARREN_DATA_DIR"
+    );
+    Ok(())
+}
+
+/// Searches `directory` and `depth` levels below it.
+fn find_other_data(directory: &Path, data_dir: &Path, depth: u8) -> Option<PathBuf> {
+    if directory != data_dir && has_data(directory) {
+        return Some(directory.to_owned());
+    }
+    if depth == 0 {
+        return None;
+    }
+    directory
+        .read_dir()
+        .ok()?
+        .flatten()
+        .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
+        .find_map(|entry| find_other_data(&entry.path(), data_dir, depth - 1))
+}
+
+/// Writes [`DATA_DIR_POINTER`]. That fails in a read-only container, where commands then depend on their settings.
+fn write_pointer(data_dir: &Path) {
+    // The file of an earlier start can belong to another user.
+    let _ = fs::remove_file(DATA_DIR_POINTER);
+    if data_dir != Path::new(CONTAINER_DATA_DIR) {
+        let _ = fs::write(DATA_DIR_POINTER, data_dir.as_os_str().as_encoded_bytes());
+    }
+}
+
+fn has_data(directory: &Path) -> bool {
+    directory.join("log").is_dir() && directory.join("members").exists()
+}
+
+fn refusal(reason: String, hint: &str) -> CommandError {
+    CommandError::new("the node cannot start", 2, reason, hint)
+}
+
+/// Explains why the messages of a RabbitMQ that used the same volume are missing.
+fn report_rabbitmq_data(data_dir: &Path) {
+    let volume = data_dir.parent().and_then(|parent| parent.read_dir().ok());
+    let is_of_rabbitmq = |name: &str| name == "mnesia" || name.starts_with("rabbit@");
+    let mut directories = volume.into_iter().flatten().flatten().filter(|entry| {
+        entry.file_name().to_str().is_some_and(is_of_rabbitmq) && entry.path().is_dir()
+    });
+    if let Some(data) = directories.next() {
+        warn!(
+            directory = %data.path().display(),
+            "the volume has a directory for messages and definitions of RabbitMQ. This broker does not read or change them. To move them, \
+             see docs/migrating-from-rabbitmq.md"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_new_data_directory_beside_earlier_data_is_refused() -> anyhow::Result<()> {
+        let volume = tempfile::tempdir()?;
+        let data_dir = volume.path().join("warren");
+        check_other_data(volume.path(), &data_dir)?;
+        for (used, is_accepted) in [("mnesia/rabbit@a/warren", false), ("warren", true)] {
+            let used = volume.path().join(used);
+            fs::create_dir_all(used.join("log"))?;
+            fs::write(used.join("members"), "")?;
+            assert_eq!(
+                check_other_data(volume.path(), &data_dir).is_ok(),
+                is_accepted
+            );
+        }
+        Ok(())
+    }
+}
