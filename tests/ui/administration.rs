@@ -172,6 +172,21 @@ fn objects_of_the_operator_name_their_declaration() -> Result<()> {
 }
 
 #[test]
+fn policy_that_displaces_another_needs_a_confirmation() -> Result<()> {
+    let ui = UiSession::start()?;
+    ui.add_objects("/", "orders")?;
+    ui.go("#/policies")?;
+    ui.browser.click("Add a policy")?;
+    ui.browser.click("+ consumer-timeout")?;
+    ui.confirm(&[("Name", "late"), ("Pattern", "^ord"), ("Value", "3600000")])?;
+    ui.browser.wait_for("can lose all settings of orders.")?;
+    ui.check_appearance()?;
+    ui.browser.click_at("//dialog//*[@name = 'consent']")?;
+    ui.complete(&[])?;
+    ui.broker.api("/api/policies/%2F/late").map(drop)
+}
+
+#[test]
 fn stopped_follower_is_a_problem() -> Result<()> {
     let mut cluster = Cluster::start(3)?;
     cluster.wait_until_complete()?;
@@ -244,6 +259,10 @@ fn virtual_host_migrates_from_another_broker() -> Result<()> {
         ui.submit(step, &[])?;
         ui.browser
             .wait_for(&format!("The step {} is complete.", step.to_lowercase()))?;
+        if step == "Prepare" {
+            ui.browser
+                .wait_for("copies the definitions and users of shop")?;
+        }
     }
     ui.broker.api("/api/queues/shop/orders")?;
     ui.check_appearance()

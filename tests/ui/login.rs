@@ -1,7 +1,7 @@
 //! Logins and sessions.
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 use warren_testkit::{AUDIENCE, HANG, IdentityProvider, Key, http_request};
 
 use super::UiSession;
@@ -103,4 +103,21 @@ fn browser_keeps_a_token_for_one_path_until_the_logout() -> Result<()> {
     ui.browser.wait_for("Password")?;
     ensure!(whoami()?.starts_with("HTTP/1.1 401"));
     Ok(())
+}
+
+#[test]
+fn end_of_a_session_keeps_the_newer_session_of_another_tab() -> Result<()> {
+    let ui = UiSession::start()?;
+    ui.broker.put(
+        "/api/users/bob",
+        &json!({"password": "b", "tags": "management"}),
+    )?;
+    // A tab gets no event for its own change, so it acts as if the event of the other tab were late.
+    ui.browser.run(
+        "const headers = { authorization: `Basic ${btoa('bob:b')}` };
+        const response = await fetch('api/warren/session', { method: 'POST', headers });
+        localStorage.setItem(localStorage.key(0), (await response.json()).token);",
+    )?;
+    ui.browser.click("Log out guest")?;
+    ui.browser.wait_for("Log out bob")
 }

@@ -41,13 +41,13 @@ fn numbers_and_headers_are_published_and_shown_exactly() -> Result<()> {
 #[test]
 fn long_text_shows_its_invisible_characters_and_is_downloaded_whole() -> Result<()> {
     // The UI cuts this text inside a character.
-    let payload = format!("\u{feff}\r{}", "€".repeat(10_000));
+    let payload = format!("\u{feff}\r\u{3164}{}", "€".repeat(10_000));
     let mut ui = UiSession::start()?;
     ui.client.declare_queue("orders", true, false)?;
     ui.publish("orders", &[&payload])?;
     ui.read_first_message(ORDERS)?;
     ui.browser
-        .wait_at("//pre[starts-with(., 'U+FEFFU+000D€€')]")?;
+        .wait_at("//pre[starts-with(., 'U+FEFFU+000DU+3164€€')]")?;
     ui.browser.wait_for("These are the first 20,000 bytes.")?;
     let downloads = tempfile::tempdir()?;
     let file = ui

@@ -2,6 +2,7 @@
 
 mod administration;
 mod appearance;
+mod interruptions;
 mod limits;
 mod login;
 mod messages;
@@ -265,6 +266,61 @@ fn messages_move_to_a_queue_that_exists() -> Result<()> {
 }
 
 #[test]
+fn move_to_a_queue_that_expires_needs_a_confirmation() -> Result<()> {
+    let mut ui = UiSession::start()?;
+    ui.client.declare_queue_with("new", |arguments| {
+        arguments.put("x-expires", 3_600_000);
+    })?;
+    ui.client.declare_queue("old", true, false)?;
+    ui.publish("old", &["one"])?;
+    ui.go("#/queues/%2F/old")?;
+    ui.browser.click("Move")?;
+    ui.confirm(&[("To queue", "new")])?;
+    ui.browser.wait_for("new expires with its messages")?;
+    ensure!(ui.ready("old")? == 1);
+    ui.browser.click_at("//dialog//*[@type = 'checkbox']")?;
+    ui.complete(&[])?;
+    ensure!(ui.ready("new")? == 1);
+    Ok(())
+}
+
+#[test]
+fn stop_ends_a_discard_after_the_current_batch() -> Result<()> {
+    let mut ui = UiSession::start()?;
+    ui.client.declare_queue("orders", true, false)?;
+    ui.publish("orders", &["order"; 1_000])?;
+    ui.go("#/queues/%2F/orders")?;
+    ui.browser.click("Discard")?;
+    // A click through the driver could come after the last batch.
+    ui.browser.run(
+        "const cancel = document.querySelector('dialog [type = button]');
+        new MutationObserver(() => cancel.click()).observe(cancel, { childList: true });",
+    )?;
+    // The field contains 1 already. U+E010 is the key End.
+    ui.complete(&[("Messages", "\u{e010}000")])?;
+    ui.browser.wait_for("400 messages discarded.")?;
+    ensure!(ui.ready("orders")? == 600);
+    Ok(())
+}
+
+#[test]
+fn shovel_from_an_exchange_to_itself_is_refused() -> Result<()> {
+    let ui = UiSession::start()?;
+    ui.go("#/shovels")?;
+    ui.browser.click("Add a shovel")?;
+    for side in ["src", "dest"] {
+        ui.browser
+            .choose(&format!("//*[@name = '{side}-kind']"), "exchange")?;
+    }
+    ui.confirm(&[
+        ("Name", "loop"),
+        ("Source name", "amq.fanout"),
+        ("Destination name", "amq.fanout"),
+    ])?;
+    ui.browser.wait_for("in a circle")
+}
+
+#[test]
 fn cancelled_replay_moves_nothing() -> Result<()> {
     let mut ui = UiSession::start()?;
     ui.reject_orders()?;
@@ -329,8 +385,8 @@ fn alarm_names_its_cause(ui: &mut UiSession, is_persistent: bool, reason: &str) 
         "{causes}"
     );
     ui.browser.click("uploads")?;
-    ui.browser.wait_for("No consumer is connected")?;
-    Ok(())
+    ui.browser.wait_for("Read messages")?;
+    ui.browser.wait_for("alarm blocks publishers")
 }
 
 #[test]
@@ -394,6 +450,40 @@ fn filter_finds_a_connection_by_more_than_its_address() -> Result<()> {
     ui.browser.wait_at("//td[. = 'guest']")?;
     ui.browser.type_into("Filter by name", "x")?;
     ui.browser.wait_for("No connections match the filter.")
+}
+
+#[test]
+fn connection_is_closed() -> Result<()> {
+    let ui = UiSession::start()?;
+    ui.go("#/connections")?;
+    ui.browser.click_at("//tbody//a")?;
+    ui.browser.click_at("//button[starts-with(., 'Close')]")?;
+    ui.complete(&[])?;
+    ui.browser.wait_at("//*[@class = 'note success']")
+}
+
+#[test]
+fn lists_are_filtered_by_a_pattern_and_sorted_both_ways() -> Result<()> {
+    let ui = UiSession::start()?;
+    for name in ["a1", "a2", "b3"] {
+        ui.add_objects("/", name)?;
+    }
+    // The browser filters policies, and the broker filters queues.
+    for view in ["#/policies", "#/queues"] {
+        ui.go(view)?;
+        ui.browser.type_into("Filter by name", "^a[0-9]")?;
+        ui.browser.wait_for("match the filter")?;
+        ui.browser.click("Regex")?;
+        ui.browser.wait_at("//tbody[count(tr) = 2]")?;
+    }
+    for (order, first) in [("ascending", "a1"), ("descending", "a2")] {
+        ui.browser.click("Queue")?;
+        ui.browser
+            .wait_at(&format!("//th[@aria-sort = '{order}']"))?;
+        ui.browser
+            .wait_at(&format!("//tbody/tr[1]//a[. = '{first}']"))?;
+    }
+    ui.check_console()
 }
 
 #[test]

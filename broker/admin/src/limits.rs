@@ -179,6 +179,9 @@ pub(crate) const SESSIONS: usize = 1_024;
 /// Such sessions of one user, or of all ServiceAccounts of a namespace.
 pub(crate) const SESSIONS_OF_TENANT: usize = 64;
 
+/// Request ids that such a session remembers. A browser repeats a request at once, so few others come in between.
+pub(crate) const SESSION_REQUEST_IDS: usize = 256;
+
 /// Time in which the management API has to respond. After that, the response has status 503.
 pub(crate) const HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -94,7 +94,8 @@ pub(crate) enum ClientError {
     Closed { code: ReplyCode, text: String },
     /// A published message was not accepted.
     #[error(
-        "a queue has refused the message, because it is full or unavailable, or has seen the message before"
+        "a queue has refused the message, because it is full or unavailable, or has seen the message before; other queues \
+         on its route may have accepted it"
     )]
     Refused,
     /// The broker closes the connection without a reason if it refuses the user, and when it stops.

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use warren_core::Secret;
 use warren_core::session::Login;
 use warren_core::topology::{Identity, Topology};
-use warren_node::authentication::{Authenticated, Credentials, GUEST};
+use warren_node::authentication::{Authenticated, Credentials, GUEST, LoginError};
 use warren_node::network::http::host;
 use warren_node::network::http::server::RequestSlot;
 use warren_node::observability::metrics::LoginProtocol;
@@ -21,6 +21,9 @@ use super::ApiHandles;
 use super::response::ApiError;
 use super::route_types::Access;
 use super::sessions::{SessionId, Sessions};
+
+/// The header with a random number for each change that a session requests.
+const REQUEST_ID: &str = "warren-request-id";
 
 /// An authenticated user.
 #[derive(Debug, Clone)]
@@ -52,6 +55,7 @@ impl Caller {
     ) -> Result<Self, ApiError> {
         let (credentials, proof) = read_authorization(headers, &handles.sessions)
             .ok_or_else(ApiError::not_authenticated)?;
+        refuse_repetition(headers, &proof, &handles.sessions)?;
         if is_known_to_everybody(&credentials) && !host::is_local(headers) {
             let reason = "the password of guest is known to every website, so it is accepted only at localhost, at IP \
                           addresses and at names of the local network; set another password";
@@ -66,6 +70,10 @@ impl Caller {
             }
             _ => login.await,
         };
+        // Otherwise the session would continue if the user gets the old password back.
+        if let (Proof::Session(id), Err(LoginError::Credentials)) = (&proof, &authenticated) {
+            handles.sessions.close(*id);
+        }
         // The log has the reason. The response must not reveal it.
         let Authenticated {
             identity, expires, ..
@@ -128,6 +136,32 @@ fn read_authorization(headers: &HeaderMap, sessions: &Sessions) -> Option<(Crede
     };
     let (id, authorization) = sessions.resume(token, Instant::now())?;
     Some((credentials(authorization.expose())?, Proof::Session(id)))
+}
+
+/// Refuses the second request with an id. If a reused connection ends without a response, browsers send the request again,
+/// also a `POST`. That would discard, move or publish messages twice.
+fn refuse_repetition(
+    headers: &HeaderMap,
+    proof: &Proof,
+    sessions: &Sessions,
+) -> Result<(), ApiError> {
+    let Some(value) = headers.get(REQUEST_ID) else {
+        return Ok(());
+    };
+    let request = value.to_str().ok().and_then(|text| text.parse().ok());
+    let (Proof::Session(session), Some(request)) = (proof, request) else {
+        return Err(ApiError::bad_request(format!(
+            "the header {REQUEST_ID} needs a session and an unsigned 64-bit number"
+        )));
+    };
+    if sessions.record_request(*session, request) {
+        return Ok(());
+    }
+    Err(ApiError::new(
+        StatusCode::CONFLICT,
+        "repeated",
+        "the broker has received this request before",
+    ))
 }
 
 /// Parses the value of a header `Authorization`: `Basic` (RFC 7617) or `Bearer` (RFC 6750).

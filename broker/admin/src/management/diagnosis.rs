@@ -184,10 +184,12 @@ impl QueueCondition {
 
     /// Returns whether clients settle no message, but still return some. The rates of one interval can miss such a loop.
     fn requeues_slowly(&self) -> bool {
-        self.is_stuck()
-            && self
-                .since_redelivery_ms
-                .is_some_and(|since| since < self.stuck_after_ms())
+        let period = if self.is_stuck() {
+            self.stuck_after_ms()
+        } else {
+            STUCK_MS
+        };
+        self.unsettled_ms >= period && self.since_redelivery_ms.is_some_and(|since| since < period)
     }
 
     /// Returns the condition of a queue whose consumers are all at their prefetch limit.
@@ -212,8 +214,12 @@ impl QueueCondition {
         let ready = messages(self.messages.ready);
         let unacked = messages(self.messages.unacked);
         let wait = verb(self.messages.ready, "wait");
-        let hold = verb(self.consumers, "hold");
         let consumers = counted(self.consumers, "consumer");
+        // A client can hold messages of `basic.get`, or those of a cancelled consumer.
+        let hold = match self.consumers {
+            0 => format!("Clients without a consumer hold {unacked}"),
+            count => format!("{consumers} {} {unacked}", verb(count, "hold")),
+        };
         let growth = self.published - self.settled;
         match self.diagnosis() {
             Diagnosis::Stream => format!("The stream keeps {ready}."),
@@ -224,9 +230,12 @@ impl QueueCondition {
                 String::from("Deliveries are paused, and no message waits.")
             }
             Diagnosis::KeepsUp if self.unsettled_ms >= STUCK_MS => format!(
-                "No message waits. {consumers} {hold} {unacked} and acknowledged none for {}.",
+                "No message waits. {hold} and acknowledged none for {}.",
                 duration(self.unsettled_ms as f64 / 1_000.0)
             ),
+            Diagnosis::Idle | Diagnosis::KeepsUp if self.messages.unacked > 0 => {
+                format!("No message waits. {hold}.")
+            }
             Diagnosis::Idle => String::from("The queue is empty and has no consumers."),
             Diagnosis::KeepsUp => format!(
                 "{consumers} {} up with the messages.",
@@ -264,7 +273,7 @@ impl QueueCondition {
             ),
             Diagnosis::NoConsumers => format!("No consumer is connected, and {ready} {wait}."),
             Diagnosis::NoAcknowledgements => format!(
-                "{consumers} {hold} {unacked} and acknowledged none for {}.",
+                "{hold} and acknowledged none for {}.",
                 duration(self.unsettled_ms as f64 / 1_000.0)
             ),
             Diagnosis::Requeues if !self.requeues_quickly() => format!(
@@ -272,7 +281,7 @@ impl QueueCondition {
                 duration(self.unsettled_ms as f64 / 1_000.0)
             ),
             Diagnosis::Requeues => format!(
-                "Consumers return messages instead of acknowledging them: {} a second are delivered again.",
+                "{} messages a second are delivered again, which is more than consumers acknowledge.",
                 rate(self.redelivered)
             ),
             Diagnosis::BusyKeys => {
@@ -371,10 +380,12 @@ impl Diagnosis {
             }
             Self::NoConsumers => "Start a consumer, or check why its application has disconnected.",
             Self::NoAcknowledgements => {
-                "The application may hang: check its log. If you close its connection, the messages return to the queue."
+                "This is normal for long jobs and for Celery's tasks with a countdown. Otherwise the application may hang: check its log. \
+                 Closing its connection returns the messages to the queue."
             }
             Self::Requeues => {
-                "Read the first message and check why its consumers return it. A delivery limit ends a loop of basic.reject, but not of basic.nack."
+                "After a lost connection, this ends by itself. Otherwise read the first message and check why consumers return it. \
+                 A delivery limit ends a loop of basic.reject, but not of basic.nack."
             }
             Self::Grows => "Add consumers.",
             Self::PrefetchLimit => "Add consumers, or raise their prefetch limit if they are idle.",
@@ -516,6 +527,24 @@ mod tests {
             queue.since_redelivery_ms = Some(since_ms);
             assert_eq!(queue.diagnosis(), expected, "{since_ms}");
         }
+    }
+
+    #[test]
+    fn loop_of_the_only_message_is_found_as_early_as_with_a_backlog() {
+        let mut queue = condition(0, 1, 1);
+        queue.unsettled_ms = STUCK_MS;
+        queue.since_redelivery_ms = Some(2_000);
+        assert_eq!(queue.diagnosis(), Diagnosis::Requeues);
+        queue.since_redelivery_ms = Some(STUCK_MS);
+        assert_eq!(queue.diagnosis(), Diagnosis::KeepsUp, "one long job");
+    }
+
+    #[test]
+    fn queue_with_a_fetched_message_is_not_called_empty() {
+        assert_eq!(
+            condition(0, 1, 0).explanation(),
+            "No message waits. Clients without a consumer hold 1 message."
+        );
     }
 
     #[test]

@@ -7,6 +7,7 @@ use serde::Serialize;
 pub(crate) struct Report {
     /// Differs between any two restores.
     id: String,
+    vhost: String,
     pub(super) state: State,
     /// The reason of a failure.
     pub(super) reason: Option<String>,
@@ -44,9 +45,10 @@ pub(super) struct RestoredQueue {
 
 impl Report {
     /// `skipped`: the number of messages that an earlier restore has handled.
-    pub(super) fn new(id: String, skipped: u64) -> Self {
+    pub(super) fn new(id: String, vhost: String, skipped: u64) -> Self {
         Self {
             id,
+            vhost,
             state: State::Running,
             reason: None,
             time: None,

@@ -2,11 +2,11 @@
 //!
 //! The token of a session contains the header `Authorization` of the login, encrypted with a key that only this process has.
 //! So neither side can read the password alone. Each request authenticates these credentials again: a revoked password,
-//! a deleted user or an expired access token ends the session at once.
+//! a deleted user or an expired access token then ends the session.
 //!
 //! A token is the Base64 of a session id of 16 bytes and the AES-256-GCM ciphertext.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -17,7 +17,9 @@ use warren_core::Secret;
 use warren_platform::random::random;
 use warren_platform::sync::Mutex;
 
-use crate::limits::{SESSION_IDLE_TIME, SESSION_TIME, SESSIONS, SESSIONS_OF_TENANT};
+use crate::limits::{
+    SESSION_IDLE_TIME, SESSION_REQUEST_IDS, SESSION_TIME, SESSIONS, SESSIONS_OF_TENANT,
+};
 
 /// Credentials are padded with spaces to a multiple of this length, so that a token hides the length of a password.
 const PADDING: usize = 128;
@@ -35,6 +37,8 @@ struct Session {
     key: LessSafeKey,
     opened: Instant,
     used: Instant,
+    /// The ids of the last requests, oldest first.
+    requests: VecDeque<u64>,
 }
 
 impl Sessions {
@@ -56,6 +60,7 @@ impl Sessions {
                 key,
                 opened: now,
                 used: now,
+                requests: VecDeque::new(),
             },
         );
         BASE64_URL_SAFE_NO_PAD.encode(token)
@@ -80,6 +85,22 @@ impl Sessions {
         drop(Secret::from(token));
         session.used = now;
         Some((id, authorization))
+    }
+
+    /// Records the id of a request. Returns false if the session has sent this id before, or has ended.
+    pub(super) fn record_request(&self, id: SessionId, request: u64) -> bool {
+        let mut sessions = self.0.lock();
+        let Some(Session { requests, .. }) = sessions.get_mut(&id) else {
+            return false;
+        };
+        if requests.contains(&request) {
+            return false;
+        }
+        if requests.len() == SESSION_REQUEST_IDS {
+            requests.pop_front();
+        }
+        requests.push_back(request);
+        true
     }
 
     /// Ends a session.

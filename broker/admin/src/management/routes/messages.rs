@@ -72,7 +72,7 @@ pub(super) async fn with_mover<T>(
     request: &ApiRequest,
     deed: impl AsyncFnOnce(&mut AmqpClient) -> Result<T, ApiError>,
 ) -> Result<T, ApiError> {
-    refuse_if_blocked(request, VhostQuota::move_alarm)?;
+    refuse_move_during_alarm(request)?;
     run_client(request, ClientRole::Mover, deed).await
 }
 
@@ -183,6 +183,11 @@ async fn publish(request: ApiRequest) -> ApiResult {
 /// Refuses a publish during a resource alarm, because it would wait until the alarm ends.
 pub(super) fn refuse_during_alarm(request: &ApiRequest) -> Result<(), ApiError> {
     refuse_if_blocked(request, VhostQuota::alarm)
+}
+
+/// Like [`refuse_during_alarm`], with the rules for a move in a full virtual host.
+pub(super) fn refuse_move_during_alarm(request: &ApiRequest) -> Result<(), ApiError> {
+    refuse_if_blocked(request, VhostQuota::move_alarm)
 }
 
 fn refuse_if_blocked(

@@ -43,6 +43,10 @@ async fn list_is_selected_and_sorted() {
     for (query, expected) in [
         ("sort=name", json!(["a", "b", "bc"])),
         ("sort=messages_ready&name=B", json!(["b", "bc"])),
+        (
+            "sort=name&sort_reverse=true&page_size=2",
+            json!(["bc", "b"]),
+        ),
         ("type=quorum", json!(["a", "bc"])),
         ("vhost=none", json!([])),
         ("dead_letters=true", json!([])),

@@ -41,5 +41,11 @@ async fn session_ends_with_its_password() {
     let guest = json!({"password": "new", "tags": "administrator"});
     world.put("/users/guest", guest).await;
     assert_eq!(status(&world, &token, Method::Get, "/users").await, 401);
+    let old = json!({"password": "guest", "tags": "administrator"});
+    let answer = world
+        .ask_as(("guest", "new"), Method::Put, "/users/guest", old)
+        .await;
+    assert_eq!(answer.status, 204);
+    assert_eq!(status(&world, &token, Method::Get, "/users").await, 401);
     world.stop().await;
 }

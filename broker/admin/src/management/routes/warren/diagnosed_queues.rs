@@ -177,8 +177,13 @@ fn select(
     let total = listed.len();
     listed.retain(|queue| page.takes(queue.name));
     let severities = count_severities(&listed);
+    let is_reversed = request.query.flag("sort_reverse");
     sort_first(&mut listed, page.end(), |one, other| {
-        order.compare(one, other)
+        if is_reversed {
+            order.compare(other, one)
+        } else {
+            order.compare(one, other)
+        }
     });
     let (shown, mut answer) = page.cut(listed, total)?;
     answer.insert("severities".to_owned(), json!(severities));

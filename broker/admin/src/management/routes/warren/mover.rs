@@ -10,7 +10,7 @@ use crate::amqp_client::{AmqpClient, CHANNEL, FetchedMessage, SettleMode, durabl
 use crate::limits::GET_MESSAGES;
 use crate::management::request::ApiRequest;
 use crate::management::response::ApiError;
-use crate::management::routes::messages::{receive_body, with_mover};
+use crate::management::routes::messages::{receive_body, refuse_move_during_alarm, with_mover};
 use crate::management::routes::queues;
 
 /// The header that copies a message to further queues. A moved message does not keep it.
@@ -129,6 +129,8 @@ impl Mover<'_> {
         let header = header_without(&message.header, self.removed_headers)
             .map_err(|_| ApiError::defect())?;
         let (exchange, routing_key) = address.in_queue(destination);
+        // A blocked publish would outlast the request, and leave the message in both queues.
+        refuse_move_during_alarm(self.request)?;
         let published =
             self.client
                 .publish_with_header(exchange, routing_key, &header, &message.body);

@@ -126,6 +126,7 @@ fn begin(request: &ApiRequest) -> ApiResult {
     }
     let report = current.insert(Report::new(
         format!("{:016x}", random() as u64),
+        selection.vhost.clone(),
         selection.skip,
     ));
     let user = Arc::clone(request.caller.identity.name());

@@ -7,9 +7,14 @@ export const storageKey = (name) => `warren.${name}:${location.pathname}`;
 
 export const SESSION_KEY = storageKey('session');
 
-/** Sentences for the terse reasons that the API has in common with RabbitMQ's. */
+/** The token of this tab. The tab reloads if another one stores a new token. */
+let session = localStorage.getItem(SESSION_KEY);
+
+/** Sentences for the terse reasons of the API, most of which it has in common with RabbitMQ's. */
 const REASONS = new Map([
   ['Not Found', 'This object does not exist, or you have no permission for its virtual host.'],
+  ['Not_Authorized', 'Your session has ended, for example with a restart of the broker or a new leader.'],
+  ['the broker has received this request before', 'The connection has ended before the answer of the broker.'],
   ['vhost_not_found', 'The virtual host does not exist, or you have no permission for it.'],
   ['queue_not_found', 'The queue does not exist.'],
   ['exchange_not_found', 'The exchange does not exist.'],
@@ -17,12 +22,19 @@ const REASONS = new Map([
   ['Not management user', 'This user needs one of the tags management, policymaker, monitoring and administrator.'],
 ]);
 
-/** An error response. `reason` is the broker's sentence for people. */
+/** An error response. `reason` is the broker's sentence for people, and `body` its whole JSON object. */
 export class ApiError extends Error {
-  constructor(status, error, reason) {
+  constructor(status, error, reason, body = undefined) {
     super(REASONS.get(reason) ?? reason);
     this.status = status;
     this.error = error;
+    this.body = body;
+  }
+
+  /** True if the broker may have handled the request, or an earlier attempt of the browser. */
+  get isOutcomeUnknown() {
+    if (this.status >= 500) return this.error !== 'blocked';
+    return this.isLoginNeeded || this.error === 'unreachable' || this.error === 'repeated';
   }
 
   /** True if the user name or password is wrong, or the session has ended. */
@@ -32,17 +44,19 @@ export class ApiError extends Error {
 }
 
 export function isLoggedIn() {
-  return localStorage.getItem(SESSION_KEY) !== null;
+  return session !== null;
 }
 
 /** Exchanges credentials for a session. `authorization`: the value of the HTTP header. */
 export async function openSession(authorization) {
   const { token } = await send('POST', 'warren/session', undefined, { headers: { authorization } });
+  session = token;
   localStorage.setItem(SESSION_KEY, token);
 }
 
 export function forgetSession() {
-  localStorage.removeItem(SESSION_KEY);
+  // Another tab may have logged in again already.
+  if (localStorage.getItem(SESSION_KEY) === session) localStorage.removeItem(SESSION_KEY);
 }
 
 /** Builds a path from its segments, which may contain any characters. Undefined segments are left out. */
@@ -103,7 +117,7 @@ export async function request(target, { method = 'GET', headers, ...options } = 
   try {
     response = await fetch(`api/${target}`, {
       method,
-      headers: { authorization: `Session ${localStorage.getItem(SESSION_KEY)}`, ...headers },
+      headers: headers?.authorization ? headers : { ...sessionHeaders(method), ...headers },
       // The browser would otherwise ask for a password in a window of its own.
       credentials: 'omit',
       cache: 'no-store',
@@ -112,18 +126,24 @@ export async function request(target, { method = 'GET', headers, ...options } = 
     text = await response.text();
   } catch (error) {
     if (error.name === 'AbortError') throw error;
-    const consequence = method === 'GET' ? 'It may be restarting.' : 'It may or may not have handled the request.';
-    throw new ApiError(0, 'unreachable', `The broker does not answer. ${consequence}`);
+    throw new ApiError(0, 'unreachable', 'The broker does not answer.');
   }
   if (!response.ok) throw errorOf(response.status, text);
   return text;
 }
 
+function sessionHeaders(method) {
+  const headers = { authorization: `Session ${session}` };
+  // The browser repeats a request by itself if its connection ends. With this id, the broker refuses the repetition.
+  if (method !== 'GET') headers['warren-request-id'] = crypto.getRandomValues(new BigUint64Array(1))[0];
+  return headers;
+}
+
 function errorOf(status, text) {
   const fallback = `The broker or a proxy answers with status ${status}.`;
   try {
-    const { error, reason } = JSON.parse(text);
-    return new ApiError(status, error, reason ?? fallback);
+    const body = JSON.parse(text);
+    return new ApiError(status, body.error, body.reason ?? fallback, body);
   } catch {
     return new ApiError(status, undefined, fallback);
   }

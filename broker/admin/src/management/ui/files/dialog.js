@@ -2,12 +2,22 @@
 //
 // After an action, the document gets the event `changed`, so that the view shows the new state.
 
+import { storageKey } from './api.js';
 import { ownerNote } from './declared.js';
 import { element } from './elements.js';
+import { checkbox } from './fields.js';
 import { actions, button, exactText } from './layout.js';
 
 /** Time for which a note about a success stays, in milliseconds. */
 const NOTE = 6000;
+
+/** Key of the errors that the user has not dismissed, which survive a reload. */
+const FAILURES_KEY = storageKey('failures');
+
+const UNKNOWN_OUTCOME = 'The last request may have had its effect, so check that before you repeat it.';
+
+/** The forms of the actions that are running. */
+const unfinished = new Set();
 
 /** The failure of an action that may have done a part of its work. Its dialog closes, because a repetition would do too much. */
 export class PartialFailure extends Error {}
@@ -51,16 +61,19 @@ export function ask({ title, vhost, owner, consequence, fields = [], action, isD
     failure.textContent = '';
     // A reload would end an action with several requests halfway.
     addEventListener('beforeunload', askBeforeLeaving);
+    unfinished.add(form);
     try {
       const result = await run(Object.fromEntries(new FormData(form)), form, progress);
       dialog.close();
       if (result) notify(result);
     } catch (error) {
-      failure.textContent = error.message;
+      const message = explain(error);
+      failure.textContent = message;
       failure.scrollIntoView({ block: 'nearest' });
-      if (error instanceof PartialFailure) dialog.close();
-      if (!dialog.open) notifyFailure({ message: `${form.firstChild.textContent}: ${error.message}` });
+      if (error instanceof PartialFailure || error.isLoginNeeded) dialog.close();
+      if (!dialog.open) notifyFailure({ message: `${form.firstChild.textContent}: ${message}` });
     }
+    unfinished.delete(form);
     removeEventListener('beforeunload', askBeforeLeaving);
     cancel.disabled = false;
     confirm.disabled = false;
@@ -71,6 +84,20 @@ export function ask({ title, vhost, owner, consequence, fields = [], action, isD
   dialog.addEventListener('keydown', (event) => event.repeat && event.key === 'Enter' && event.preventDefault());
   document.body.append(dialog);
   dialog.showModal();
+}
+
+/** Returns the text for the error of an action. */
+export function explain(error) {
+  return error.isOutcomeUnknown ? `${error.message.replace(/\.?$/, '.')} ${UNKNOWN_OUTCOME}` : error.message;
+}
+
+/** Throws unless the user has accepted a `risk`, which is a sentence. Adds the checkbox for that to the dialog's form. */
+export function requireConsent(form, risk) {
+  const shown = form.elements.consent;
+  if (shown?.checked && shown.value === risk) return;
+  shown?.closest('label').remove();
+  form.querySelector('.failure').after(checkbox('Continue anyway', 'consent', { value: risk }));
+  throw new Error(risk);
 }
 
 function askBeforeLeaving(event) {
@@ -99,9 +126,19 @@ export function notifyFailure({ message }) {
   const note = addNote(message, button('Dismiss', () => note.remove()));
 }
 
-/** Returns the errors that the user has not dismissed. */
-export function unreadFailures() {
-  return [...document.querySelectorAll('.note:not(.success) > span')].map((note) => note.textContent);
+/** Keeps errors and interrupted actions visible after a reload, which also follows the end of a session. */
+export function keepFailures() {
+  for (const message of JSON.parse(sessionStorage.getItem(FAILURES_KEY)) ?? []) notifyFailure({ message });
+  addEventListener('pagehide', () => {
+    const failures = [...document.querySelectorAll('.note:not(.success) > span')].map((note) => note.textContent);
+    for (const form of unfinished) failures.push(`${form.firstChild.textContent}: This was interrupted. ${UNKNOWN_OUTCOME}`);
+    sessionStorage.setItem(FAILURES_KEY, JSON.stringify(failures));
+  });
+}
+
+/** Removes all notes, so that the next user of this tab does not see them. */
+export function clearNotes() {
+  document.getElementById('notes').replaceChildren();
 }
 
 function addNote(text, control = undefined) {

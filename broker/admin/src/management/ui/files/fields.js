@@ -25,8 +25,8 @@ export function numberField(label, name, attributes = {}) {
   return textField(label, name, { type: 'number', min: 0, ...attributes });
 }
 
-export function textArea(label, name, { help, ...attributes } = {}) {
-  return field(label, element('textarea', { name, rows: 5, ...VERBATIM, ...attributes }), help);
+export function textArea(label, name, { help, value, ...attributes } = {}) {
+  return field(label, element('textarea', { name, rows: 5, ...VERBATIM, ...attributes }, value), help);
 }
 
 /** The form has a value with this name only if the box is checked. */

@@ -1,6 +1,6 @@
 // Parts that several views have: headings, links, tables, pairs, filters and pages.
 
-import { path } from './api.js';
+import { ApiError, path } from './api.js';
 import { element, update } from './elements.js';
 import { count, counted } from './format.js';
 
@@ -10,7 +10,7 @@ const TYPING = 300;
 export const PAGE_SIZE = 50;
 
 /** Characters that are invisible, look like a space or reorder the text, except the space, the tab and the line feed. */
-const INVISIBLE = /((?![ \t\n])[\p{Cc}\p{Cf}\p{Z}])/u;
+const INVISIBLE = /((?![ \t\n])[\p{Cc}\p{Cf}\p{Z}\p{Default_Ignorable_Code_Point}])/u;
 
 /** Replaces the content of the window. */
 export function show(content) {
@@ -139,7 +139,7 @@ export function table(heads, rows) {
 
 /** A field that filters the list while the user types. The key `/` moves the focus there. */
 export function searchField({ query, go }) {
-  return element('input', {
+  const field = element('input', {
     type: 'search',
     id: 'search',
     placeholder: 'Filter by name',
@@ -147,19 +147,32 @@ export function searchField({ query, go }) {
     value: query.name ?? '',
     oninput: ({ target }) => go({ name: target.value, page: '' }, TYPING),
   });
+  const toggle = button('Regex', () => go({ regex: query.regex ? '' : 'true', page: '' }), { 'aria-pressed': String(Boolean(query.regex)) });
+  return element('div', { class: 'search' }, field, toggle);
 }
 
 /** The parameters with which the API returns the page and the filter of a view's `query`. */
-export function pageQuery({ name, page = 1 }) {
-  return { name, page, page_size: PAGE_SIZE };
+export function pageQuery({ name, regex, page = 1 }) {
+  return { name, use_regex: regex, page, page_size: PAGE_SIZE };
 }
 
 /** Returns such a page of a list that the API has returned as a whole. `nameOf`: the text that the filter examines. */
 export function pageOf(all, query, nameOf = ({ name }) => name) {
-  const found = all.filter((item) => nameOf(item).toLowerCase().includes(query.name?.toLowerCase() ?? ''));
+  const matches = nameFilter(query);
+  const found = all.filter((item) => matches(nameOf(item)));
   const pages = Math.ceil(found.length / PAGE_SIZE);
   const page = Math.max(1, Math.min(pages, Number(query.page) || 1));
   return { items: found.slice((page - 1) * PAGE_SIZE, page * PAGE_SIZE), page, page_count: pages, filtered_count: found.length };
+}
+
+function nameFilter({ name = '', regex }) {
+  if (!regex) return (text) => text.toLowerCase().includes(name.toLowerCase());
+  try {
+    const pattern = new RegExp(name);
+    return (text) => pattern.test(text);
+  } catch (error) {
+    throw new ApiError(400, 'bad_request', `${error.message}.`);
+  }
 }
 
 /** Buttons for the previous and the next page of a list. A second list in a view needs its own `parameter`. */

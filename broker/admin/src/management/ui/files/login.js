@@ -1,7 +1,7 @@
 // The login with a password, with a token issuer or with a link, and the logout.
 
 import { forgetSession, isLoggedIn, openSession, send, storageKey } from './api.js';
-import { notifyFailure } from './dialog.js';
+import { clearNotes, notifyFailure } from './dialog.js';
 import { element } from './elements.js';
 import { textField } from './fields.js';
 import { button, icon, show } from './layout.js';
@@ -36,6 +36,7 @@ export async function logIn() {
 export async function logOut() {
   // If the broker does not answer, the session ends after its idle time.
   await send('DELETE', 'warren/session', undefined, { signal: AbortSignal.timeout(3000) }).catch(() => {});
+  clearNotes();
   leave('');
 }
 

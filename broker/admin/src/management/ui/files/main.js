@@ -1,13 +1,15 @@
 // The frame of the UI, and the refresh of the view in front.
 
 import { ApiError, SESSION_KEY, get, storageKey, withQuery } from './api.js';
-import { unreadFailures } from './dialog.js';
+import { keepFailures } from './dialog.js';
 import { element } from './elements.js';
 import { options } from './fields.js';
 import { isExact } from './json.js';
 import { button, empty, icon, show } from './layout.js';
 import { leave, logIn, logOut } from './login.js';
 import { groupLinks, mainLinks, mayOpen, viewOf } from './navigation.js';
+import { loadHasAlarm } from './views/alarms.js';
+import { copyNotice, loadCopiedVhosts } from './views/migration.js';
 
 /** Time between two refreshes in milliseconds. The broker samples its rates as often. */
 const REFRESH = 5000;
@@ -15,7 +17,7 @@ const REFRESH = 5000;
 /** Key of the selected virtual host, in the storage of this tab. */
 const VHOST_KEY = storageKey('vhost');
 
-/** The user, the virtual hosts and the name of the cluster, at the last refresh. */
+/** The user, the virtual hosts, and the name and the state of the cluster, at the last refresh. */
 let context;
 let timer;
 let running;
@@ -74,13 +76,15 @@ async function refresh() {
 }
 
 async function loadContext(signal) {
-  const [{ name, tags }, vhosts, cluster] = await Promise.all([
+  const [{ name, tags }, vhosts, cluster, hasAlarm] = await Promise.all([
     get('whoami', {}, signal),
     get('vhosts', { disable_stats: true, columns: 'name,publishers_blocked,warnings' }, signal),
     get('cluster-name', {}, signal),
+    loadHasAlarm(signal),
   ]);
   const has = (tag) => tags.includes(tag) || tags.includes('administrator');
-  return { user: { name, has }, vhosts, cluster: cluster.name };
+  const copies = has('monitoring') ? await loadCopiedVhosts(signal) : [];
+  return { user: { name, has }, vhosts, cluster: cluster.name, hasAlarm, copies };
 }
 
 async function showView(at, signal) {
@@ -101,7 +105,7 @@ async function showView(at, signal) {
 
 function handleError(error) {
   if (!(error instanceof ApiError)) reportError(error);
-  if (error.isLoginNeeded) leave(['Your session has ended. Log in again.', ...unreadFailures()].join('\n'));
+  if (error.isLoginNeeded) leave('Your session has ended. Log in again.');
   else if (error.error === 'page_out_of_range') go({ page: '', inbound: '' });
   else if (error.status === 404) showInstead(error.message);
   else showProblem(error.message);
@@ -130,7 +134,9 @@ function frame(at, content) {
       button(`Log out ${at.user.name}`, logOut, { class: 'quiet' }),
       mainLinks(at),
     ),
-    element('p', { id: 'problem', role: 'status' }),
+    element('p', { id: 'problem', class: 'banner', role: 'status' }),
+    element('p', { class: 'banner', role: 'status' }, at.hasAlarm && 'A memory or disk alarm blocks publishers.'),
+    element('p', { class: 'banner calm', role: 'status' }, copyNotice(at.copies)),
     // With its own id, a view does not inherit typed text from the previous one.
     element('main', {}, groupLinks(at), element('div', { id: `view/${at.path}`, class: 'view' }, content)),
   ];
@@ -157,6 +163,7 @@ function focusSearch(event) {
 async function start() {
   // Another tab has logged in or out.
   addEventListener('storage', ({ key }) => key === SESSION_KEY && location.reload());
+  keepFailures();
   await logIn();
   addEventListener('hashchange', () => {
     scrollTo(0, 0);

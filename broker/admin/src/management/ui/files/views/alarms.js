@@ -10,8 +10,23 @@ import { loadQueues } from './queues.js';
 /** Queues and clients in the explanation of an alarm. */
 const SHOWN = 3;
 
-/** Loads who causes the alarms of a node. Returns an empty list without an alarm. */
-export function loadAlarms(node, signal) {
+/** Returns whether the broker has a resource alarm. This needs no tag `monitoring`. */
+export async function loadHasAlarm(signal) {
+  try {
+    await get('health/checks/alarms', {}, signal);
+    return false;
+  } catch (error) {
+    // A proxy can answer with the same status.
+    if (error.body?.alarms) return true;
+    throw error;
+  }
+}
+
+/** Loads the alarms of the leader with their causes. `nodes`: the leader first. */
+export function loadAlarms(nodes, signal) {
+  const [node] = nodes;
+  // The disks of followers can also cause the alarm of the leader.
+  const fullest = nodes.find(({ disk_free: free, disk_free_limit: limit }) => free < limit) ?? node;
   const active = [
     node?.mem_alarm && {
       title: 'Publishers are blocked, because memory is low',
@@ -20,7 +35,7 @@ export function loadAlarms(node, signal) {
     },
     node?.disk_free_alarm && {
       title: 'Publishers are blocked, because disk space is low',
-      level: `${bytes(node.disk_free)} are free. The broker blocks publishers below ${bytes(node.disk_free_limit)}.`,
+      level: `${bytes(fullest.disk_free)} are free on ${fullest.name}. The broker blocks publishers below ${bytes(fullest.disk_free_limit)}.`,
       field: 'message_bytes',
     },
   ];

@@ -1,15 +1,17 @@
 // The state of the backup, and the restore of queues from it.
 
-import { find, get, send } from '../api.js';
+import { find, get, send, storageKey } from '../api.js';
 import { argumentList } from '../arguments.js';
 import { ask } from '../dialog.js';
 import { checkbox, textField } from '../fields.js';
 import { bytes, count, counted, duration } from '../format.js';
-import { stringify } from '../json.js';
 import { actions, button, diagnosis, empty, exactText, heading, pageOf, pager, pairs, section, table } from '../layout.js';
 import { problemList } from './problems.js';
 
 const RESTORE = 'warren/backup/queue-restore';
+
+/** Key of the last report of a running restore. The broker forgets its report at a restart. */
+const RUNNING_KEY = storageKey('restore');
 
 export const backup = {
   title: 'Backup',
@@ -19,19 +21,38 @@ export const backup = {
     const mayChange = state.backup !== null && user.has('administrator');
     const problems = all.filter(({ kind }) => /^(backup|restore)/.test(kind)).map(({ message }) => message);
     if (state.demoted) problems.push('This broker is demoted and refuses clients. `warren-broker backup demote --end` ends that.');
-    return { ...state, problems, mayChange, report: mayChange && await find(RESTORE, signal) };
+    return { ...state, problems, mayChange, report: mayChange && await loadRestore(signal) };
   },
   render: ({ backup: state, restored, problems, mayChange, report }, place) => [
     heading('Backup', mayChange && actions(
       button('Upload a full copy', fullCopy), button('Restore messages', () => restore(state, place)))),
     problemList(problems),
     state
-      ? [diagnosis(diagnose(state, problems)), facts(state)]
+      ? [diagnosis(diagnose(state, problems)), facts(state), problemList((state.gaps ?? []).map(describeGap), 'gap', 'warning')]
       : empty('This broker writes no backup. Set backup.destination in its configuration, or spec.backup of its MessageQueue.'),
     report && restoreSection(report, place),
     restored && section('This broker was restored', argumentList(restored)),
   ],
 };
+
+async function loadRestore(signal) {
+  const report = await find(RESTORE, signal);
+  if (report) {
+    remember(report);
+    return report;
+  }
+  const running = JSON.parse(localStorage.getItem(RUNNING_KEY));
+  return running && { ...running, state: 'unknown', queues: [], lost: [], omitted_bindings: [] };
+}
+
+function remember({ state, vhost, handled, total }) {
+  if (state === 'running') localStorage.setItem(RUNNING_KEY, JSON.stringify({ vhost, handled, total }));
+  else forget();
+}
+
+function forget() {
+  localStorage.removeItem(RUNNING_KEY);
+}
 
 function diagnose(state, problems) {
   if (state.state === 'failing' || state.state === 'refused') {
@@ -53,7 +74,6 @@ function facts(state) {
     Size: bytes(state.bytes),
     'Earliest moment': state.earliest,
     'Latest moment': state.latest,
-    Gaps: state.gaps?.length ? stringify(state.gaps) : null,
     'Behind by': duration(state.lag_seconds),
     'Last upload': state.last_success,
     'Last check': state.last_checked,
@@ -64,12 +84,24 @@ function facts(state) {
   });
 }
 
+function describeGap({ after, before, reason }) {
+  return `From ${after ?? 'the earliest moment'} to ${before ?? 'the latest moment'}: ${reason}`;
+}
+
+function describeBinding({ source, destination, routing_key: key, arguments: given }) {
+  return pairs({ From: source, To: destination, 'Routing key': key, Arguments: argumentList(given) });
+}
+
 function restoreSection(report, place) {
   const page = pageOf(report.queues, place.query);
-  return section('Last restore of messages',
+  const dismiss = () => {
+ forget();
+ place.refresh();
+ };
+  return section([`Last restore of messages in ${report.vhost}`, report.state === 'unknown' && button('Dismiss', dismiss)],
     diagnosis(diagnoseRestore(report)),
     problemList(report.lost, 'damaged object'),
-    problemList(report.omitted_bindings.map(stringify), 'omitted binding', 'warning'),
+    problemList(report.omitted_bindings.map(describeBinding), 'omitted binding', 'warning'),
     page.items.length > 0 && table(['Queue', '#Restored', '#Damaged'],
       page.items.map(({ name, restored, damaged }) => [exactText(name), count(restored), count(damaged)])),
     pager(page, place));
@@ -77,8 +109,12 @@ function restoreSection(report, place) {
 
 function diagnoseRestore({ state, reason, time, handled, total, queues, lost }) {
   if (state === 'running') return { severity: 'notice', explanation: `The restore runs, and has handled ${counted(handled, 'message')}.` };
-  if (state === 'failed') {
     const remedy = handled > 0 && `To continue, run warren-broker backup restore-queue or restore-vhost with --skip ${handled} --total ${total}, unless the restored messages were deleted meanwhile.`;
+  if (state === 'unknown') {
+    const explanation = 'The restore may be incomplete, because the broker has restarted or has another leader. Check its queues.';
+    return { severity: 'critical', explanation, remedy };
+  }
+  if (state === 'failed') {
     return { severity: 'critical', explanation: `The restore has failed: ${reason}`, remedy };
   }
   if (lost.length || queues.some(({ damaged }) => damaged > 0)) {
@@ -107,13 +143,14 @@ function restore({ earliest, latest }, place) {
       textField('Virtual host', 'vhost', { value: place.vhost ?? '/', required: true, help: 'This can also be a deleted one.' }),
       textField('Queue', 'queue', { help: 'An empty field restores all queues of the virtual host.' }),
       textField('Moment', 'time', { required: true, help: earliest && `Before the loss, from ${earliest} to ${latest}.` }),
-      checkbox('Append', 'append', { help: 'Also restore queues that are not empty. Their messages can then be duplicated.' }),
-      checkbox('Renew the TTL', 'renew', { help: 'Give messages their whole time to live again.' }),
+      checkbox('Append', 'append', { help: 'Like --append: also restore queues that are not empty. Their messages can then be duplicated.' }),
+      checkbox('Renew the TTL', 'renew', { help: 'Like --renew-ttl: give messages their whole time to live again.' }),
     ],
     action: 'Restore',
     isDangerous: true,
     async run({ vhost, queue, time, append, renew }) {
-      await send('POST', RESTORE, { vhost, queue: queue || null, time, append: Boolean(append), renew_ttl: Boolean(renew) });
+      const selection = { vhost, queue: queue || null, time, append: Boolean(append), renew_ttl: Boolean(renew) };
+ remember(await send('POST', RESTORE, selection));
     },
   });
 }

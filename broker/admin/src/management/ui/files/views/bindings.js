@@ -113,7 +113,7 @@ function unbind(binding, owner) {
     title: `Unbind ${binding.destination} from ${binding.source}?`,
     vhost: binding.vhost,
     owner,
-    consequence: 'New messages no longer take this route. An auto-delete exchange is deleted with its last binding.',
+    consequence: 'New messages no longer take this route. An auto-delete exchange is deleted with its last binding, and loses its delayed messages.',
     fields: pairs({ 'Routing key': binding.routing_key, Arguments: argumentList(binding.arguments) }),
     action: 'Delete the binding',
     isDangerous: true,

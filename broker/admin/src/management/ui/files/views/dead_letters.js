@@ -1,13 +1,13 @@
 // Queues that collect dead letters.
 
 import { heading, noneFound, pageQuery, pager, searchField } from '../layout.js';
-import { loadQueues, queueTable } from './queues.js';
+import { loadQueues, queueTable, sortQuery } from './queues.js';
 
 const ADVICE = 'Give a queue a dead-letter exchange to keep its rejected messages.';
 
 export const deadLetters = {
   title: 'Dead letters',
-  load: ({ query, vhost }, signal) => loadQueues({ dead_letters: true, vhost, sort: query.sort, ...pageQuery(query) }, signal),
+  load: ({ query, vhost }, signal) => loadQueues({ dead_letters: true, vhost, ...sortQuery(query), ...pageQuery(query) }, signal),
   render: (page, place) => [
     heading('Dead letters', searchField(place)),
     page.items.length ? queueTable(page.items, place) : noneFound('queues for dead letters', place, ADVICE),

@@ -37,6 +37,18 @@ export const migration = {
   ],
 };
 
+/** Returns the names of the virtual hosts that a migration copies from a source that still serves them. */
+export async function loadCopiedVhosts(signal) {
+  const status = await get(TARGET, { columns: 'serving,step,vhosts' }, signal);
+  return status?.serving === 'source' && status.step !== 'finish' ? status.vhosts : [];
+}
+
+export function copyNotice(vhosts) {
+  if (!vhosts.length) return null;
+  const names = vhosts.length > 3 ? counted(vhosts.length, 'virtual host') : vhosts.join(', ');
+  return `A migration copies the definitions and users of ${names} from another broker. Change them there: it overwrites changes here.`;
+}
+
 function stepButtons(status) {
   const steps = status ? NEXT_STEPS[status.step] : [];
   if (!steps.length) return button('Plan a migration', plan, { class: 'primary' });
@@ -77,8 +89,9 @@ function plan() {
         textArea('CA certificates in PEM', 'ca_certificates', { rows: 2 })),
     ],
     action: 'Plan',
-    async run({ vhosts, ...values }) {
-      const source = { ...filled(values), vhosts: vhosts.split('\n').filter(Boolean) };
+    async run({ management_uri: address, vhosts, ...values }) {
+      // An address from the browser's bar ends with a view, such as #/queues.
+      const source = { ...filled(values), management_uri: address.split('#')[0], vhosts: vhosts.split('\n').filter(Boolean) };
       planned = { source, plan: await send('POST', `${TARGET}/plan`, source) };
     },
   });

@@ -6,7 +6,7 @@ import { element } from '../elements.js';
 import { bytes, count, counted, rate } from '../format.js';
 import { actions, hint, qualified, section, tiles } from '../layout.js';
 import { alarmList, loadAlarms } from './alarms.js';
-import { loadAlarmProblems, loadNodeProblems, problemList, vhostProblems } from './problems.js';
+import { loadNodeProblems, problemList, vhostProblems } from './problems.js';
 import { addQueueButton, loadQueues, queueTable } from './queues.js';
 import { loadScaling, scaling } from './scaling.js';
 
@@ -23,16 +23,16 @@ export const overview = {
   title: 'Overview',
   async load({ user, vhost, vhosts }, signal) {
     const isMonitor = user.has('monitoring');
-    const [totals, queues, scaled, problems, [node]] = await Promise.all([
+    const [totals, queues, scaled, problems, nodes] = await Promise.all([
       get('overview', {}, signal),
       loadQueues({ vhost, page_size: SHOWN }, signal),
       loadScaling(vhost, signal),
-      isMonitor ? loadNodeProblems(signal) : loadAlarmProblems(signal),
+      isMonitor ? loadNodeProblems(signal) : [],
       isMonitor ? get('nodes', {}, signal) : [],
       isMonitor && readHistory(signal),
     ]);
     problems.push(...vhosts.filter(({ name }) => !vhost || name === vhost).flatMap(vhostProblems));
-    return { totals, queues, scaled, problems, node, alarms: await loadAlarms(node, signal) };
+    return { totals, queues, scaled, problems, node: nodes[0], alarms: await loadAlarms(nodes, signal) };
   },
   render: ({ totals, queues, scaled, problems, node, alarms }, place) => [
     alarmList(alarms),

@@ -3,7 +3,7 @@
 import { create, get, getUnchanged, path, send } from '../api.js';
 import { ALTERNATE_EXCHANGE, QUEUE_KEYS, argumentList, argumentsField, readArguments } from '../arguments.js';
 import { loadOwners, ownerTag } from '../declared.js';
-import { ask } from '../dialog.js';
+import { ask, requireConsent } from '../dialog.js';
 import { element } from '../elements.js';
 import { nameField, numberField, row, selectField, textField, vhostField } from '../fields.js';
 import {
@@ -16,19 +16,24 @@ const POLICY = {
   noun: 'policy',
   addLabel: 'Add a policy',
   collection: 'policies',
+  field: 'policy',
   needs: 'policymaker',
   targets: [...QUEUE_TARGETS, 'exchanges', 'all'],
-  keys: [...QUEUE_KEYS, ALTERNATE_EXCHANGE],
+  keys: [...QUEUE_KEYS, ['consumer-timeout', 'Number', 'Milliseconds within which a consumer has to settle a message.'], ALTERNATE_EXCHANGE],
 };
 
 const OPERATOR_POLICY = {
   noun: 'operator policy',
   addLabel: 'Add an operator policy',
   collection: 'operator-policies',
+  field: 'operator_policy',
   needs: 'administrator',
   targets: [...QUEUE_TARGETS, 'all'],
   keys: QUEUE_KEYS.filter(([, type]) => type === 'Number'),
 };
+
+/** Matching queues whose current policy the dialog examines: the largest page of the API. */
+const CHECKED_QUEUES = 500;
 
 const EFFECT = 'It applies at once. A length limit, an expiry or a retention can delete messages that queues already hold.';
 
@@ -89,6 +94,20 @@ function readRule({ pattern, target, priority }, form) {
   return { pattern, 'apply-to': target, priority: Number(priority), definition: readArguments(form) };
 }
 
+/** Asks before a policy takes queues from other policies, because settings such as a dead-letter exchange would end. */
+async function checkDisplaced({ kind, vhost, name, pattern, target, priority }, form) {
+  if (target === 'exchanges') return;
+  const all = await get(path(kind.collection, vhost));
+  const weaker = all.filter((other) => other.name !== name && other.priority <= Number(priority));
+  if (!weaker.length) return;
+  const query = { vhost, name: pattern, use_regex: true, page_size: CHECKED_QUEUES, columns: kind.field };
+  const { items } = await get('warren/queues', query);
+  const displaced = weaker.map((other) => other.name).filter((other) => items.some((queue) => queue[kind.field] === other));
+  if (displaced.length) {
+    requireConsent(form, `Only one ${kind.noun} applies to a queue, so matching queues can lose all settings of ${displaced.join(', ')}.`);
+  }
+}
+
 function add(kind, place) {
   ask({
     title: kind.addLabel,
@@ -96,6 +115,7 @@ function add(kind, place) {
     fields: [row(nameField(), vhostField(place)), ruleFields(kind)],
     action: 'Add',
     async run({ vhost, name, ...rule }, form) {
+      await checkDisplaced({ kind, vhost, name, ...rule }, form);
       await create(path(kind.collection, vhost, name), readRule(rule, form));
       return `The ${kind.noun} ${name} is added in ${vhost}.`;
     },
@@ -114,6 +134,7 @@ function edit(policy) {
     async run(rule, form) {
       const target = path(kind.collection, vhost, name);
       await getUnchanged(target, policy, ['pattern', 'apply-to', 'priority', 'definition']);
+      await checkDisplaced({ kind, vhost, name, ...rule }, form);
       await send('PUT', target, readRule(rule, form));
       return `${name} is saved.`;
     },

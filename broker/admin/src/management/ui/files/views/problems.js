@@ -23,17 +23,6 @@ export async function loadNodeProblems(signal) {
   ].filter(Boolean);
 }
 
-/** Returns a sentence for a resource alarm, which users without the tag `monitoring` can see too. */
-export async function loadAlarmProblems(signal) {
-  try {
-    await get('health/checks/alarms', {}, signal);
-    return [];
-  } catch (error) {
-    if (error.status !== 503) throw error;
-    return [`${error.message}. During a memory or disk alarm, publishers wait.`];
-  }
-}
-
 export function vhostProblems({ name, publishers_blocked: isBlocked, warnings }) {
   const problems = warnings.map(({ message }) => `${message[0].toUpperCase()}${message.slice(1)}.`);
   if (isBlocked) problems.unshift(`The virtual host ${name} has reached max-stored-bytes, so its publishers wait.`);

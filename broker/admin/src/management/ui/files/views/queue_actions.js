@@ -1,7 +1,7 @@
 // Changes of one queue. Each dialog says what will happen.
 
-import { send } from '../api.js';
-import { PartialFailure, ask } from '../dialog.js';
+import { find, path, send } from '../api.js';
+import { PartialFailure, ask, explain, requireConsent } from '../dialog.js';
 import { numberField, objectField, selectField } from '../fields.js';
 import { counted } from '../format.js';
 import { actions, button, dangerButton, open } from '../layout.js';
@@ -45,9 +45,8 @@ async function inBatches(total, verb, progress, request) {
       if (!progress(`${counted(done, 'message')} ${verb} so far. Keep this tab open.`)) break;
     }
   } catch (error) {
-    const isRefusal = (error.status >= 400 && error.status < 500) || error.error === 'blocked';
-    if (!done && isRefusal) throw error;
-    throw new PartialFailure(`At least ${counted(done, 'message')} ${verb}. The next request failed: ${error.message}`);
+    if (!done && !error.isOutcomeUnknown) throw error;
+    throw new PartialFailure(`${counted(done, 'message')} ${verb} before an error: ${explain(error)}`);
   }
   return `${counted(done, 'message')} ${verb}.`;
 }
@@ -66,15 +65,30 @@ function replay({ name, target }, preset) {
 function move({ vhost, name, target, messages_ready: ready }) {
   return {
     title: `Move messages of ${name}`,
-    consequence: 'The first messages leave this queue and go to the end of the other one, in order. Its TTL and its deduplication then apply to them.',
+    consequence: 'The first messages leave this queue and go to the end of the other one, in order.',
     fields: [
       objectField('To queue', 'destination', { kind: 'queue', vhost }),
       numberField('Messages', 'total', { min: 1, required: true, value: ready || 1 }),
     ],
     action: 'Move',
-    run: ({ destination, total }, _, progress) => inBatches(Number(total), 'moved', progress,
-      async (count) => (await send('POST', `warren/${target}/move`, { count, destination })).moved),
+    async run({ destination, total }, form, progress) {
+      const queue = await find(path('queues', vhost, destination));
+      const risk = queue && riskOfLoss(queue);
+      if (risk) requireConsent(form, `${destination} ${risk}.`);
+      return inBatches(Number(total), 'moved', progress,
+        async (count) => (await send('POST', `warren/${target}/move`, { count, destination })).moved);
+    },
   };
+}
+
+/** Returns the reason why a queue can drop messages that nobody has consumed, or null. */
+function riskOfLoss(queue) {
+  const has = (key) => `x-${key}` in queue.arguments || key in queue.effective_policy_definition;
+  if (has('expires')) return 'expires with its messages when it is unused';
+  if (has('message-ttl') || has('max-age')) return 'keeps messages only for a limited time';
+  if (queue.auto_delete) return 'is deleted with its messages when its last consumer ends';
+  if (!queue.durable) return 'loses its messages at a restart';
+  return null;
 }
 
 function discard({ name, target }) {
@@ -113,12 +127,13 @@ function resume({ name, target, owner, messages_ready: ready, consumers }) {
   };
 }
 
-function purge({ name, target, messages_ready: ready, messages_delayed: delayed = 0, messages_dlx: dead = 0 }) {
+function purge({ name, target, messages_ready: ready, messages_delayed: delayed = 0, messages_dlx: dead = 0, messages_unacknowledged: held }) {
   const waiting = delayed + dead;
   const others = waiting ? ` It also deletes up to ${counted(waiting, 'message')} in a retry delay or waiting as dead letters.` : '';
+  const kept = held ? ` Clients keep ${counted(held, 'unacknowledged message')}.` : '';
   return {
     title: `Purge ${name}?`,
-    consequence: `This deletes ${counted(ready, 'ready message')} for good, and those that arrive until you confirm.${others}`,
+    consequence: `This deletes ${counted(ready, 'ready message')} for good, and those that arrive until you confirm.${others}${kept}`,
     action: 'Delete the messages',
     isDangerous: true,
     run: () => send('DELETE', `${target}/contents`).then(() => 'The queue is purged.'),

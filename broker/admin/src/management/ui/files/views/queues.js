@@ -7,10 +7,10 @@ import { ask } from '../dialog.js';
 import { element } from '../elements.js';
 import { checkbox, nameField, options, row, selectField, vhostField } from '../fields.js';
 import { count, rate } from '../format.js';
-import { button, heading, hint, marked, noneFound, objectLink, open, pageQuery, pager, searchField } from '../layout.js';
+import { button, exactText, heading, hint, marked, noneFound, objectLink, open, pageQuery, pager, searchField } from '../layout.js';
 
 const COLUMNS = [
-  'name', 'vhost', 'type', 'state', 'diagnosis', 'consumers', 'messages_ready', 'messages_unacknowledged',
+  'name', 'vhost', 'type', 'state', 'policy', 'diagnosis', 'consumers', 'messages_ready', 'messages_unacknowledged',
   'message_stats.publish_details.rate', 'message_stats.ack_details.rate',
 ].join();
 
@@ -33,7 +33,7 @@ const ARGUMENTS = [
 
 export const queues = {
   title: 'Queues',
-  load: ({ query, vhost }, signal) => loadQueues({ vhost, sort: query.sort, type: query.type, ...pageQuery(query) }, signal),
+  load: ({ query, vhost }, signal) => loadQueues({ vhost, type: query.type, ...sortQuery(query), ...pageQuery(query) }, signal),
   render: (page, place) => [
     heading('Queues', typeFilter(place), searchField(place), addQueueButton(place)),
     page.items.length ? queueTable(page.items, place) : noneFound('queues', place),
@@ -51,6 +51,10 @@ export async function loadQueues(query, signal) {
   return { ...page, items: page.items.map((queue) => ({ ...queue, owner: ownerOf(queue) })) };
 }
 
+export function sortQuery({ sort, reverse }) {
+  return { sort, sort_reverse: reverse };
+}
+
 function typeFilter({ query, go }) {
   return element('select', { 'aria-label': 'Filter by type', onchange: ({ target }) => go({ type: target.value, page: '' }) },
     options([['', 'All types'], ...QUEUE_TYPES], query.type ?? ''));
@@ -58,18 +62,24 @@ function typeFilter({ query, go }) {
 
 /** A table of queues. With a `place`, a click on a column sorts it. */
 export function queueTable(items, place = undefined) {
-  const head = (label, field, kind, order) => {
-    const isSorted = place?.query.sort === field;
-    return element('th', { scope: 'col', class: kind, 'aria-sort': isSorted && order },
-      place ? button(label, () => place.go({ sort: isSorted ? '' : field, page: '' })) : label);
-  };
   return element('table', { class: 'queues' },
     element('thead', {}, element('tr', {},
-      head('Queue', 'name', undefined, 'ascending'),
+      columnHead('Queue', 'name', place),
       element('th', { scope: 'col', class: 'type' }, 'Type'),
-      NUMBERS.map(([label, field]) => head(label, field, `number ${field}`, 'descending')))),
+      NUMBERS.map(([label, field]) => columnHead(label, field, place)))),
     element('tbody', {}, items.map(queueRow)),
   );
+}
+
+/** The first click sorts by a column, the second one reverses the order, and the third one sorts by urgency again. */
+function columnHead(label, field, place) {
+  const isName = field === 'name';
+  const isSorted = place?.query.sort === field;
+  const isReversed = isSorted && Boolean(place.query.reverse);
+  const direction = isName === isReversed ? 'descending' : 'ascending';
+  const next = { sort: isReversed ? '' : field, reverse: isSorted && !isReversed ? 'true' : '', page: '' };
+  return element('th', { scope: 'col', class: !isName && `number ${field}`, 'aria-sort': isSorted && direction },
+    place ? button(label, () => place.go(next)) : label);
 }
 
 function queueRow(queue) {
@@ -80,7 +90,7 @@ function queueRow(queue) {
       queue.state === 'paused' && element('span', { class: 'tag' }, 'paused'),
       ownerTag(queue.owner),
       severity !== 'fine' && element('p', { class: 'explanation' }, explanation))),
-    element('td', { class: 'type' }, queue.type),
+    element('td', { class: 'type' }, queue.type, queue.policy && hint('Policy ', exactText(queue.policy))),
     NUMBERS.map(([, field, text]) => element('td', { class: `number ${field}${text(queue) === '0' ? ' zero' : ''}` }, text(queue))),
   );
 }

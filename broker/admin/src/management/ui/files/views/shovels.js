@@ -99,13 +99,20 @@ function add(place) {
         value[`${side}-uri`] = ends[`${side}-uri`] || `amqp:///${path(vhost)}`;
         value[`${side}-${ends[`${side}-kind`]}`] = ends[`${side}-name`];
       }
-      if (['uri', 'kind', 'name'].every((part) => ends[`src-${part}`] === ends[`dest-${part}`]) && 'src-queue' in value) {
+      if (isCircle(value)) {
         throw new Error('The shovel would move the messages in a circle. Choose another destination.');
       }
       await create(path('parameters', 'shovel', vhost, name), { value });
       return `The shovel ${name} is added in ${vhost}.`;
     },
   });
+}
+
+/** Returns whether both ends are the same queue, or the same exchange without another routing key. */
+function isCircle(definition) {
+  const isSame = (part) => definition[`src-${part}`] === definition[`dest-${part}`];
+  const changesKey = 'dest-exchange-key' in definition && !isSame('exchange-key');
+  return ['uri', 'queue', 'exchange'].every(isSame) && !changesKey;
 }
 
 function consequenceOfStop(definition) {

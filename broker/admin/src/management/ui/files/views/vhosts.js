@@ -3,7 +3,7 @@
 import { ApiError, create, get, getUnchanged, path, send } from '../api.js';
 import { loadOwners, ownerNote, ownerTag } from '../declared.js';
 import { ask } from '../dialog.js';
-import { nameField, selectField, splitList, textField } from '../fields.js';
+import { nameField, selectField, splitList, textArea, textField } from '../fields.js';
 import { count, counted, rate } from '../format.js';
 import {
   actions, button, dangerButton, exactText, heading, link, marked, noneFound, open, pageQuery, pager, pairs, searchField, table,
@@ -72,7 +72,7 @@ function problemCount(item) {
 
 function settingFields({ description, tags = [], default_queue_type: type } = {}) {
   return [
-    textField('Description', 'description', { value: description }),
+    textArea('Description', 'description', { value: description, rows: 2 }),
     textField('Tags', 'tags', { value: tags.join(', '), help: 'With commas between them.' }),
     selectField('Default queue type', 'type', [['', type ? `Unchanged (${type})` : 'Default of the broker'], ...QUEUE_TYPES]),
   ];

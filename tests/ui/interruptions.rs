@@ -1,0 +1,89 @@
+//! Actions whose connection or session ends.
+
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use anyhow::Result;
+
+use super::UiSession;
+
+const ORDERS: &str = "#/queues/%2F/orders";
+
+/// Starts a proxy. If the returned flag is set, it clears the flag, and closes the connection instead of the next response to a `POST`.
+fn start_lossy_proxy(broker: SocketAddr) -> Result<(SocketAddr, Arc<AtomicBool>)> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let drops = Arc::new(AtomicBool::new(false));
+    let started = (listener.local_addr()?, Arc::clone(&drops));
+    thread::spawn(move || {
+        for browser in listener.incoming().flatten() {
+            let drops = Arc::clone(&drops);
+            thread::spawn(move || forward(&browser, &TcpStream::connect(broker)?, &drops));
+        }
+    });
+    Ok(started)
+}
+
+fn forward(browser: &TcpStream, broker: &TcpStream, drops: &AtomicBool) -> io::Result<()> {
+    let is_chosen = AtomicBool::new(false);
+    thread::scope(|scope| {
+        scope.spawn(|| copy_while(broker, browser, |_| !is_chosen.load(Ordering::SeqCst)));
+        copy_while(browser, broker, |request| {
+            if request.starts_with(b"POST ") && drops.swap(false, Ordering::SeqCst) {
+                is_chosen.store(true, Ordering::SeqCst);
+            }
+            true
+        })
+    })
+}
+
+fn copy_while(
+    mut from: &TcpStream,
+    mut to: &TcpStream,
+    passes: impl Fn(&[u8]) -> bool,
+) -> io::Result<()> {
+    let mut buffer = [0; 16_384];
+    while let Ok(length @ 1..) = from.read(&mut buffer)
+        && passes(&buffer[..length])
+    {
+        to.write_all(&buffer[..length])?;
+    }
+    to.shutdown(Shutdown::Both)
+}
+
+#[test]
+fn discard_whose_response_is_lost_happens_once() -> Result<()> {
+    let mut ui = UiSession::start_logged_out("")?;
+    ui.client.declare_queue("orders", true, false)?;
+    ui.publish("orders", &["one", "two", "three"])?;
+    let (proxy, drops) = start_lossy_proxy(ui.broker.management)?;
+    ui.browser.open(&format!("http://{proxy}/{ORDERS}"))?;
+    ui.log_in("guest")?;
+    ui.browser.click("Discard")?;
+    drops.store(true, Ordering::SeqCst);
+    ui.complete(&[])?;
+    assert_eq!(ui.ready("orders")?, 2);
+    ui.browser.wait_for("may have had its effect")
+}
+
+#[test]
+fn interrupted_action_is_reported_after_the_next_login() -> Result<()> {
+    let mut ui = UiSession::start()?;
+    ui.client.declare_queue("orders", true, false)?;
+    ui.go(ORDERS)?;
+    ui.browser.click("Discard")?;
+    ui.broker.freeze()?;
+    ui.confirm(&[])?;
+    ui.browser.run("localStorage.clear()")?;
+    ui.browser.open("about:blank")?;
+    ui.broker.resume()?;
+    ui.browser
+        .open(&format!("http://{}/", ui.broker.management))?;
+    ui.log_in("guest")?;
+    ui.browser.wait_for("Log out guest")?;
+    ui.browser
+        .wait_for("Discard the first messages of orders?")?;
+    ui.browser.wait_for("may have had its effect")
+}
