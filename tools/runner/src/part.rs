@@ -4,7 +4,7 @@ use warren_host::conda::{CondaPackage, HELM, SEAWEEDFS};
 
 use crate::need::Need;
 use crate::result::TestResult;
-use crate::tool::{DENY, LYCHEE, MDBOOK};
+use crate::tool::{BIOME, DENY, LYCHEE, MDBOOK};
 
 /// Tests or checks that have the same needs, and that a contributor can run by one name.
 #[derive(Debug)]
@@ -104,6 +104,16 @@ pub(crate) const ALL: &[Part] = &[
         group: Group::Check,
         needs: &[],
         work: Work::Lint(&[Call::Cargo("fmt --all --check -- --color never")]),
+    },
+    Part {
+        name: "biome",
+        purpose: "the files of the management UI are formatted, and pass the lints",
+        group: Group::Test,
+        needs: &[Need::Tool(&BIOME)],
+        work: Work::Lint(&[Call::Tool(
+            &BIOME,
+            "check --error-on-warnings --config-path .config/biome-ui.json broker/admin/src/management/ui",
+        )]),
     },
     Part {
         name: "links",

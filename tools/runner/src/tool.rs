@@ -10,6 +10,12 @@ use warren_host::command::output_of;
 use warren_host::conda::CondaPackage;
 use warren_images::release::workspace;
 
+pub(crate) const BIOME: CondaPackage = CondaPackage {
+    name: "biome",
+    version: "2.4.10",
+    program: "biome",
+};
+
 pub(crate) const DENY: CondaPackage = CondaPackage {
     name: "cargo-deny",
     version: "0.19.0",

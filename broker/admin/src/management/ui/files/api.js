@@ -61,7 +61,10 @@ export function forgetSession() {
 
 /** Builds a path from its segments, which may contain any characters. Undefined segments are left out. */
 export function path(...segments) {
-  return segments.filter((segment) => segment !== undefined).map(encodeURIComponent).join('/');
+  return segments
+    .filter((segment) => segment !== undefined)
+    .map(encodeURIComponent)
+    .join('/');
 }
 
 /** Appends the parameters that are not empty. */
@@ -110,7 +113,11 @@ export async function send(method, target, body = undefined, options = {}) {
 export async function request(target, { method = 'GET', headers, ...options } = {}) {
   // The browser would resolve these segments, and so address another object.
   if (/\/\.{1,2}(\/|\?|$)/.test(target)) {
-    throw new ApiError(0, 'bad_name', 'A browser cannot address the names "." and "..". Use the command line for them.');
+    throw new ApiError(
+      0,
+      'bad_name',
+      'A browser cannot address the names "." and "..". Use the command line for them.',
+    );
   }
   let response;
   let text;

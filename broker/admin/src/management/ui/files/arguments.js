@@ -1,7 +1,7 @@
 // Arguments, headers and definitions of policies: names with typed values.
 
 import { element } from './elements.js';
-import { VERBATIM, options } from './fields.js';
+import { options, VERBATIM } from './fields.js';
 import { parseInput, stringify } from './json.js';
 import { button, exactText } from './layout.js';
 
@@ -9,7 +9,11 @@ const TYPES = ['String', 'Number', 'Boolean', 'JSON'];
 
 /** Common keys of policies for queues: name, type and help. With `x-` in front, they are arguments of queues. */
 export const QUEUE_KEYS = [
-  ['dead-letter-exchange', 'String', 'The exchange for rejected, expired and dropped messages. Empty is the default exchange.'],
+  [
+    'dead-letter-exchange',
+    'String',
+    'The exchange for rejected, expired and dropped messages. Empty is the default exchange.',
+  ],
   ['dead-letter-routing-key', 'String', 'Replaces the routing key of dead letters.'],
   ['message-ttl', 'Number', 'Milliseconds after which a waiting message expires.'],
   ['max-length', 'Number', 'Maximum number of ready messages. By default, the queue drops the oldest ones.'],
@@ -26,8 +30,11 @@ export const ALTERNATE_EXCHANGE = ['alternate-exchange', 'String', 'The exchange
 export function argumentList(values) {
   const entries = Object.entries(values ?? {});
   if (!entries.length) return null;
-  return element('ul', { class: 'arguments' },
-    entries.map(([name, value]) => element('li', {}, element('code', {}, exactText(`${name}: ${stringify(value)}`)))));
+  return element(
+    'ul',
+    { class: 'arguments' },
+    entries.map(([name, value]) => element('li', {}, element('code', {}, exactText(`${name}: ${stringify(value)}`)))),
+  );
 }
 
 /**
@@ -35,18 +42,30 @@ export function argumentList(values) {
  * `known`: keys that get a button, as in `QUEUE_KEYS`. `values`: the entries at the start.
  */
 export function argumentsField(legend, known = [], values = {}) {
-  const rows = element('div', { class: 'entries' }, Object.entries(values).map(([name, value]) => {
-    const type = typeOf(value);
-    return entryRow([name, type], type === 'String' ? value : stringify(value));
-  }));
+  const rows = element(
+    'div',
+    { class: 'entries' },
+    Object.entries(values).map(([name, value]) => {
+      const type = typeOf(value);
+      return entryRow([name, type], type === 'String' ? value : stringify(value));
+    }),
+  );
   const add = (key) => () => {
     rows.append(entryRow(key, ''));
     rows.lastChild.querySelector(key[0] ? '.value' : '.key').focus();
   };
-  return element('fieldset', {}, element('legend', {}, legend), rows,
-    element('div', { class: 'keys' },
+  return element(
+    'fieldset',
+    {},
+    element('legend', {}, legend),
+    rows,
+    element(
+      'div',
+      { class: 'keys' },
       known.map((key) => button(`+ ${key[0]}`, add(key))),
-      button(known.length ? '+ other' : '+ entry', add(['', 'String']))));
+      button(known.length ? '+ other' : '+ entry', add(['', 'String'])),
+    ),
+  );
 }
 
 function typeOf(value) {
@@ -58,12 +77,22 @@ function entryRow([name, type, help], value) {
     entry.closest('fieldset').querySelector('.keys button').focus();
     entry.remove();
   };
-  const entry = element('div', { class: 'entry' },
-    element('input', { class: 'key', 'aria-label': 'Key', placeholder: 'Key', value: name, required: true, ...VERBATIM }),
+  const entry = element(
+    'div',
+    { class: 'entry' },
+    element('input', {
+      class: 'key',
+      'aria-label': 'Key',
+      placeholder: 'Key',
+      value: name,
+      required: true,
+      ...VERBATIM,
+    }),
     element('input', { class: 'value', 'aria-label': 'Value', placeholder: 'Value', value, ...VERBATIM }),
     element('select', { 'aria-label': 'Type of the value' }, options(TYPES, type)),
     button('×', remove, { 'aria-label': 'Remove this entry' }),
-    help && element('small', {}, help));
+    help && element('small', {}, help),
+  );
   return entry;
 }
 
@@ -73,7 +102,8 @@ export function readArguments(form) {
   for (const entry of form.querySelectorAll('.entry')) {
     const [name, text, type] = [...entry.querySelectorAll('input, select')].map(({ value }) => value);
     if (values.has(name)) throw new Error(`The key ${name} occurs twice. Remove one entry.`);
-    if (!hasType(text, type)) throw new Error(`The value “${text}” of ${name} does not have the type ${type}. Change one of them.`);
+    if (!hasType(text, type))
+      throw new Error(`The value “${text}” of ${name} does not have the type ${type}. Change one of them.`);
     values.set(name, type === 'String' ? text : parseInput(text));
   }
   return Object.fromEntries(values);

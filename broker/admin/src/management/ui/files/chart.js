@@ -9,11 +9,37 @@ const [WIDTH, HEIGHT] = [600, 150];
 const SHORTEST = 300000;
 
 /** The charts for a history of the node or of a queue. Returns null without samples. */
-export function historyCharts({ at, publish, deliver, ack, messages_ready: ready, messages_unacknowledged: unacknowledged }) {
+export function historyCharts({
+  at,
+  publish,
+  deliver,
+  ack,
+  messages_ready: ready,
+  messages_unacknowledged: unacknowledged,
+}) {
   if (!at.length) return null;
-  return element('div', { class: 'charts' },
-    chart({ title: 'Messages per second', at, format: rate, lines: [['Published', publish], ['Delivered', deliver], ['Acknowledged', ack]] }),
-    chart({ title: 'Queued messages', at, format: count, lines: [['Ready', ready], ['Unacknowledged', unacknowledged]] }),
+  return element(
+    'div',
+    { class: 'charts' },
+    chart({
+      title: 'Messages per second',
+      at,
+      format: rate,
+      lines: [
+        ['Published', publish],
+        ['Delivered', deliver],
+        ['Acknowledged', ack],
+      ],
+    }),
+    chart({
+      title: 'Queued messages',
+      at,
+      format: count,
+      lines: [
+        ['Ready', ready],
+        ['Unacknowledged', unacknowledged],
+      ],
+    }),
   );
 }
 
@@ -30,10 +56,12 @@ function chart({ title, at, lines, format }) {
   // A refresh keeps the old elements and gives them these handlers, so the event has to name the elements.
   const show = (plot, index) => {
     const figure = plot.closest('figure');
-    figure.querySelectorAll('.legend b').forEach((value, line) => { value.textContent = format(lines[line][1][index]); });
+    figure.querySelectorAll('.legend b').forEach((value, line) => {
+      value.textContent = format(lines[line][1][index]);
+    });
     figure.querySelector('.when').textContent = new Date(at[index]).toLocaleTimeString();
     const place = index === at.length - 1 ? -1 : x(at[index]);
-    ['x1', 'x2'].forEach((name) => plot.querySelector('.cursor').setAttribute(name, place));
+    for (const name of ['x1', 'x2']) plot.querySelector('.cursor').setAttribute(name, place);
   };
   const point = ({ currentTarget, clientX }) => {
     const { left, width } = currentTarget.getBoundingClientRect();
@@ -41,24 +69,51 @@ function chart({ title, at, lines, format }) {
     const after = at.findIndex((sample) => sample >= time);
     show(currentTarget, after < 0 ? at.length - 1 : after);
   };
-  return element('figure', { class: 'chart' },
-    element('figcaption', {}, element('h2', {}, title), element('span', { class: 'when' }, new Date(end).toLocaleTimeString())),
-    element('div', { class: 'plot' },
-      element('svg', {
-        viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: 'none', role: 'img',
-        'aria-label': `${title} in the last ${duration(span / 1000)}, at most ${format(top)}`,
-        onpointermove: point, onpointerleave: ({ currentTarget }) => show(currentTarget, at.length - 1),
-      },
-      [0.5, 1].map((part) => element('line', { class: 'grid', x1: 0, x2: WIDTH, y1: y(top * part), y2: y(top * part) })),
-      lines.map(([, values], line) => element('path', { class: `line line-${line}`, d: path(at.map(x), values.map(y)) })),
-      element('line', { class: 'cursor', x1: -1, x2: -1, y1: 0, y2: HEIGHT })),
-      element('span', { class: 'top' }, format(top)),
-      element('div', { class: 'times', 'aria-hidden': 'true' },
-        element('span', {}, `${duration(span / 1000)} ago`),
-        element('span', {}, 'now')),
+  return element(
+    'figure',
+    { class: 'chart' },
+    element(
+      'figcaption',
+      {},
+      element('h2', {}, title),
+      element('span', { class: 'when' }, new Date(end).toLocaleTimeString()),
     ),
-    element('ul', { class: 'legend' },
-      lines.map(([label, values], line) => element('li', { class: `line-${line}` }, label, ' ', element('b', {}, format(values.at(-1)))))),
+    element(
+      'div',
+      { class: 'plot' },
+      element(
+        'svg',
+        {
+          viewBox: `0 0 ${WIDTH} ${HEIGHT}`,
+          preserveAspectRatio: 'none',
+          role: 'img',
+          'aria-label': `${title} in the last ${duration(span / 1000)}, at most ${format(top)}`,
+          onpointermove: point,
+          onpointerleave: ({ currentTarget }) => show(currentTarget, at.length - 1),
+        },
+        [0.5, 1].map((part) =>
+          element('line', { class: 'grid', x1: 0, x2: WIDTH, y1: y(top * part), y2: y(top * part) }),
+        ),
+        lines.map(([, values], line) =>
+          element('path', { class: `line line-${line}`, d: path(at.map(x), values.map(y)) }),
+        ),
+        element('line', { class: 'cursor', x1: -1, x2: -1, y1: 0, y2: HEIGHT }),
+      ),
+      element('span', { class: 'top' }, format(top)),
+      element(
+        'div',
+        { class: 'times', 'aria-hidden': 'true' },
+        element('span', {}, `${duration(span / 1000)} ago`),
+        element('span', {}, 'now'),
+      ),
+    ),
+    element(
+      'ul',
+      { class: 'legend' },
+      lines.map(([label, values], line) =>
+        element('li', { class: `line-${line}` }, label, ' ', element('b', {}, format(values.at(-1)))),
+      ),
+    ),
   );
 }
 

@@ -17,13 +17,23 @@ export async function loadOwners(kind, vhost, signal) {
 function identity(kind, object) {
   if (kind === 'vhost' || kind === 'user') return object.name;
   if (kind !== 'binding') return stringify([object.vhost, object.name]);
-  const entries = Object.entries(object.arguments ?? {}).map(stringify).sort();
-  return stringify([object.vhost, object.source, object.destination_type, object.destination, object.routing_key, entries]);
+  const entries = Object.entries(object.arguments ?? {})
+    .map(stringify)
+    .sort();
+  return stringify([
+    object.vhost,
+    object.source,
+    object.destination_type,
+    object.destination,
+    object.routing_key,
+    entries,
+  ]);
 }
 
 function owner({ kind, namespace }) {
   if (!namespace) return `${kind === 'user' ? 'spec.auth' : 'spec.topology'} of the MessageQueue`;
-  if (kind === 'vhost') return `the MessageQueue (limits), or the QueueAccess resources of the namespace ${namespace} (permissions)`;
+  if (kind === 'vhost')
+    return `the MessageQueue (limits), or the QueueAccess resources of the namespace ${namespace} (permissions)`;
   return `its ${kind === 'user' ? 'QueueAccess' : 'Queue'} resource in the namespace ${namespace}`;
 }
 
@@ -34,6 +44,12 @@ export function ownerTag(place) {
 
 /** The explanation in the view of an object and in its dialogs. */
 export function ownerNote(place) {
-  return place && element('p', { class: 'owner' },
-    `The Kubernetes operator has declared this object. Change it in ${place}. While it is declared there, the operator can undo changes that you make here.`);
+  return (
+    place &&
+    element(
+      'p',
+      { class: 'owner' },
+      `The Kubernetes operator has declared this object. Change it in ${place}. While it is declared there, the operator can undo changes that you make here.`,
+    )
+  );
 }

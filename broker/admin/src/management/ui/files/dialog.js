@@ -34,9 +34,15 @@ export function ask({ title, vhost, owner, consequence, fields = [], action, isD
   const confirm = element('button', { class: isDangerous ? 'danger' : 'primary' }, action);
   const status = element('p', { class: 'hint', role: 'status', hidden: true });
   const cancel = button('Cancel', () => dialog.close());
-  const form = element('form', { method: 'dialog', onsubmit: submit },
-    element('h2', { id: 'dialog-title' }, typeof title === 'string' ? exactText(title) : title,
-      vhost && element('small', {}, ' Virtual host ', element('b', {}, exactText(vhost)))),
+  const form = element(
+    'form',
+    { method: 'dialog', onsubmit: submit },
+    element(
+      'h2',
+      { id: 'dialog-title' },
+      typeof title === 'string' ? exactText(title) : title,
+      vhost && element('small', {}, ' Virtual host ', element('b', {}, exactText(vhost))),
+    ),
     ownerNote(owner),
     consequence && element('p', {}, consequence),
     fields,
@@ -123,7 +129,10 @@ function notify(text) {
 
 /** An error stays until the user has read it. */
 export function notifyFailure({ message }) {
-  const note = addNote(message, button('Dismiss', () => note.remove()));
+  const note = addNote(
+    message,
+    button('Dismiss', () => note.remove()),
+  );
 }
 
 /** Keeps errors and interrupted actions visible after a reload, which also follows the end of a session. */
@@ -131,7 +140,8 @@ export function keepFailures() {
   for (const message of JSON.parse(sessionStorage.getItem(FAILURES_KEY)) ?? []) notifyFailure({ message });
   addEventListener('pagehide', () => {
     const failures = [...document.querySelectorAll('.note:not(.success) > span')].map((note) => note.textContent);
-    for (const form of unfinished) failures.push(`${form.firstChild.textContent}: This was interrupted. ${UNKNOWN_OUTCOME}`);
+    for (const form of unfinished)
+      failures.push(`${form.firstChild.textContent}: This was interrupted. ${UNKNOWN_OUTCOME}`);
     sessionStorage.setItem(FAILURES_KEY, JSON.stringify(failures));
   });
 }

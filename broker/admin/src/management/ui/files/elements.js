@@ -33,8 +33,11 @@ export function update(old, next) {
   const { value } = next;
   updateAttributes(old, next);
   const [before, after] = [[...old.childNodes], [...next.childNodes]];
-  after.forEach((child, index) => (before[index] ? update(before[index], child) : old.append(child)));
-  before.slice(after.length).forEach((child) => child.remove());
+  for (const [index, child] of after.entries()) {
+    if (before[index]) update(before[index], child);
+    else old.append(child);
+  }
+  for (const child of before.slice(after.length)) child.remove();
   if (old.matches('input:not(:focus), select') && old.value !== value) old.value = value;
   return undefined;
 }

@@ -31,8 +31,13 @@ export function textArea(label, name, { help, value, ...attributes } = {}) {
 
 /** The form has a value with this name only if the box is checked. */
 export function checkbox(label, name, { help, ...attributes } = {}) {
-  return element('label', { class: 'check' },
-    element('input', { name, type: 'checkbox', ...attributes }), label, help && element('small', {}, help));
+  return element(
+    'label',
+    { class: 'check' },
+    element('input', { name, type: 'checkbox', ...attributes }),
+    label,
+    help && element('small', {}, help),
+  );
 }
 
 export function selectField(label, name, choices, { help, value, ...attributes } = {}) {
@@ -90,5 +95,8 @@ export function filled(values) {
 
 /** Splits a text with commas between its items. */
 export function splitList(text) {
-  return text.split(',').map((item) => item.trim()).filter(Boolean);
+  return text
+    .split(',')
+    .map((item) => item.trim())
+    .filter(Boolean);
 }

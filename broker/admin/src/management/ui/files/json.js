@@ -37,10 +37,13 @@ export function indent(text) {
     depth += change;
     return `\n${'  '.repeat(Math.min(depth, DEPTH_MAX))}`;
   };
-  return text.match(TOKEN).map((token) => {
-    if (token === '{' || token === '[') return token + newLine(1);
-    if (token === '}' || token === ']') return newLine(-1) + token;
-    if (token === ',') return token + newLine(0);
-    return token === ':' ? ': ' : token;
-  }).join('');
+  return text
+    .match(TOKEN)
+    .map((token) => {
+      if (token === '{' || token === '[') return token + newLine(1);
+      if (token === '}' || token === ']') return newLine(-1) + token;
+      if (token === ',') return token + newLine(0);
+      return token === ':' ? ': ' : token;
+    })
+    .join('');
 }

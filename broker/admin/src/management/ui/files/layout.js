@@ -62,10 +62,18 @@ export function noneFound(plural, { query, vhost }, advice = '') {
 
 /** Text from a client, with a code such as U+000D for each invisible character. */
 export function exactText(text) {
-  return element('bdi', {}, text.split(INVISIBLE).map((part, index) => {
-    if (index % 2 === 0) return part;
-    return element('span', { class: 'escape' }, `U+${part.codePointAt(0).toString(16).toUpperCase().padStart(4, '0')}`);
-  }));
+  return element(
+    'bdi',
+    {},
+    text.split(INVISIBLE).map((part, index) => {
+      if (index % 2 === 0) return part;
+      return element(
+        'span',
+        { class: 'escape' },
+        `U+${part.codePointAt(0).toString(16).toUpperCase().padStart(4, '0')}`,
+      );
+    }),
+  );
 }
 
 /** The name of an object with its virtual host. */
@@ -84,7 +92,10 @@ export function open(...segments) {
 
 /** A link to a queue or an exchange. It names each virtual host but the default one. */
 export function objectLink(kind, { vhost, name }) {
-  return link([`${kind}s`, vhost, name || 'amq.default'], qualified(name || 'Default exchange', vhost === '/' ? undefined : vhost));
+  return link(
+    [`${kind}s`, vhost, name || 'amq.default'],
+    qualified(name || 'Default exchange', vhost === '/' ? undefined : vhost),
+  );
 }
 
 /** A sign whose shape and colour show a severity. */
@@ -98,23 +109,35 @@ export function marked(severity, ...content) {
 
 /** A box with a state and the next step. */
 export function diagnosis({ severity, explanation, remedy }) {
-  return element('div', { class: `diagnosis ${severity}` },
-    marker(severity), element('p', {}, explanation, element('small', {}, remedy)));
+  return element(
+    'div',
+    { class: `diagnosis ${severity}` },
+    marker(severity),
+    element('p', {}, explanation, element('small', {}, remedy)),
+  );
 }
 
 /** Statistics with labels. Each item is a label, a value and perhaps a unit. */
 export function tiles(items) {
-  return element('dl', { class: 'tiles' }, items.filter(Boolean).map(([label, figure, unit]) => element('div', {},
-    element('dt', {}, label),
-    element('dd', {}, figure, unit && element('small', {}, unit)),
-  )));
+  return element(
+    'dl',
+    { class: 'tiles' },
+    items
+      .filter(Boolean)
+      .map(([label, figure, unit]) =>
+        element('div', {}, element('dt', {}, label), element('dd', {}, figure, unit && element('small', {}, unit))),
+      ),
+  );
 }
 
 /** Names with texts, numbers, booleans or elements. Null and undefined are left out. */
 export function pairs(values) {
   const given = Object.entries(values).filter(([, value]) => value !== null && value !== undefined);
-  return element('dl', { class: 'pairs' }, given.map(([name, value]) => element('div', {},
-    element('dt', {}, name), element('dd', {}, valueText(value)))));
+  return element(
+    'dl',
+    { class: 'pairs' },
+    given.map(([name, value]) => element('div', {}, element('dt', {}, name), element('dd', {}, valueText(value)))),
+  );
 }
 
 export function valueText(value) {
@@ -130,11 +153,18 @@ export function table(heads, rows) {
     return { label: head, kind: head === 'Actions' && 'controls' };
   });
   const headCell = ({ label, kind }) => element('th', { scope: 'col', class: kind }, label);
-  const cell = (content, index) => element('td', { class: columns[index].kind, 'data-label': columns[index].label },
-    element('div', {}, content));
-  return element('table', { class: 'list' },
+  const cell = (content, index) =>
+    element('td', { class: columns[index].kind, 'data-label': columns[index].label }, element('div', {}, content));
+  return element(
+    'table',
+    { class: 'list' },
     element('thead', {}, element('tr', {}, columns.map(headCell))),
-    element('tbody', {}, rows.map((cells) => element('tr', {}, cells.map(cell)))));
+    element(
+      'tbody',
+      {},
+      rows.map((cells) => element('tr', {}, cells.map(cell))),
+    ),
+  );
 }
 
 /** A field that filters the list while the user types. The key `/` moves the focus there. */
@@ -147,7 +177,9 @@ export function searchField({ query, go }) {
     value: query.name ?? '',
     oninput: ({ target }) => go({ name: target.value, page: '' }, TYPING),
   });
-  const toggle = button('Regex', () => go({ regex: query.regex ? '' : 'true', page: '' }), { 'aria-pressed': String(Boolean(query.regex)) });
+  const toggle = button('Regex', () => go({ regex: query.regex ? '' : 'true', page: '' }), {
+    'aria-pressed': String(Boolean(query.regex)),
+  });
   return element('div', { class: 'search' }, field, toggle);
 }
 
@@ -162,7 +194,12 @@ export function pageOf(all, query, nameOf = ({ name }) => name) {
   const found = all.filter((item) => matches(nameOf(item)));
   const pages = Math.ceil(found.length / PAGE_SIZE);
   const page = Math.max(1, Math.min(pages, Number(query.page) || 1));
-  return { items: found.slice((page - 1) * PAGE_SIZE, page * PAGE_SIZE), page, page_count: pages, filtered_count: found.length };
+  return {
+    items: found.slice((page - 1) * PAGE_SIZE, page * PAGE_SIZE),
+    page,
+    page_count: pages,
+    filtered_count: found.length,
+  };
 }
 
 function nameFilter({ name = '', regex }) {
@@ -178,8 +215,11 @@ function nameFilter({ name = '', regex }) {
 /** Buttons for the previous and the next page of a list. A second list in a view needs its own `parameter`. */
 export function pager({ page, page_count: pages, filtered_count: total }, { go }, parameter = 'page') {
   if (pages < 2) return null;
-  const step = (label, number) => button(label, () => go({ [parameter]: number }), { disabled: number < 1 || number > pages });
-  return element('div', { class: 'pager', role: 'group', 'aria-label': 'Pages' },
+  const step = (label, number) =>
+    button(label, () => go({ [parameter]: number }), { disabled: number < 1 || number > pages });
+  return element(
+    'div',
+    { class: 'pager', role: 'group', 'aria-label': 'Pages' },
     step('Previous', page - 1),
     element('span', {}, `Page ${count(page)} of ${count(pages)} (${counted(total, 'item')})`),
     step('Next', page + 1),

@@ -18,7 +18,7 @@ export async function logIn() {
   let notice = sessionStorage.getItem(NOTICE_KEY);
   sessionStorage.removeItem(NOTICE_KEY);
   try {
-    const token = await tokenOfLink() ?? await completeLogin();
+    const token = (await tokenOfLink()) ?? (await completeLogin());
     if (token) await openSession(`Bearer ${token}`);
   } catch (error) {
     notice = error.isLoginNeeded ? 'The broker has refused the token. Its log has the reason.' : error.message;
@@ -55,14 +55,29 @@ async function tokenOfLink() {
   if (!LOOPBACK.includes(location.hostname)) throw new Error('A link with a token works only on localhost.');
   const { name } = await send('GET', 'whoami', undefined, { headers: { authorization: `Bearer ${token}` } });
   return new Promise((resolve) => {
-    show(element('main', { id: 'link' }, element('div', { class: 'login' },
-      icon(56),
-      element('h1', {}, 'Log in with this link?'),
-      element('p', {}, 'You will act as ', element('b', {}, element('bdi', {}, name)),
-        '. Continue only if you have just run ', element('code', {}, 'kubectl warren ui'), ' yourself.'),
-      button('Continue', () => resolve(token), { class: 'primary' }),
-      button('Cancel', () => resolve(null)),
-    )));
+    show(
+      element(
+        'main',
+        { id: 'link' },
+        element(
+          'div',
+          { class: 'login' },
+          icon(56),
+          element('h1', {}, 'Log in with this link?'),
+          element(
+            'p',
+            {},
+            'You will act as ',
+            element('b', {}, element('bdi', {}, name)),
+            '. Continue only if you have just run ',
+            element('code', {}, 'kubectl warren ui'),
+            ' yourself.',
+          ),
+          button('Continue', () => resolve(token), { class: 'primary' }),
+          button('Cancel', () => resolve(null)),
+        ),
+      ),
+    );
   });
 }
 
@@ -80,14 +95,21 @@ function loginForm(issuers, notice, done) {
       password.select();
     });
   };
-  return element('main', { id: 'login' }, element('form', { class: 'login', method: 'post', onsubmit: submit },
-    icon(56),
-    element('h1', {}, 'Warren'),
-    textField('User', 'user', { required: true, autocomplete: 'username', autofocus: true }),
-    textField('Password', 'password', { required: true, type: 'password', autocomplete: 'current-password' }),
-    failure,
-    element('button', { class: 'primary' }, 'Log in'),
-    issuers.map((issuer) => button(`Log in with ${new URL(issuer.issuer).host}`,
-      () => beginLogin(issuer, issuers).catch(fail))),
-  ));
+  return element(
+    'main',
+    { id: 'login' },
+    element(
+      'form',
+      { class: 'login', method: 'post', onsubmit: submit },
+      icon(56),
+      element('h1', {}, 'Warren'),
+      textField('User', 'user', { required: true, autocomplete: 'username', autofocus: true }),
+      textField('Password', 'password', { required: true, type: 'password', autocomplete: 'current-password' }),
+      failure,
+      element('button', { class: 'primary' }, 'Log in'),
+      issuers.map((issuer) =>
+        button(`Log in with ${new URL(issuer.issuer).host}`, () => beginLogin(issuer, issuers).catch(fail)),
+      ),
+    ),
+  );
 }

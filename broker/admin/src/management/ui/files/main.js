@@ -1,6 +1,6 @@
 // The frame of the UI, and the refresh of the view in front.
 
-import { ApiError, SESSION_KEY, get, storageKey, withQuery } from './api.js';
+import { ApiError, get, SESSION_KEY, storageKey, withQuery } from './api.js';
 import { keepFailures } from './dialog.js';
 import { element } from './elements.js';
 import { options } from './fields.js';
@@ -128,7 +128,9 @@ function showInstead(text) {
 
 function frame(at, content) {
   return [
-    element('header', {},
+    element(
+      'header',
+      {},
       element('a', { class: 'brand', href: '#/' }, icon(24), 'Warren', element('bdi', {}, at.cluster)),
       vhostSelector(at),
       button(`Log out ${at.user.name}`, logOut, { class: 'quiet' }),
@@ -149,8 +151,11 @@ function vhostSelector({ name, vhost, vhosts }) {
     if (place().names.length) location.hash = `#/${name}`;
     else go({ page: '' });
   };
-  return element('select', { 'aria-label': 'Show virtual host', onchange: select },
-    options([['', 'All virtual hosts'], ...vhosts.map((known) => known.name)], vhost ?? ''));
+  return element(
+    'select',
+    { 'aria-label': 'Show virtual host', onchange: select },
+    options([['', 'All virtual hosts'], ...vhosts.map((known) => known.name)], vhost ?? ''),
+  );
 }
 
 function focusSearch(event) {

@@ -55,8 +55,11 @@ export function mayOpen({ needs }, place) {
 export function mainLinks(place) {
   const permitted = ROUTES.filter(({ list }) => mayOpen(list, place));
   const groups = Map.groupBy(permitted, ({ group, list }) => group ?? list.title);
-  return element('nav', { 'aria-label': 'Main' },
-    [...groups].map(([label, routes]) => link(routes[0], label, routes.includes(routeOf(place)))));
+  return element(
+    'nav',
+    { 'aria-label': 'Main' },
+    [...groups].map(([label, routes]) => link(routes[0], label, routes.includes(routeOf(place)))),
+  );
 }
 
 /** The links within the group of the current view. */
@@ -64,8 +67,11 @@ export function groupLinks(place) {
   const current = routeOf(place);
   if (!current.group) return null;
   const routes = ROUTES.filter(({ group, list }) => group === current.group && mayOpen(list, place));
-  return element('nav', { class: 'group', 'aria-label': current.group },
-    routes.map((route) => link(route, route.list.title, route === current)));
+  return element(
+    'nav',
+    { class: 'group', 'aria-label': current.group },
+    routes.map((route) => link(route, route.list.title, route === current)),
+  );
 }
 
 function link({ name }, label, isCurrent) {

@@ -17,9 +17,11 @@ export async function beginLogin({ issuer, client_id: client, scope }, issuers) 
   const url = `${issuer.replace(/\/$/, '')}/.well-known/openid-configuration`;
   const endpoints = await fetchJson(url, {});
   // OpenID Connect Discovery 1.0, section 4.3.
-  if (endpoints.issuer !== issuer) throw new Error(`${url} describes the issuer ${endpoints.issuer}, and not ${issuer}.`);
-  const needsName = endpoints.authorization_response_iss_parameter_supported === true
-    || issuers.some((other) => other.issuer !== issuer);
+  if (endpoints.issuer !== issuer)
+    throw new Error(`${url} describes the issuer ${endpoints.issuer}, and not ${issuer}.`);
+  const needsName =
+    endpoints.authorization_response_iss_parameter_supported === true ||
+    issuers.some((other) => other.issuer !== issuer);
   const verifier = random();
   const state = random();
   const begun = { issuer, needsName, endpoint: endpoints.token_endpoint, client, verifier, state, view: location.hash };
@@ -34,7 +36,7 @@ export async function beginLogin({ issuer, client_id: client, scope }, issuers) 
     code_challenge: encode(await crypto.subtle.digest('SHA-256', new TextEncoder().encode(verifier))),
     code_challenge_method: 'S256',
   };
-  Object.entries(query).forEach(([name, value]) => target.searchParams.set(name, value));
+  for (const [name, value] of Object.entries(query)) target.searchParams.set(name, value);
   location.assign(target);
 }
 
@@ -47,7 +49,8 @@ export async function completeLogin() {
   history.replaceState(null, '', here() + begun.view);
   if (answer.get('state') !== begun.state) throw new Error('This login did not begin on this page. Try again.');
   checkIssuer(answer.get('iss'), begun);
-  if (!answer.has('code')) throw new Error(answer.get('error_description') ?? `The issuer answers: ${answer.get('error')}`);
+  if (!answer.has('code'))
+    throw new Error(answer.get('error_description') ?? `The issuer answers: ${answer.get('error')}`);
   const form = {
     grant_type: 'authorization_code',
     code: answer.get('code'),
@@ -62,7 +65,9 @@ export async function completeLogin() {
 /** One issuer can send the browser on to another, and would then get the code of that one (RFC 9207). */
 function checkIssuer(named, { issuer, needsName }) {
   if (named === null && needsName) {
-    throw new Error(`The answer does not name its issuer. Enable the parameter iss at ${issuer}, or set client_id for one issuer only.`);
+    throw new Error(
+      `The answer does not name its issuer. Enable the parameter iss at ${issuer}, or set client_id for one issuer only.`,
+    );
   }
   if (named !== null && named !== issuer) throw new Error(`The login began at ${issuer}, but ${named} has answered.`);
 }

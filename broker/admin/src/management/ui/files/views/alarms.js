@@ -39,29 +39,59 @@ export function loadAlarms(nodes, signal) {
       field: 'message_bytes',
     },
   ];
-  return Promise.all(active.filter(Boolean).map(async (alarm) => {
-    const [queues, clients] = await Promise.all([
-      loadQueues({ sort: alarm.field, page_size: SHOWN, columns: `name,vhost,${alarm.field}` }, signal),
-      get('connections', {
-        sort: 'recv_oct', sort_reverse: true, page: 1, page_size: SHOWN, columns: 'name,user_provided_name,peer_host,peer_port,recv_oct',
-      }, signal),
-    ]);
-    return { ...alarm, queues: queues.items, clients: clients.items };
-  }));
+  return Promise.all(
+    active.filter(Boolean).map(async (alarm) => {
+      const [queues, clients] = await Promise.all([
+        loadQueues({ sort: alarm.field, page_size: SHOWN, columns: `name,vhost,${alarm.field}` }, signal),
+        get(
+          'connections',
+          {
+            sort: 'recv_oct',
+            sort_reverse: true,
+            page: 1,
+            page_size: SHOWN,
+            columns: 'name,user_provided_name,peer_host,peer_port,recv_oct',
+          },
+          signal,
+        ),
+      ]);
+      return { ...alarm, queues: queues.items, clients: clients.items };
+    }),
+  );
 }
 
 export function alarmList(alarms) {
-  return alarms.map(({ title, level, field, queues, clients }) => element('section', { class: 'alarm', role: 'alert' },
-    element('h2', {}, marker('critical'), title),
-    element('p', {}, `${level} Consumers continue. Add consumers or purge a queue to end the alarm.`),
-    element('div', { class: 'causes' },
-      causes('Largest queues', queues.map((queue) => [objectLink('queue', queue), queue[field]])),
-      causes('Clients that sent most', clients.map((client) => [connectionLink(client), client.recv_oct])),
+  return alarms.map(({ title, level, field, queues, clients }) =>
+    element(
+      'section',
+      { class: 'alarm', role: 'alert' },
+      element('h2', {}, marker('critical'), title),
+      element('p', {}, `${level} Consumers continue. Add consumers or purge a queue to end the alarm.`),
+      element(
+        'div',
+        { class: 'causes' },
+        causes(
+          'Largest queues',
+          queues.map((queue) => [objectLink('queue', queue), queue[field]]),
+        ),
+        causes(
+          'Clients that sent most',
+          clients.map((client) => [connectionLink(client), client.recv_oct]),
+        ),
+      ),
     ),
-  ));
+  );
 }
 
 function causes(title, items) {
-  return element('div', {}, element('h3', {}, title),
-    element('ul', {}, items.map(([link, size]) => element('li', {}, link, element('span', { class: 'number' }, bytes(size))))));
+  return element(
+    'div',
+    {},
+    element('h3', {}, title),
+    element(
+      'ul',
+      {},
+      items.map(([link, size]) => element('li', {}, link, element('span', { class: 'number' }, bytes(size)))),
+    ),
+  );
 }

@@ -5,7 +5,19 @@ import { argumentList } from '../arguments.js';
 import { ask } from '../dialog.js';
 import { checkbox, textField } from '../fields.js';
 import { bytes, count, counted, duration } from '../format.js';
-import { actions, button, diagnosis, empty, exactText, heading, pageOf, pager, pairs, section, table } from '../layout.js';
+import {
+  actions,
+  button,
+  diagnosis,
+  empty,
+  exactText,
+  heading,
+  pageOf,
+  pager,
+  pairs,
+  section,
+  table,
+} from '../layout.js';
 import { problemList } from './problems.js';
 
 const RESTORE = 'warren/backup/queue-restore';
@@ -20,16 +32,29 @@ export const backup = {
     const [state, all] = await Promise.all([get('warren/backup', {}, signal), get('warren/problems', {}, signal)]);
     const mayChange = state.backup !== null && user.has('administrator');
     const problems = all.filter(({ kind }) => /^(backup|restore)/.test(kind)).map(({ message }) => message);
-    if (state.demoted) problems.push('This broker is demoted and refuses clients. `warren-broker backup demote --end` ends that.');
-    return { ...state, problems, mayChange, report: mayChange && await loadRestore(signal) };
+    if (state.demoted)
+      problems.push('This broker is demoted and refuses clients. `warren-broker backup demote --end` ends that.');
+    return { ...state, problems, mayChange, report: mayChange && (await loadRestore(signal)) };
   },
   render: ({ backup: state, restored, problems, mayChange, report }, place) => [
-    heading('Backup', mayChange && actions(
-      button('Upload a full copy', fullCopy), button('Restore messages', () => restore(state, place)))),
+    heading(
+      'Backup',
+      mayChange &&
+        actions(
+          button('Upload a full copy', fullCopy),
+          button('Restore messages', () => restore(state, place)),
+        ),
+    ),
     problemList(problems),
     state
-      ? [diagnosis(diagnose(state, problems)), facts(state), problemList((state.gaps ?? []).map(describeGap), 'gap', 'warning')]
-      : empty('This broker writes no backup. Set backup.destination in its configuration, or spec.backup of its MessageQueue.'),
+      ? [
+          diagnosis(diagnose(state, problems)),
+          facts(state),
+          problemList((state.gaps ?? []).map(describeGap), 'gap', 'warning'),
+        ]
+      : empty(
+          'This broker writes no backup. Set backup.destination in its configuration, or spec.backup of its MessageQueue.',
+        ),
     report && restoreSection(report, place),
     restored && section('This broker was restored', argumentList(restored)),
   ],
@@ -62,9 +87,14 @@ function diagnose(state, problems) {
     return { severity: 'critical', explanation: 'The backup has damaged parts.', remedy: state.damage };
   }
   if (problems.length) return { severity: 'warning', explanation: 'The backup needs attention.' };
-  if (state.state === 'starting') return { severity: 'notice', explanation: 'The broker has completed no upload since its start.' };
-  if (!state.last_checked) return { severity: 'notice', explanation: 'The broker has not checked its backup since its start.' };
-  return { severity: 'fine', explanation: state.complete ? 'The backup has all committed records.' : 'The broker uploads its log.' };
+  if (state.state === 'starting')
+    return { severity: 'notice', explanation: 'The broker has completed no upload since its start.' };
+  if (!state.last_checked)
+    return { severity: 'notice', explanation: 'The broker has not checked its backup since its start.' };
+  return {
+    severity: 'fine',
+    explanation: state.complete ? 'The backup has all committed records.' : 'The broker uploads its log.',
+  };
 }
 
 /** Times keep the format that a restore accepts. */
@@ -95,33 +125,50 @@ function describeBinding({ source, destination, routing_key: key, arguments: giv
 function restoreSection(report, place) {
   const page = pageOf(report.queues, place.query);
   const dismiss = () => {
- forget();
- place.refresh();
- };
-  return section([`Last restore of messages in ${report.vhost}`, report.state === 'unknown' && button('Dismiss', dismiss)],
+    forget();
+    place.refresh();
+  };
+  return section(
+    [`Last restore of messages in ${report.vhost}`, report.state === 'unknown' && button('Dismiss', dismiss)],
     diagnosis(diagnoseRestore(report)),
     problemList(report.lost, 'damaged object'),
     problemList(report.omitted_bindings.map(describeBinding), 'omitted binding', 'warning'),
-    page.items.length > 0 && table(['Queue', '#Restored', '#Damaged'],
-      page.items.map(({ name, restored, damaged }) => [exactText(name), count(restored), count(damaged)])),
-    pager(page, place));
+    page.items.length > 0 &&
+      table(
+        ['Queue', '#Restored', '#Damaged'],
+        page.items.map(({ name, restored, damaged }) => [exactText(name), count(restored), count(damaged)]),
+      ),
+    pager(page, place),
+  );
 }
 
 function diagnoseRestore({ state, reason, time, handled, total, queues, lost }) {
-  if (state === 'running') return { severity: 'notice', explanation: `The restore runs, and has handled ${counted(handled, 'message')}.` };
-    const remedy = handled > 0 && `To continue, run warren-broker backup restore-queue or restore-vhost with --skip ${handled} --total ${total}, unless the restored messages were deleted meanwhile.`;
+  if (state === 'running')
+    return { severity: 'notice', explanation: `The restore runs, and has handled ${counted(handled, 'message')}.` };
+  const remedy =
+    handled > 0 &&
+    `To continue, run warren-broker backup restore-queue or restore-vhost with --skip ${handled} --total ${total}, unless the restored messages were deleted meanwhile.`;
   if (state === 'unknown') {
-    const explanation = 'The restore may be incomplete, because the broker has restarted or has another leader. Check its queues.';
+    const explanation =
+      'The restore may be incomplete, because the broker has restarted or has another leader. Check its queues.';
     return { severity: 'critical', explanation, remedy };
   }
   if (state === 'failed') {
     return { severity: 'critical', explanation: `The restore has failed: ${reason}`, remedy };
   }
   if (lost.length || queues.some(({ damaged }) => damaged > 0)) {
-    return { severity: 'critical', explanation: 'The restore lacks damaged messages.', remedy: 'All others are restored, so do not repeat it.' };
+    return {
+      severity: 'critical',
+      explanation: 'The restore lacks damaged messages.',
+      remedy: 'All others are restored, so do not repeat it.',
+    };
   }
   if (!queues.length) {
-    return { severity: 'warning', explanation: 'No message was restored.', remedy: 'The backup of a single broker has no transient ones.' };
+    return {
+      severity: 'warning',
+      explanation: 'No message was restored.',
+      remedy: 'The backup of a single broker has no transient ones.',
+    };
   }
   return { severity: 'fine', explanation: `The messages of ${time} are restored.` };
 }
@@ -129,7 +176,8 @@ function diagnoseRestore({ state, reason, time, handled, total, queues, lost }) 
 function fullCopy() {
   ask({
     title: 'Upload the whole log again?',
-    consequence: 'The broker continues to serve its clients. The copy is complete when “Last full copy” reaches the time of your request.',
+    consequence:
+      'The broker continues to serve its clients. The copy is complete when “Last full copy” reaches the time of your request.',
     action: 'Upload',
     run: () => send('POST', 'warren/backup/full-copy', {}).then(() => 'The full copy is requested.'),
   });
@@ -138,19 +186,29 @@ function fullCopy() {
 function restore({ earliest, latest }, place) {
   ask({
     title: 'Restore messages',
-    consequence: 'The broker publishes the messages again that queues had at a moment, also those that were consumed later.',
+    consequence:
+      'The broker publishes the messages again that queues had at a moment, also those that were consumed later.',
     fields: [
-      textField('Virtual host', 'vhost', { value: place.vhost ?? '/', required: true, help: 'This can also be a deleted one.' }),
+      textField('Virtual host', 'vhost', {
+        value: place.vhost ?? '/',
+        required: true,
+        help: 'This can also be a deleted one.',
+      }),
       textField('Queue', 'queue', { help: 'An empty field restores all queues of the virtual host.' }),
-      textField('Moment', 'time', { required: true, help: earliest && `Before the loss, from ${earliest} to ${latest}.` }),
-      checkbox('Append', 'append', { help: 'Like --append: also restore queues that are not empty. Their messages can then be duplicated.' }),
+      textField('Moment', 'time', {
+        required: true,
+        help: earliest && `Before the loss, from ${earliest} to ${latest}.`,
+      }),
+      checkbox('Append', 'append', {
+        help: 'Like --append: also restore queues that are not empty. Their messages can then be duplicated.',
+      }),
       checkbox('Renew the TTL', 'renew', { help: 'Like --renew-ttl: give messages their whole time to live again.' }),
     ],
     action: 'Restore',
     isDangerous: true,
     async run({ vhost, queue, time, append, renew }) {
       const selection = { vhost, queue: queue || null, time, append: Boolean(append), renew_ttl: Boolean(renew) };
- remember(await send('POST', RESTORE, selection));
+      remember(await send('POST', RESTORE, selection));
     },
   });
 }

@@ -8,7 +8,20 @@ import { element } from '../elements.js';
 import { objectField, textField } from '../fields.js';
 import { counted } from '../format.js';
 import {
-  PAGE_SIZE, actions, button, dangerButton, exactText, hint, link, pageQuery, pager, pairs, searchField, section, table, valueText,
+  actions,
+  button,
+  dangerButton,
+  exactText,
+  hint,
+  link,
+  PAGE_SIZE,
+  pageQuery,
+  pager,
+  pairs,
+  searchField,
+  section,
+  table,
+  valueText,
 } from '../layout.js';
 
 /** Bindings up to which a diagram is easier to read than their table. */
@@ -30,31 +43,41 @@ export function loadOutbound({ vhost, name }, query, signal) {
 
 /** The bindings that lead to a queue or an exchange. */
 export function inboundSection(end, page, ownerOf, place) {
-  const add = () => bind(`Bind ${end.name} to an exchange`,
-    objectField('From exchange', 'source', { kind: 'exchange', vhost: end.vhost }),
-    { vhost: end.vhost, destination: end.name, destination_type: end.kind });
+  const add = () =>
+    bind(
+      `Bind ${end.name} to an exchange`,
+      objectField('From exchange', 'source', { kind: 'exchange', vhost: end.vhost }),
+      { vhost: end.vhost, destination: end.name, destination_type: end.kind },
+    );
   const source = (binding) => link(['exchanges', binding.vhost, binding.source], exactText(binding.source));
   const none = end.kind === 'queue' ? 'Only the default exchange routes to this queue, by its name.' : 'None.';
-  return section([`Bindings to this ${end.kind}`, button('Add a binding', add)],
+  return section(
+    [`Bindings to this ${end.kind}`, button('Add a binding', add)],
     page.items.length ? bindingTable('From exchange', source, page, ownerOf) : hint(none),
-    pager(page, place, 'inbound'));
+    pager(page, place, 'inbound'),
+  );
 }
 
 /** The bindings that begin at an exchange. */
 export function outboundSection({ vhost, name }, page, ownerOf, place) {
-  const add = (kind) => () => bind(`Add a binding from ${name}`,
-    objectField(`To ${kind}`, 'destination', { kind, vhost }),
-    { vhost, source: name, destination_type: kind });
+  const add = (kind) => () =>
+    bind(`Add a binding from ${name}`, objectField(`To ${kind}`, 'destination', { kind, vhost }), {
+      vhost,
+      source: name,
+      destination_type: kind,
+    });
   const controls = [
     (page.total_count > PAGE_SIZE || 'name' in place.query) && searchField(place),
     actions(button('Bind a queue', add('queue')), button('Bind an exchange', add('exchange'))),
   ];
-  return section([`${counted(page.total_count, 'binding')} from this exchange`, controls],
+  return section(
+    [`${counted(page.total_count, 'binding')} from this exchange`, controls],
     page.items.length > 0 && [
       page.total_count <= DRAWN && diagram(name, page.items),
       bindingTable('To', destination, page, ownerOf),
     ],
-    pager(page, place));
+    pager(page, place),
+  );
 }
 
 function destination({ vhost, destination: name, destination_type: kind }) {
@@ -62,12 +85,15 @@ function destination({ vhost, destination: name, destination_type: kind }) {
 }
 
 function bindingTable(head, otherEnd, page, ownerOf) {
-  return table([head, 'Routing key', 'Arguments', 'Actions'], page.items.map((binding) => [
-    [otherEnd(binding), ownerTag(ownerOf(binding))],
-    element('code', {}, valueText(binding.routing_key)),
-    argumentList(binding.arguments),
-    dangerButton('Unbind', () => unbind(binding, ownerOf(binding))),
-  ]));
+  return table(
+    [head, 'Routing key', 'Arguments', 'Actions'],
+    page.items.map((binding) => [
+      [otherEnd(binding), ownerTag(ownerOf(binding))],
+      element('code', {}, valueText(binding.routing_key)),
+      argumentList(binding.arguments),
+      dangerButton('Unbind', () => unbind(binding, ownerOf(binding))),
+    ]),
+  );
 }
 
 /** Draws a line from the exchange to each queue or exchange that is bound to it. */
@@ -77,12 +103,28 @@ function diagram(name, bindings) {
     const to = STEP * (index + 0.5);
     return element('path', { d: `M0 ${height / 2}C60 ${height / 2} 40 ${to} 100 ${to}` });
   };
-  return element('div', { class: 'drawing' },
+  return element(
+    'div',
+    { class: 'drawing' },
     element('div', { class: 'node' }, exactText(name)),
-    element('svg', { viewBox: `0 0 100 ${height}`, height, preserveAspectRatio: 'none', 'aria-hidden': 'true' }, bindings.map(line)),
-    element('ul', {}, bindings.map((binding) => element('li', {},
-      element('code', {}, valueText(binding.routing_key)),
-      element('div', { class: 'node' }, destination(binding))))));
+    element(
+      'svg',
+      { viewBox: `0 0 100 ${height}`, height, preserveAspectRatio: 'none', 'aria-hidden': 'true' },
+      bindings.map(line),
+    ),
+    element(
+      'ul',
+      {},
+      bindings.map((binding) =>
+        element(
+          'li',
+          {},
+          element('code', {}, valueText(binding.routing_key)),
+          element('div', { class: 'node' }, destination(binding)),
+        ),
+      ),
+    ),
+  );
 }
 
 function pathOf(binding) {
@@ -102,7 +144,10 @@ function bind(title, otherEnd, known) {
     ],
     action: 'Bind',
     async run({ key, ...end }, form) {
-      await send('POST', `${pathOf({ ...known, ...end })}?strict=true`, { routing_key: key, arguments: readArguments(form) });
+      await send('POST', `${pathOf({ ...known, ...end })}?strict=true`, {
+        routing_key: key,
+        arguments: readArguments(form),
+      });
       return 'The binding exists now.';
     },
   });
@@ -113,7 +158,8 @@ function unbind(binding, owner) {
     title: `Unbind ${binding.destination} from ${binding.source}?`,
     vhost: binding.vhost,
     owner,
-    consequence: 'New messages no longer take this route. An auto-delete exchange is deleted with its last binding, and loses its delayed messages.',
+    consequence:
+      'New messages no longer take this route. An auto-delete exchange is deleted with its last binding, and loses its delayed messages.',
     fields: pairs({ 'Routing key': binding.routing_key, Arguments: argumentList(binding.arguments) }),
     action: 'Delete the binding',
     isDangerous: true,

@@ -2,14 +2,34 @@
 
 import { get, path } from '../api.js';
 import { count, rate } from '../format.js';
-import { heading, link, noneFound, pageQuery, pager, pairs, qualified, searchField, section, table, tiles } from '../layout.js';
+import {
+  heading,
+  link,
+  noneFound,
+  pageQuery,
+  pager,
+  pairs,
+  qualified,
+  searchField,
+  section,
+  table,
+  tiles,
+} from '../layout.js';
 import { clientName, connectionLink, consumerSection, stateText } from './clients.js';
 
 export const channels = {
   title: 'Channels',
-  load: ({ query, vhost }, signal) => get(vhost ? path('vhosts', vhost, 'channels') : 'channels', {
-    sort: 'messages_unacknowledged', sort_reverse: true, name_fields: 'name,user_provided_name,user', ...pageQuery(query),
-  }, signal),
+  load: ({ query, vhost }, signal) =>
+    get(
+      vhost ? path('vhosts', vhost, 'channels') : 'channels',
+      {
+        sort: 'messages_unacknowledged',
+        sort_reverse: true,
+        name_fields: 'name,user_provided_name,user',
+        ...pageQuery(query),
+      },
+      signal,
+    ),
   render: (page, place) => [
     heading('Channels', searchField(place)),
     page.items.length ? channelTable(page.items) : noneFound('channels', place),
@@ -30,16 +50,19 @@ export const channel = {
       ['Acknowledged', rate(details.message_stats?.ack_details?.rate), '/s'],
     ]),
     consumerSection(details, 'Queue', place),
-    section('Settings', pairs({
-      Connection: connectionLink(connectionOf(details)),
-      State: stateText(details),
-      User: details.user,
-      'Virtual host': details.vhost,
-      'Publisher confirms': details.confirm,
-      Transactions: details.transactional,
-      'Consumer prefetch': details.prefetch_count || 'no limit',
-      'Channel prefetch': details.global_prefetch_count || 'no limit',
-    })),
+    section(
+      'Settings',
+      pairs({
+        Connection: connectionLink(connectionOf(details)),
+        State: stateText(details),
+        User: details.user,
+        'Virtual host': details.vhost,
+        'Publisher confirms': details.confirm,
+        Transactions: details.transactional,
+        'Consumer prefetch': details.prefetch_count || 'no limit',
+        'Channel prefetch': details.global_prefetch_count || 'no limit',
+      }),
+    ),
   ],
 };
 
@@ -48,15 +71,27 @@ function connectionOf({ connection_details: connection, user_provided_name: name
 }
 
 export function channelTable(items) {
-  const heads = ['Channel', 'User', '#Consumers', '#Prefetch', '#Unacknowledged', '#Unconfirmed', '#Published/s', '#Delivered/s'];
-  return table(heads, items.map((item) => [
-    link(['channels', item.name], clientName(connectionOf(item)), ` (${item.number})`),
-    qualified(item.user, item.vhost),
-    count(item.consumer_count),
-    item.prefetch_count || item.global_prefetch_count || 'no limit',
-    count(item.messages_unacknowledged),
-    count(item.messages_unconfirmed),
-    rate(item.message_stats?.publish_details?.rate),
-    rate(item.message_stats?.deliver_get_details?.rate),
-  ]));
+  const heads = [
+    'Channel',
+    'User',
+    '#Consumers',
+    '#Prefetch',
+    '#Unacknowledged',
+    '#Unconfirmed',
+    '#Published/s',
+    '#Delivered/s',
+  ];
+  return table(
+    heads,
+    items.map((item) => [
+      link(['channels', item.name], clientName(connectionOf(item)), ` (${item.number})`),
+      qualified(item.user, item.vhost),
+      count(item.consumer_count),
+      item.prefetch_count || item.global_prefetch_count || 'no limit',
+      count(item.messages_unacknowledged),
+      count(item.messages_unconfirmed),
+      rate(item.message_stats?.publish_details?.rate),
+      rate(item.message_stats?.deliver_get_details?.rate),
+    ]),
+  );
 }

@@ -41,14 +41,21 @@ export function consumerSection({ consumer_details: all = [] }, other, place) {
   const page = pageOf(all, place.query, (consumer) => consumer.consumer_tag);
   const hasLag = all.some((consumer) => 'stream_lag' in consumer);
   const heads = [other, 'Consumer tag', 'Status', 'Ack mode', '#Holds', ...(hasLag ? ['#Behind'] : [])];
-  return section(counted(all.length, 'consumer'), table(heads, page.items.map((consumer) => [
-    other === 'Queue'
-      ? objectLink('queue', consumer.queue)
-      : connectionLink({ ...consumer.channel_details, name: consumer.channel_details.connection_name }),
-    element('code', {}, exactText(consumer.consumer_tag)),
-    CONSUMER_STATES[consumer.activity_status] ?? consumer.activity_status,
-    consumer.ack_required ? 'manual' : 'automatic',
-    `${count(consumer.messages_unacknowledged)}${consumer.prefetch_count ? ` of ${count(consumer.prefetch_count)}` : ''}`,
-    ...(hasLag ? ['stream_lag' in consumer && count(consumer.stream_lag)] : []),
-  ])), pager(page, place));
+  return section(
+    counted(all.length, 'consumer'),
+    table(
+      heads,
+      page.items.map((consumer) => [
+        other === 'Queue'
+          ? objectLink('queue', consumer.queue)
+          : connectionLink({ ...consumer.channel_details, name: consumer.channel_details.connection_name }),
+        element('code', {}, exactText(consumer.consumer_tag)),
+        CONSUMER_STATES[consumer.activity_status] ?? consumer.activity_status,
+        consumer.ack_required ? 'manual' : 'automatic',
+        `${count(consumer.messages_unacknowledged)}${consumer.prefetch_count ? ` of ${count(consumer.prefetch_count)}` : ''}`,
+        ...(hasLag ? ['stream_lag' in consumer && count(consumer.stream_lag)] : []),
+      ]),
+    ),
+    pager(page, place),
+  );
 }

@@ -6,7 +6,18 @@ import { ask } from '../dialog.js';
 import { textField } from '../fields.js';
 import { bytes, count, counted, time } from '../format.js';
 import {
-  dangerButton, heading, noneFound, open, pageOf, pageQuery, pager, pairs, searchField, section, table, tiles,
+  dangerButton,
+  heading,
+  noneFound,
+  open,
+  pageOf,
+  pageQuery,
+  pager,
+  pairs,
+  searchField,
+  section,
+  table,
+  tiles,
 } from '../layout.js';
 import { channelTable } from './channels.js';
 import { clientName, connectionLink, stateText } from './clients.js';
@@ -18,22 +29,38 @@ const COLUMNS = `${NAMES},vhost,state,channels,peer_host,peer_port,recv_oct_deta
 
 export const connections = {
   title: 'Connections',
-  load: ({ query, vhost }, signal) => get(vhost ? path('vhosts', vhost, 'connections') : 'connections', {
-    columns: COLUMNS, name_fields: NAMES, sort: 'recv_oct_details.rate', sort_reverse: true, ...pageQuery(query),
-  }, signal),
+  load: ({ query, vhost }, signal) =>
+    get(
+      vhost ? path('vhosts', vhost, 'connections') : 'connections',
+      {
+        columns: COLUMNS,
+        name_fields: NAMES,
+        sort: 'recv_oct_details.rate',
+        sort_reverse: true,
+        ...pageQuery(query),
+      },
+      signal,
+    ),
   render: (page, place) => [
     heading('Connections', searchField(place)),
     page.items.length
-      ? table(['Client', 'User', 'Virtual host', 'State', '#Channels', '#From client', '#To client'], page.items.map((item) => [
-        connectionLink(item),
-        item.user,
-        item.vhost,
-        stateText(item),
-        count(item.channels),
-        `${bytes(item.recv_oct_details?.rate)}/s`,
-        `${bytes(item.send_oct_details?.rate)}/s`,
-      ]))
-      : noneFound('connections', place, place.user.has('monitoring') ? '' : 'Those of other users need the tag monitoring.'),
+      ? table(
+          ['Client', 'User', 'Virtual host', 'State', '#Channels', '#From client', '#To client'],
+          page.items.map((item) => [
+            connectionLink(item),
+            item.user,
+            item.vhost,
+            stateText(item),
+            count(item.channels),
+            `${bytes(item.recv_oct_details?.rate)}/s`,
+            `${bytes(item.send_oct_details?.rate)}/s`,
+          ]),
+        )
+      : noneFound(
+          'connections',
+          place,
+          place.user.has('monitoring') ? '' : 'Those of other users need the tag monitoring.',
+        ),
     pager(page, place),
   ],
 };
@@ -46,38 +73,52 @@ export const connection = {
     return { details, channels: pageOf(channels, query) };
   },
   render: ({ details, channels }, place) => [
-    heading(clientName(details),
-      (place.user.has('administrator') || place.user.name === details.user) && dangerButton('Close', () => close(details))),
+    heading(
+      clientName(details),
+      (place.user.has('administrator') || place.user.name === details.user) &&
+        dangerButton('Close', () => close(details)),
+    ),
     tiles([
       ['State', stateText(details)],
       ['From client', bytes(details.recv_oct_details?.rate), '/s'],
       ['To client', bytes(details.send_oct_details?.rate), '/s'],
     ]),
-    channels.items.length > 0
-      && section(counted(channels.filtered_count, 'channel'), channelTable(channels.items), pager(channels, place)),
-    section('Settings', pairs({
-      User: details.user,
-      'Virtual host': details.vhost,
-      'Connected at': time(details.connected_at),
-      Authentication: details.auth_mechanism,
-      TLS: details.ssl && details.ssl_protocol,
-      Heartbeat: details.timeout ? `${details.timeout} s` : 'none',
-    })),
+    channels.items.length > 0 &&
+      section(counted(channels.filtered_count, 'channel'), channelTable(channels.items), pager(channels, place)),
+    section(
+      'Settings',
+      pairs({
+        User: details.user,
+        'Virtual host': details.vhost,
+        'Connected at': time(details.connected_at),
+        Authentication: details.auth_mechanism,
+        TLS: details.ssl && details.ssl_protocol,
+        Heartbeat: details.timeout ? `${details.timeout} s` : 'none',
+      }),
+    ),
     clientProperties(details.client_properties ?? {}),
   ],
 };
 
 function clientProperties({ capabilities, ...others }) {
-  return section('Reported by the client', pairs({ Properties: argumentList(others), Capabilities: argumentList(capabilities) }));
+  return section(
+    'Reported by the client',
+    pairs({ Properties: argumentList(others), Capabilities: argumentList(capabilities) }),
+  );
 }
 
 function close(details) {
   ask({
     title: ['Close the connection of ', clientName(details), '?'],
     vhost: details.vhost,
-    consequence: 'Unacknowledged messages return to their queues, and its exclusive queues are deleted. Most clients connect again.',
+    consequence:
+      'Unacknowledged messages return to their queues, and its exclusive queues are deleted. Most clients connect again.',
     // The reason travels in an HTTP header.
-    fields: textField('Reason for the client', 'reason', { value: 'Closed in the management UI', pattern: '[ -~]*', help: 'ASCII only.' }),
+    fields: textField('Reason for the client', 'reason', {
+      value: 'Closed in the management UI',
+      pattern: '[ -~]*',
+      help: 'ASCII only.',
+    }),
     action: 'Close the connection',
     isDangerous: true,
     async run({ reason }) {

@@ -7,7 +7,8 @@ const ADVICE = 'Give a queue a dead-letter exchange to keep its rejected message
 
 export const deadLetters = {
   title: 'Dead letters',
-  load: ({ query, vhost }, signal) => loadQueues({ dead_letters: true, vhost, ...sortQuery(query), ...pageQuery(query) }, signal),
+  load: ({ query, vhost }, signal) =>
+    loadQueues({ dead_letters: true, vhost, ...sortQuery(query), ...pageQuery(query) }, signal),
   render: (page, place) => [
     heading('Dead letters', searchField(place)),
     page.items.length ? queueTable(page.items, place) : noneFound('queues for dead letters', place, ADVICE),

@@ -16,18 +16,27 @@ export const definitions = {
   load: () => null,
   render: (_, place) => [
     heading('Definitions'),
-    section('Export',
-      hint('A JSON file in the format of RabbitMQ, with queues, exchanges, bindings, policies and shovels. ',
-        'That of the whole broker also has virtual hosts, users and permissions. It contains no messages.'),
-      actions(button('Export definitions', () => exportFile(place)))),
-    section('Import',
+    section(
+      'Export',
+      hint(
+        'A JSON file in the format of RabbitMQ, with queues, exchanges, bindings, policies and shovels. ',
+        'That of the whole broker also has virtual hosts, users and permissions. It contains no messages.',
+      ),
+      actions(button('Export definitions', () => exportFile(place))),
+    ),
+    section(
+      'Import',
       hint('Adds the objects of such a file from Warren or RabbitMQ. Objects that the file does not name stay.'),
-      actions(button('Import definitions', () => importFile(place)))),
+      actions(button('Import definitions', () => importFile(place))),
+    ),
   ],
 };
 
 function scopeField({ vhost, vhosts }, help = undefined) {
-  return selectField('Virtual host', 'vhost', [['', 'The whole broker'], ...vhosts.map(({ name }) => name)], { value: vhost, help });
+  return selectField('Virtual host', 'vhost', [['', 'The whole broker'], ...vhosts.map(({ name }) => name)], {
+    value: vhost,
+    help,
+  });
 }
 
 function exportFile(place) {
@@ -46,7 +55,8 @@ function exportFile(place) {
 function importFile(place) {
   ask({
     title: 'Import definitions',
-    consequence: 'The file replaces users, permissions and policies with the same names. The limits of a policy can delete messages.',
+    consequence:
+      'The file replaces users, permissions and policies with the same names. The limits of a policy can delete messages.',
     fields: [
       textField('File', 'file', { type: 'file', accept: '.json,application/json', required: true }),
       scopeField(place, 'Choose one only for the export of a single virtual host.'),
@@ -72,13 +82,15 @@ async function check(file, vhost) {
   } catch (error) {
     throw new Error(`${file.name} is not JSON: ${error.message}`);
   }
-  if (!LISTS.some((list) => content?.[list])) throw new Error(`${file.name} has no definitions. Choose an export of Warren or RabbitMQ.`);
+  if (!LISTS.some((list) => content?.[list]))
+    throw new Error(`${file.name} has no definitions. Choose an export of Warren or RabbitMQ.`);
   const foreign = LISTS.flatMap((list) => content[list]).find((entry) => entry?.vhost && entry.vhost !== vhost);
   if (vhost && foreign) {
     throw new Error(`The file has objects of the virtual host ${foreign.vhost}. Import it into the whole broker.`);
   }
   const global = GLOBAL_LISTS.find((list) => content[list]?.length);
-  if (vhost && global) throw new Error(`An import into one virtual host would omit the ${global}. Import the file into the whole broker.`);
+  if (vhost && global)
+    throw new Error(`An import into one virtual host would omit the ${global}. Import the file into the whole broker.`);
   if (!vhost && VHOST_LISTS.flatMap((list) => content[list] ?? []).some((entry) => !entry?.vhost)) {
     throw new Error('The file has objects that name no virtual host. Choose one for them.');
   }

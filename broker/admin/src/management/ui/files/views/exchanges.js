@@ -7,8 +7,22 @@ import { ask } from '../dialog.js';
 import { checkbox, nameField, row, selectField, vhostField } from '../fields.js';
 import { counted, rate } from '../format.js';
 import {
-  actions, button, dangerButton, heading, hint, noneFound, objectLink, open, pageQuery, pager, pairs, qualified, searchField,
-  section, table, tiles,
+  actions,
+  button,
+  dangerButton,
+  heading,
+  hint,
+  noneFound,
+  objectLink,
+  open,
+  pageQuery,
+  pager,
+  pairs,
+  qualified,
+  searchField,
+  section,
+  table,
+  tiles,
 } from '../layout.js';
 import { inboundSection, loadInbound, loadOutbound, outboundSection } from './bindings.js';
 import { publish } from './publish.js';
@@ -26,17 +40,27 @@ export const exchanges = {
   title: 'Exchanges',
   async load({ query, vhost }, signal) {
     types ??= (await get('overview', { columns: 'exchange_types' }, signal)).exchange_types.map(({ name }) => name);
-    return Promise.all([get(path('exchanges', vhost), pageQuery(query), signal), loadOwners('exchange', vhost, signal)]);
+    return Promise.all([
+      get(path('exchanges', vhost), pageQuery(query), signal),
+      loadOwners('exchange', vhost, signal),
+    ]);
   },
   render: ([page, ownerOf], place) => [
-    heading('Exchanges', searchField(place), button('Add an exchange', () => add(place), { class: 'primary' })),
+    heading(
+      'Exchanges',
+      searchField(place),
+      button('Add an exchange', () => add(place), { class: 'primary' }),
+    ),
     page.items.length
-      ? table(['Exchange', 'Type', '#Published/s', '#Routed/s'], page.items.map((item) => [
-        [objectLink('exchange', item), ownerTag(ownerOf(item))],
-        item.type,
-        rate(item.message_stats?.publish_in_details?.rate),
-        rate(item.message_stats?.publish_out_details?.rate),
-      ]))
+      ? table(
+          ['Exchange', 'Type', '#Published/s', '#Routed/s'],
+          page.items.map((item) => [
+            [objectLink('exchange', item), ownerTag(ownerOf(item))],
+            item.type,
+            rate(item.message_stats?.publish_in_details?.rate),
+            rate(item.message_stats?.publish_out_details?.rate),
+          ]),
+        )
       : noneFound('exchanges', place),
     pager(page, place),
   ],
@@ -58,10 +82,14 @@ export const exchange = {
     return { end, details, policy, outbound, inbound, owner: ownerOf(end), ownerOfBinding };
   },
   render: ({ end, details, policy, outbound, inbound, owner, ownerOfBinding }, place) => [
-    heading(qualified(details.name || 'Default exchange', end.vhost), actions(
-      !details.internal && button('Publish', () => publish({ vhost: end.vhost, exchange: end.name })),
-      !end.name.startsWith('amq.') && dangerButton('Delete', () => remove(details, outbound.total_count + inbound.total_count, owner)),
-    )),
+    heading(
+      qualified(details.name || 'Default exchange', end.vhost),
+      actions(
+        !details.internal && button('Publish', () => publish({ vhost: end.vhost, exchange: end.name })),
+        !end.name.startsWith('amq.') &&
+          dangerButton('Delete', () => remove(details, outbound.total_count + inbound.total_count, owner)),
+      ),
+    ),
     ownerNote(owner),
     tiles([
       ['Type', details.type],
@@ -77,14 +105,18 @@ export const exchange = {
 
 function settings(details, policy) {
   const alternate = details.arguments['alternate-exchange'] ?? policy?.definition['alternate-exchange'];
-  return section('Settings', pairs({
-    Durable: details.durable,
-    'Auto-delete': details.auto_delete,
-    Internal: details.internal,
-    'Alternate exchange': typeof alternate === 'string' ? objectLink('exchange', { vhost: details.vhost, name: alternate }) : 'none',
-    Arguments: argumentList(details.arguments),
-    Policy: details.policy,
-  }));
+  return section(
+    'Settings',
+    pairs({
+      Durable: details.durable,
+      'Auto-delete': details.auto_delete,
+      Internal: details.internal,
+      'Alternate exchange':
+        typeof alternate === 'string' ? objectLink('exchange', { vhost: details.vhost, name: alternate }) : 'none',
+      Arguments: argumentList(details.arguments),
+      Policy: details.policy,
+    }),
+  );
 }
 
 function add(place) {
@@ -100,9 +132,17 @@ function add(place) {
     ],
     action: 'Add',
     async run({ vhost, name, type, durable, autoDelete, internal }, form) {
-      await create(path('exchanges', vhost, name), {
-        type, durable: Boolean(durable), auto_delete: Boolean(autoDelete), internal: Boolean(internal), arguments: readArguments(form),
-      }, { strict: true });
+      await create(
+        path('exchanges', vhost, name),
+        {
+          type,
+          durable: Boolean(durable),
+          auto_delete: Boolean(autoDelete),
+          internal: Boolean(internal),
+          arguments: readArguments(form),
+        },
+        { strict: true },
+      );
       open('exchanges', vhost, name);
     },
   });

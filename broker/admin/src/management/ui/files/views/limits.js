@@ -19,12 +19,19 @@ const VHOST_LIMITS = [
 /** `subject`: a `user` or a `vhost`, and its `owner`. `values`: the limits that are set, by name. */
 export function limitSection(subject, values, place) {
   const limits = subject.user ? USER_LIMITS : VHOST_LIMITS;
-  return section('Limits', table(['Limit', 'At the limit', '#Value', 'Actions'], limits.map(([name, effect]) => [
-    name,
-    effect,
-    values[name]?.toLocaleString('en') ?? 'not set',
-    place.user.has('administrator') && button('Set', () => set(subject, name, values[name]), { 'aria-label': `Set ${name}` }),
-  ])));
+  return section(
+    'Limits',
+    table(
+      ['Limit', 'At the limit', '#Value', 'Actions'],
+      limits.map(([name, effect]) => [
+        name,
+        effect,
+        values[name]?.toLocaleString('en') ?? 'not set',
+        place.user.has('administrator') &&
+          button('Set', () => set(subject, name, values[name]), { 'aria-label': `Set ${name}` }),
+      ]),
+    ),
+  );
 }
 
 function set({ user, vhost, owner }, name, current) {
@@ -33,7 +40,11 @@ function set({ user, vhost, owner }, name, current) {
     title: user ? `Set ${name} of ${user}` : `Set ${name}`,
     vhost,
     owner,
-    fields: numberField('Limit', 'value', { value: current, max: Number.MAX_SAFE_INTEGER, help: 'An empty field removes the limit.' }),
+    fields: numberField('Limit', 'value', {
+      value: current,
+      max: Number.MAX_SAFE_INTEGER,
+      help: 'An empty field removes the limit.',
+    }),
     action: 'Save',
     async run({ value }) {
       if (value === '') return send('DELETE', target).then(() => 'The limit is removed.');

@@ -27,30 +27,51 @@ const DEATH_REASONS = new Map([
 let peeked = null;
 
 // After a purge or a move, the queue may no longer have these messages.
-document.addEventListener('changed', () => { peeked = null; });
-addEventListener('hashchange', () => { peeked = null; });
+document.addEventListener('changed', () => {
+  peeked = null;
+});
+addEventListener('hashchange', () => {
+  peeked = null;
+});
 
 export function messageSection({ target, messages_ready: ready, delayed_exchange: isDelayed }, { refresh }) {
   const read = async (skip) => {
-    const messages = await get(`warren/${target}/messages`, { skip, count: PEEKED, truncate: TRUNCATED, typed_headers: true });
+    const messages = await get(`warren/${target}/messages`, {
+      skip,
+      count: PEEKED,
+      truncate: TRUNCATED,
+      typed_headers: true,
+    });
     peeked = { target, skip, messages, at: Date.now(), opened: new Set() };
     refresh();
   };
   const readButton = (label, skip, disabled = false) => button(label, () => attempt(() => read(skip)), { disabled });
   if (peeked?.target !== target) {
-    return section(['Messages', readButton('Read messages', 0)],
-      hint('Reading messages here does not take them from consumers or change their order.'));
+    return section(
+      ['Messages', readButton('Read messages', 0)],
+      hint('Reading messages here does not take them from consumers or change their order.'),
+    );
   }
   const { skip, messages, at } = peeked;
   const end = skip + messages.length;
   const controls = actions(
     readButton('Read again', skip),
     readButton('Previous', Math.max(0, skip - PEEKED), skip === 0),
-    readButton('Next', end, end >= ready));
-  if (!messages.length) return section(['Messages', controls], hint(`No ${skip ? 'further ' : ''}message was ready at ${time(at)}.`));
-  return section(['Messages', controls],
-    hint(`Messages ${count(skip + 1)} to ${count(end)} in the order of ${isDelayed ? 'arrival' : 'delivery'}, at ${time(at)}`),
-    element('div', { class: 'messages', id: `messages-${at}` }, messages.map((message) => openable(message, peeked))));
+    readButton('Next', end, end >= ready),
+  );
+  if (!messages.length)
+    return section(['Messages', controls], hint(`No ${skip ? 'further ' : ''}message was ready at ${time(at)}.`));
+  return section(
+    ['Messages', controls],
+    hint(
+      `Messages ${count(skip + 1)} to ${count(end)} in the order of ${isDelayed ? 'arrival' : 'delivery'}, at ${time(at)}`,
+    ),
+    element(
+      'div',
+      { class: 'messages', id: `messages-${at}` },
+      messages.map((message) => openable(message, peeked)),
+    ),
+  );
 }
 
 /** A row that opens to show the whole message. Only opened ones get their content, which can have thousands of elements. */
@@ -61,13 +82,19 @@ function openable(message, { target, opened }) {
     if (details.open) opened.add(message);
     else opened.delete(message);
   };
-  return element('details', { ontoggle, open: opened.has(message) },
-    element('summary', {},
+  return element(
+    'details',
+    { ontoggle, open: opened.has(message) },
+    element(
+      'summary',
+      {},
       element('span', { class: 'number' }, count(message.place + 1)),
       element('span', { class: 'preview' }, preview(payload.text)),
       message.redelivered && element('span', { class: 'tag' }, 'redelivered'),
-      element('span', { class: 'number' }, bytes(message.payload_bytes))),
-    opened.has(message) && content(message, payload, target));
+      element('span', { class: 'number' }, bytes(message.payload_bytes)),
+    ),
+    opened.has(message) && content(message, payload, target),
+  );
 }
 
 function preview(text) {
@@ -77,13 +104,18 @@ function preview(text) {
 
 /** Returns the received `octets` of a payload, and its `text` or null. */
 function decode({ payload, payload_encoding: encoding, payload_bytes: size }) {
-  const octets = encoding === 'string'
-    ? new TextEncoder().encode(payload)
-    : Uint8Array.from(atob(payload), (character) => character.charCodeAt(0));
+  const octets =
+    encoding === 'string'
+      ? new TextEncoder().encode(payload)
+      : Uint8Array.from(atob(payload), (character) => character.charCodeAt(0));
   const isCut = octets.length < size;
   try {
     // The cut can be inside a character.
-    return { octets, isCut, text: new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(octets, { stream: isCut }) };
+    return {
+      octets,
+      isCut,
+      text: new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(octets, { stream: isCut }),
+    };
   } catch {
     return { octets, isCut, text: null };
   }
@@ -92,7 +124,9 @@ function decode({ payload, payload_encoding: encoding, payload_bytes: size }) {
 function content(message, { octets, text, isCut }, target) {
   const { headers, timestamp, ...properties } = message.properties;
   const indented = text && !isCut ? indent(text) : null;
-  return element('div', { class: 'message' },
+  return element(
+    'div',
+    { class: 'message' },
     death(headers?.['x-death']?.[0]),
     pairs({
       exchange: message.exchange,
@@ -102,28 +136,52 @@ function content(message, { octets, text, isCut }, target) {
       timestamp: timestamp === undefined ? null : withDate(timestamp),
     }),
     message.typed_headers.length > 0 && [element('h3', {}, 'Headers'), headerList(message.typed_headers)],
-    element('div', { class: 'bar' },
+    element(
+      'div',
+      { class: 'bar' },
       element('h3', {}, text === null ? 'Payload in hexadecimal' : 'Payload'),
-      button('Download', () => attempt(() => save(message, target)))),
+      button('Download', () => attempt(() => save(message, target))),
+    ),
     element('pre', { tabindex: 0 }, text === null ? hexadecimal(octets) : exactText(text)),
     isCut && hint(`These are the first ${count(octets.length)} bytes. The download has all of them.`),
-    indented?.includes('\n') && element('details', {},
-      element('summary', {}, 'Indented JSON'), element('pre', { tabindex: 0 }, exactText(indented))));
+    indented?.includes('\n') &&
+      element(
+        'details',
+        {},
+        element('summary', {}, 'Indented JSON'),
+        element('pre', { tabindex: 0 }, exactText(indented)),
+      ),
+  );
 }
 
 /** Explains the newest entry of `x-death`. A publisher can write any value there. */
 function death(entry) {
   const reason = DEATH_REASONS.get(entry?.reason);
   if (!reason) return null;
-  return element('p', {}, `According to x-death, ${reason} in the queue ${stringify(entry.queue)}. `,
-    `It had the exchange ${stringify(entry.exchange)} and the routing keys ${stringify(entry['routing-keys'])} there.`);
+  return element(
+    'p',
+    {},
+    `According to x-death, ${reason} in the queue ${stringify(entry.queue)}. `,
+    `It had the exchange ${stringify(entry.exchange)} and the routing keys ${stringify(entry['routing-keys'])} there.`,
+  );
 }
 
 function headerList(fields) {
-  return element('ul', { class: 'headers' }, fields.map(([name, type, value]) => element('li', {},
-    element('b', {}, valueText(name)),
-    element('small', {}, ` ${type}${type === 'bytes' || type === 'binary string' ? ' in hexadecimal' : ''} `),
-    Array.isArray(value) ? headerList(value) : element('code', {}, valueText(type === 'timestamp' ? withDate(value) : value)))));
+  return element(
+    'ul',
+    { class: 'headers' },
+    fields.map(([name, type, value]) =>
+      element(
+        'li',
+        {},
+        element('b', {}, valueText(name)),
+        element('small', {}, ` ${type}${type === 'bytes' || type === 'binary string' ? ' in hexadecimal' : ''} `),
+        Array.isArray(value)
+          ? headerList(value)
+          : element('code', {}, valueText(type === 'timestamp' ? withDate(value) : value)),
+      ),
+    ),
+  );
 }
 
 /** AMQP's timestamps are seconds, but some publishers send milliseconds. Those get no date. */

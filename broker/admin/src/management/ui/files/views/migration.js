@@ -5,7 +5,19 @@ import { ask } from '../dialog.js';
 import { filled, folded, numberField, row, textArea, textField } from '../fields.js';
 import { count, counted, duration } from '../format.js';
 import {
-  actions, button, diagnosis, empty, exactText, heading, hint, pageOf, pager, pairs, qualified, section, table,
+  actions,
+  button,
+  diagnosis,
+  empty,
+  exactText,
+  heading,
+  hint,
+  pageOf,
+  pager,
+  pairs,
+  qualified,
+  section,
+  table,
 } from '../layout.js';
 import { problemList } from './problems.js';
 
@@ -22,7 +34,9 @@ const NEXT_STEPS = { prepare: ['Switch', 'Undo'], switch: ['Undo', 'Finish'], un
 
 /** The last `plan` with its `source`. That has a password, so it stays only while this view is in front. */
 let planned = null;
-addEventListener('hashchange', () => { planned = null; });
+addEventListener('hashchange', () => {
+  planned = null;
+});
 
 export const migration = {
   title: 'Migration',
@@ -32,7 +46,9 @@ export const migration = {
     heading('Migration', place.user.has('administrator') && stepButtons(status)),
     planned && planSection(planned),
     status && progress(status, place),
-    !status && !planned && empty('No migration runs. It moves virtual hosts with their messages from RabbitMQ or Warren to this broker.'),
+    !status &&
+      !planned &&
+      empty('No migration runs. It moves virtual hosts with their messages from RabbitMQ or Warren to this broker.'),
     hint('If a MessageQueue has spec.migrateFrom, request the steps there.'),
   ],
 };
@@ -56,18 +72,29 @@ function stepButtons(status) {
 }
 
 function progress({ source, vhosts, step, phase, serving, problem, complete, losses, warnings, queues }, place) {
-  const page = pageOf(queues.filter(({ messages, reason }) => messages !== 0 || reason), place.query);
+  const page = pageOf(
+    queues.filter(({ messages, reason }) => messages !== 0 || reason),
+    place.query,
+  );
   let severity = complete ? 'fine' : 'notice';
   if (problem || losses.length) severity = 'critical';
-  const outcome = losses.length ? 'Messages are lost.' : `The step ${step} is ${complete ? 'complete' : 'not complete'}.`;
+  const outcome = losses.length
+    ? 'Messages are lost.'
+    : `The step ${step} is ${complete ? 'complete' : 'not complete'}.`;
   return [
     diagnosis({ severity, explanation: `${outcome} ${SERVING[serving]}`, remedy: problem }),
     pairs({ Source: source, 'Virtual hosts': vhosts.join(', '), Phase: phase }),
     problemList(losses, 'loss report'),
     problemList(warnings, 'warning', 'warning'),
-    page.items.length > 0 && table(['Queue', 'State', '#Messages'], page.items.map((queue) => [
-      qualified(queue.name, queue.vhost), queue.reason ?? queue.state, queue.messages === null ? 'unknown' : count(queue.messages),
-    ])),
+    page.items.length > 0 &&
+      table(
+        ['Queue', 'State', '#Messages'],
+        page.items.map((queue) => [
+          qualified(queue.name, queue.vhost),
+          queue.reason ?? queue.state,
+          queue.messages === null ? 'unknown' : count(queue.messages),
+        ]),
+      ),
     pager(page, place),
   ];
 }
@@ -78,20 +105,29 @@ function plan() {
     consequence: 'The plan changes no broker.',
     fields: [
       textField('Management URL of the source', 'management_uri', {
-        required: true, placeholder: 'http://old-rabbitmq:15672', help: 'The switch must not change where this address leads.',
+        required: true,
+        placeholder: 'http://old-rabbitmq:15672',
+        help: 'The switch must not change where this address leads.',
       }),
       row(
         textField('Administrator', 'username', { required: true }),
-        textField('Password', 'password', { required: true, type: 'password', autocomplete: 'new-password' })),
+        textField('Password', 'password', { required: true, type: 'password', autocomplete: 'new-password' }),
+      ),
       textArea('Virtual hosts', 'vhosts', { rows: 2, help: 'One in each line. An empty field selects all.' }),
-      folded('AMQP port and TLS',
+      folded(
+        'AMQP port and TLS',
         textField('AMQP URI', 'amqp_uri', { placeholder: 'amqps://old-rabbitmq:5671' }),
-        textArea('CA certificates in PEM', 'ca_certificates', { rows: 2 })),
+        textArea('CA certificates in PEM', 'ca_certificates', { rows: 2 }),
+      ),
     ],
     action: 'Plan',
     async run({ management_uri: address, vhosts, ...values }) {
       // An address from the browser's bar ends with a view, such as #/queues.
-      const source = { ...filled(values), management_uri: address.split('#')[0], vhosts: vhosts.split('\n').filter(Boolean) };
+      const source = {
+        ...filled(values),
+        management_uri: address.split('#')[0],
+        vhosts: vhosts.split('\n').filter(Boolean),
+      };
       planned = { source, plan: await send('POST', `${TARGET}/plan`, source) };
     },
   });
@@ -100,18 +136,23 @@ function plan() {
 function planSection({ source, plan: { product, vhosts, users, seconds, warnings, blockers } }) {
   const columns = ['Exchanges', 'Queues', 'Bindings', 'Policies', 'Messages', 'Connections'];
   const prepareButton = button('Prepare', () => prepare(source, vhosts), { disabled: blockers.length > 0 });
-  return section([`Plan for ${product} at ${source.management_uri}`, prepareButton],
+  return section(
+    [`Plan for ${product} at ${source.management_uri}`, prepareButton],
     problemList(blockers, 'blocker'),
     problemList(warnings, 'warning', 'warning'),
-    table(['Virtual host', ...columns.map((label) => `#${label}`)],
-      vhosts.map((vhost) => [exactText(vhost.name), ...columns.map((label) => count(vhost[label.toLowerCase()]))])),
-    hint(`${counted(users, 'user')} will be copied. The backlog needs about ${duration(seconds)}.`));
+    table(
+      ['Virtual host', ...columns.map((label) => `#${label}`)],
+      vhosts.map((vhost) => [exactText(vhost.name), ...columns.map((label) => count(vhost[label.toLowerCase()]))]),
+    ),
+    hint(`${counted(users, 'user')} will be copied. The backlog needs about ${duration(seconds)}.`),
+  );
 }
 
 function prepare(source, vhosts) {
   ask({
     title: 'Prepare the migration?',
-    consequence: 'This broker copies the definitions and follows their changes. The copy refuses clients, and the source stays unchanged.',
+    consequence:
+      'This broker copies the definitions and follows their changes. The copy refuses clients, and the source stays unchanged.',
     fields: pairs({ 'Virtual hosts': vhosts.map(({ name }) => name).join(', ') }),
     action: 'Prepare',
     async run() {
@@ -122,8 +163,10 @@ function prepare(source, vhosts) {
 }
 
 function consequence(step, status) {
-  if (step === 'switch') return 'The source locks its clients out, and the backlog moves here. Point their address at this broker.';
-  if (step === 'undo') return 'This broker locks the clients out, and the backlog moves back. Point their address at the source.';
+  if (step === 'switch')
+    return 'The source locks its clients out, and the backlog moves here. Point their address at this broker.';
+  if (step === 'undo')
+    return 'This broker locks the clients out, and the backlog moves back. Point their address at the source.';
   const losses = status.losses.length ? ' You accept the reported losses.' : '';
   if (status.step === 'undo') return `This deletes the copy of the virtual hosts on this broker.${losses}`;
   return `This broker checks that the source is empty, and forgets its password. No undo is possible afterwards.${losses}`;
@@ -136,9 +179,10 @@ function requestStep(label, status) {
     consequence: consequence(step, status),
     fields: [
       pairs({ Source: status.source, 'Virtual hosts': status.vhosts.join(', ') }),
-      step !== 'finish' && numberField('Maximum pause in seconds', 'pause', {
-        help: 'After this time, new messages can overtake old ones. Default: the last value, or 60.',
-      }),
+      step !== 'finish' &&
+        numberField('Maximum pause in seconds', 'pause', {
+          help: 'After this time, new messages can overtake old ones. Default: the last value, or 60.',
+        }),
     ],
     action: label,
     isDangerous: true,

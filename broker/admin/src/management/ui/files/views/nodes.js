@@ -13,30 +13,47 @@ export const nodes = {
   needs: 'monitoring',
   async load(_, signal) {
     const [all, members, overview, problems] = await Promise.all([
-      get('nodes', {}, signal), get('warren/members', {}, signal), get('overview', {}, signal), loadNodeProblems(signal),
+      get('nodes', {}, signal),
+      get('warren/members', {}, signal),
+      get('overview', {}, signal),
+      loadNodeProblems(signal),
     ]);
     return { list: withRoles(all, members, overview.product_version), listeners: overview.listeners, problems };
   },
   render: ({ list, listeners, problems }, { user, cluster }) => [
-    heading('Nodes', user.has('administrator') && actions(
-      button('Rename the cluster', () => rename(cluster)),
-      list.length > 1 && button('Change the leader', handOver))),
+    heading(
+      'Nodes',
+      user.has('administrator') &&
+        actions(
+          button('Rename the cluster', () => rename(cluster)),
+          list.length > 1 && button('Change the leader', handOver),
+        ),
+    ),
     problemList(problems),
     table(['Node', 'Role', 'Version', 'State', '#Memory', '#Disk free', '#Open files', '#Uptime'], list.map(nodeRow)),
-    hint(list.length > 1
-      ? 'The leader serves all queues. Followers store a copy of its log, and forward their clients to it.'
-      : 'This broker has no replicas.'),
-    section(`Ports of ${list[0].name}`, table(['Protocol', 'Address', '#Port'],
-      listeners.map(({ protocol, ip_address: address, port }) => [protocol, address, port]))),
+    hint(
+      list.length > 1
+        ? 'The leader serves all queues. Followers store a copy of its log, and forward their clients to it.'
+        : 'This broker has no replicas.',
+    ),
+    section(
+      `Ports of ${list[0].name}`,
+      table(
+        ['Protocol', 'Address', '#Port'],
+        listeners.map(({ protocol, ip_address: address, port }) => [protocol, address, port]),
+      ),
+    ),
   ],
 };
 
 /** Both lists have the followers in the same order. Their names can be equal, if they share a host. */
 function withRoles([leader, ...others], members, release) {
-  const followers = members.filter(({ role }) => role !== 'leader').map((member, index) => {
-    const resources = others[index]?.name === member.name ? others[index] : {};
-    return { ...resources, ...member };
-  });
+  const followers = members
+    .filter(({ role }) => role !== 'leader')
+    .map((member, index) => {
+      const resources = others[index]?.name === member.name ? others[index] : {};
+      return { ...resources, ...member };
+    });
   const own = members.find(({ role }) => role === 'leader') ?? { role: 'single node' };
   return [{ ...own, ...leader, release, answers: true }, ...followers];
 }

@@ -39,9 +39,13 @@ export const overview = {
     problemList(problems),
     element('h1', { class: 'verdict' }, qualified(verdict(queues, place), place.vhost)),
     queues.items.length
-      ? element('div', { class: 'first' },
-        queueTable(queues.items),
-        queues.total_count > SHOWN && element('a', { href: '#/queues' }, `All ${counted(queues.total_count, 'queue')}`))
+      ? element(
+          'div',
+          { class: 'first' },
+          queueTable(queues.items),
+          queues.total_count > SHOWN &&
+            element('a', { href: '#/queues' }, `All ${counted(queues.total_count, 'queue')}`),
+        )
       : place.vhosts.length > 0 && actions(addQueueButton(place)),
     scaling(scaled),
     section(node ? 'The whole broker' : 'All your virtual hosts', statistics(totals, node), historyCharts(history)),
@@ -51,14 +55,18 @@ export const overview = {
 
 async function readHistory(signal) {
   const { interval_ms: _, ...more } = await get('warren/history', { since: history.at.at(-1) }, signal);
-  const joined = Object.entries(more).map(([name, values]) => [name, [...(history[name] ?? []), ...values].slice(-SAMPLES)]);
+  const joined = Object.entries(more).map(([name, values]) => [
+    name,
+    [...(history[name] ?? []), ...values].slice(-SAMPLES),
+  ]);
   history = Object.fromEntries(joined);
 }
 
 function verdict({ severities, total_count: total }, { user, vhosts }) {
   if (!vhosts.length) return 'You have access to no virtual host';
   const urgent = severities.critical + severities.warning;
-  if (urgent > 0 && !user.has('administrator')) return `${count(urgent)} of your queues ${urgent === 1 ? 'needs' : 'need'} attention`;
+  if (urgent > 0 && !user.has('administrator'))
+    return `${count(urgent)} of your queues ${urgent === 1 ? 'needs' : 'need'} attention`;
   if (urgent > 0) return `${counted(urgent, 'queue')} ${urgent === 1 ? 'needs' : 'need'} attention`;
   if (!user.has('administrator')) return total === 0 ? 'You see no queues' : 'None of your queues needs attention';
   return total === 0 ? 'Ready for the first queue' : 'No queue needs attention';

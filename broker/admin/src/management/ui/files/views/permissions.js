@@ -16,7 +16,8 @@ const PERMISSIONS = {
     ['Read', 'read', 'Queues that the user may consume from and purge, and sources of its bindings.'],
   ],
   none: 'None. A user needs permissions to connect to a virtual host.',
-  removal: 'The user can no longer connect, publish or subscribe. Its present consumers continue until you close them under Connections.',
+  removal:
+    'The user can no longer connect, publish or subscribe. Its present consumers continue until you close them under Connections.',
 };
 
 const TOPIC_PERMISSIONS = {
@@ -44,19 +45,29 @@ export async function loadPermissions(subject, signal) {
 }
 
 export function permissionSections({ subject, plain, topic }, place) {
-  return [permissionSection(PERMISSIONS, subject, plain, place), permissionSection(TOPIC_PERMISSIONS, subject, topic, place)];
+  return [
+    permissionSection(PERMISSIONS, subject, plain, place),
+    permissionSection(TOPIC_PERMISSIONS, subject, topic, place),
+  ];
 }
 
 function permissionSection(kind, subject, entries, place) {
   const columns = kind.hasExchange ? [['Exchange', 'exchange'], ...kind.patterns] : kind.patterns;
   const heads = [subject.user ? 'Virtual host' : 'User', ...columns.map(([label]) => label), 'Actions'];
   const rows = entries.map((entry) => [
-    subject.user ? link(['vhosts', entry.vhost], exactText(entry.vhost)) : link(['users', entry.user], exactText(entry.user)),
+    subject.user
+      ? link(['vhosts', entry.vhost], exactText(entry.vhost))
+      : link(['users', entry.user], exactText(entry.user)),
     ...columns.map(([, name]) => element('code', {}, valueText(entry[name]))),
-    actions(button('Edit', () => set(kind, entry, place)), dangerButton('Clear', () => clear(kind, entry))),
+    actions(
+      button('Edit', () => set(kind, entry, place)),
+      dangerButton('Clear', () => clear(kind, entry)),
+    ),
   ]);
-  return section([kind.title, button(`Set ${kind.title.toLowerCase()}`, () => set(kind, subject, place))],
-    rows.length ? table(heads, rows) : hint(kind.none));
+  return section(
+    [kind.title, button(`Set ${kind.title.toLowerCase()}`, () => set(kind, subject, place))],
+    rows.length ? table(heads, rows) : hint(kind.none),
+  );
 }
 
 function describe(kind, { user, exchange }) {
@@ -69,7 +80,8 @@ function set(kind, known, place) {
     title: `Set ${describe(kind, known)}`,
     vhost: known.vhost,
     owner: known.owner,
-    consequence: 'These regular expressions replace any present ones. .* permits all, and an empty one permits nothing. Present consumers continue.',
+    consequence:
+      'These regular expressions replace any present ones. .* permits all, and an empty one permits nothing. Present consumers continue.',
     fields: [
       !known.user && objectField('User', 'user', { kind: 'user' }),
       !known.vhost && vhostField(place),

@@ -1,13 +1,24 @@
 // Policies and operator policies.
 
 import { create, get, getUnchanged, path, send } from '../api.js';
-import { ALTERNATE_EXCHANGE, QUEUE_KEYS, argumentList, argumentsField, readArguments } from '../arguments.js';
+import { ALTERNATE_EXCHANGE, argumentList, argumentsField, QUEUE_KEYS, readArguments } from '../arguments.js';
 import { loadOwners, ownerTag } from '../declared.js';
 import { ask, requireConsent } from '../dialog.js';
 import { element } from '../elements.js';
 import { nameField, numberField, row, selectField, textField, vhostField } from '../fields.js';
 import {
-  actions, button, dangerButton, heading, hint, noneFound, pageOf, pager, qualified, searchField, table, valueText,
+  actions,
+  button,
+  dangerButton,
+  heading,
+  hint,
+  noneFound,
+  pageOf,
+  pager,
+  qualified,
+  searchField,
+  table,
+  valueText,
 } from '../layout.js';
 
 const QUEUE_TARGETS = ['queues', 'classic_queues', 'quorum_queues', 'streams'];
@@ -19,7 +30,11 @@ const POLICY = {
   field: 'policy',
   needs: 'policymaker',
   targets: [...QUEUE_TARGETS, 'exchanges', 'all'],
-  keys: [...QUEUE_KEYS, ['consumer-timeout', 'Number', 'Milliseconds within which a consumer has to settle a message.'], ALTERNATE_EXCHANGE],
+  keys: [
+    ...QUEUE_KEYS,
+    ['consumer-timeout', 'Number', 'Milliseconds within which a consumer has to settle a message.'],
+    ALTERNATE_EXCHANGE,
+  ],
 };
 
 const OPERATOR_POLICY = {
@@ -35,7 +50,8 @@ const OPERATOR_POLICY = {
 /** Matching queues whose current policy the dialog examines: the largest page of the API. */
 const CHECKED_QUEUES = 500;
 
-const EFFECT = 'It applies at once. A length limit, an expiry or a retention can delete messages that queues already hold.';
+const EFFECT =
+  'It applies at once. A length limit, an expiry or a retention can delete messages that queues already hold.';
 
 export const policies = {
   title: 'Policies',
@@ -45,17 +61,34 @@ export const policies = {
       get(path(OPERATOR_POLICY.collection, vhost), {}, signal),
       loadOwners('policy', vhost, signal),
     ]);
-    return pageOf([
-      ...ofOperators.map((policy) => ({ ...policy, kind: OPERATOR_POLICY })),
-      ...own.map((policy) => ({ ...policy, kind: POLICY, owner: ownerOf(policy) })),
-    ], query);
+    return pageOf(
+      [
+        ...ofOperators.map((policy) => ({ ...policy, kind: OPERATOR_POLICY })),
+        ...own.map((policy) => ({ ...policy, kind: POLICY, owner: ownerOf(policy) })),
+      ],
+      query,
+    );
   },
   render: (page, place) => [
-    heading('Policies', searchField(place), actions([OPERATOR_POLICY, POLICY].map((kind) => place.user.has(kind.needs)
-      && button(kind.addLabel, () => add(kind, place), { class: kind === POLICY && 'primary' })))),
-    hint('Of the policies that match a queue or an exchange, only the one with the highest priority applies. An operator policy adds limits to it.'),
+    heading(
+      'Policies',
+      searchField(place),
+      actions(
+        [OPERATOR_POLICY, POLICY].map(
+          (kind) =>
+            place.user.has(kind.needs) &&
+            button(kind.addLabel, () => add(kind, place), { class: kind === POLICY && 'primary' }),
+        ),
+      ),
+    ),
+    hint(
+      'Of the policies that match a queue or an exchange, only the one with the highest priority applies. An operator policy adds limits to it.',
+    ),
     page.items.length
-      ? table(['Policy', 'Pattern', 'Applies to', '#Priority', 'Definition', 'Actions'], page.items.map((policy) => policyRow(policy, place)))
+      ? table(
+          ['Policy', 'Pattern', 'Applies to', '#Priority', 'Definition', 'Actions'],
+          page.items.map((policy) => policyRow(policy, place)),
+        )
       : noneFound('policies', place),
     pager(page, place),
   ],
@@ -72,7 +105,11 @@ function policyRow(policy, { user }) {
     policy['apply-to'],
     policy.priority,
     argumentList(policy.definition),
-    user.has(policy.kind.needs) && actions(button('Edit', () => edit(policy)), dangerButton('Delete', () => remove(policy))),
+    user.has(policy.kind.needs) &&
+      actions(
+        button('Edit', () => edit(policy)),
+        dangerButton('Delete', () => remove(policy)),
+      ),
   ];
 }
 
@@ -85,7 +122,8 @@ function ruleFields(kind, { pattern, priority = 0, definition, 'apply-to': targe
     }),
     row(
       selectField('Applies to', 'target', [...new Set([...kind.targets, target])], { value: target }),
-      numberField('Priority', 'priority', { value: priority, min: undefined, required: true })),
+      numberField('Priority', 'priority', { value: priority, min: undefined, required: true }),
+    ),
     argumentsField('Definition', kind.keys, definition),
   ];
 }
@@ -102,9 +140,14 @@ async function checkDisplaced({ kind, vhost, name, pattern, target, priority }, 
   if (!weaker.length) return;
   const query = { vhost, name: pattern, use_regex: true, page_size: CHECKED_QUEUES, columns: kind.field };
   const { items } = await get('warren/queues', query);
-  const displaced = weaker.map((other) => other.name).filter((other) => items.some((queue) => queue[kind.field] === other));
+  const displaced = weaker
+    .map((other) => other.name)
+    .filter((other) => items.some((queue) => queue[kind.field] === other));
   if (displaced.length) {
-    requireConsent(form, `Only one ${kind.noun} applies to a queue, so matching queues can lose all settings of ${displaced.join(', ')}.`);
+    requireConsent(
+      form,
+      `Only one ${kind.noun} applies to a queue, so matching queues can lose all settings of ${displaced.join(', ')}.`,
+    );
   }
 }
 
@@ -146,7 +189,8 @@ function remove({ kind, vhost, name, owner }) {
     title: `Delete the ${kind.noun} ${name}?`,
     vhost,
     owner,
-    consequence: 'Its queues and exchanges lose these settings. The next matching policy applies at once, and its limits can delete messages.',
+    consequence:
+      'Its queues and exchanges lose these settings. The next matching policy applies at once, and its limits can delete messages.',
     action: `Delete the ${kind.noun}`,
     isDangerous: true,
     run: () => send('DELETE', path(kind.collection, vhost, name)).then(() => `${name} is deleted.`),

@@ -11,7 +11,9 @@ const SHOWN = 10;
 /** Returns a sentence for each problem of the nodes. Needs the tag `monitoring`. */
 export async function loadNodeProblems(signal) {
   const [problems, members, { demoted }] = await Promise.all([
-    get('warren/problems', {}, signal), get('warren/members', {}, signal), get('warren/backup', {}, signal),
+    get('warren/problems', {}, signal),
+    get('warren/members', {}, signal),
+    get('warren/backup', {}, signal),
   ]);
   const voters = members.filter(({ role }) => role !== 'learner').length;
   const listed = members.find(({ role }) => role === 'leader')?.listed_nodes;
@@ -31,10 +33,18 @@ export function vhostProblems({ name, publishers_blocked: isBlocked, warnings })
 
 export function problemList(problems, noun = 'problem', severity = 'critical') {
   if (!problems.length) return null;
-  const list = (items) => element('ul', {}, items.map((item) => element('li', {}, item)));
+  const list = (items) =>
+    element(
+      'ul',
+      {},
+      items.map((item) => element('li', {}, item)),
+    );
   const rest = problems.slice(SHOWN);
-  return element('section', { class: `alarm ${severity}` },
+  return element(
+    'section',
+    { class: `alarm ${severity}` },
     element('h2', {}, marker(severity), counted(problems.length, noun)),
     list(problems.slice(0, SHOWN)),
-    rest.length > 0 && element('details', {}, element('summary', {}, `${rest.length} more`), list(rest)));
+    rest.length > 0 && element('details', {}, element('summary', {}, `${rest.length} more`), list(rest)),
+  );
 }

@@ -5,7 +5,16 @@ import { argumentsField, readArguments } from '../arguments.js';
 import { ask } from '../dialog.js';
 import { filled, folded, numberField, row, selectField, textArea, textField } from '../fields.js';
 
-const TEXT_PROPERTIES = ['content_type', 'content_encoding', 'message_id', 'correlation_id', 'reply_to', 'type', 'app_id', 'user_id'];
+const TEXT_PROPERTIES = [
+  'content_type',
+  'content_encoding',
+  'message_id',
+  'correlation_id',
+  'reply_to',
+  'type',
+  'app_id',
+  'user_id',
+];
 const NUMBER_PROPERTIES = ['delivery_mode', 'priority', 'timestamp'];
 
 /** Publishes to an `exchange`, or to a `queue` through the default exchange. */
@@ -23,7 +32,8 @@ export function publish({ vhost, exchange = 'amq.default', queue }) {
         payload_encoding: encoding,
         properties: properties(values, readArguments(form)),
       });
-      if (!routed) throw new Error('The message has reached no queue and is dropped. Check the routing key and the bindings.');
+      if (!routed)
+        throw new Error('The message has reached no queue and is dropped. Check the routing key and the bindings.');
       return 'The broker has confirmed the message.';
     },
   });
@@ -33,14 +43,23 @@ function messageFields() {
   return [
     textArea('Payload', 'payload'),
     row(
-      selectField('Encoding', 'encoding', [['string', 'Text (UTF-8)'], ['base64', 'Base64']]),
-      selectField('Delivery mode', 'delivery_mode', [['2', 'Persistent'], ['1', 'Transient']])),
+      selectField('Encoding', 'encoding', [
+        ['string', 'Text (UTF-8)'],
+        ['base64', 'Base64'],
+      ]),
+      selectField('Delivery mode', 'delivery_mode', [
+        ['2', 'Persistent'],
+        ['1', 'Transient'],
+      ]),
+    ),
     argumentsField('Headers'),
-    folded('Properties',
+    folded(
+      'Properties',
       TEXT_PROPERTIES.map((name) => textField(name, name)),
       numberField('expiration', 'expiration', { help: 'Milliseconds' }),
       numberField('timestamp', 'timestamp', { help: 'Seconds since 1970', max: Number.MAX_SAFE_INTEGER }),
-      numberField('priority', 'priority', { max: 255 })),
+      numberField('priority', 'priority', { max: 255 }),
+    ),
   ];
 }
 

@@ -35,7 +35,9 @@ export const queue = {
     historyCharts(history) ?? hint('Charts appear some seconds after the next activity of this queue.'),
     consumerSection(details, 'Client', place),
     scaling(scaled.filter((consumer) => consumer.queue === end.name)),
-    details.exclusive ? hint('This queue is exclusive. Only its connection can read, bind, purge or delete it.') : messageSection(details, place),
+    details.exclusive
+      ? hint('This queue is exclusive. Only its connection can read, bind, purge or delete it.')
+      : messageSection(details, place),
     !details.delayed_exchange && inboundSection(end, bindings, ownerOfBinding, place),
     settings(details),
   ],
@@ -59,15 +61,18 @@ function statistics(details) {
 
 /** Arguments and policies are separate lists, because the key decides which of two values applies. */
 function settings(details) {
-  return section('Settings', pairs({
-    Type: details.type,
-    State: details.state,
-    Durable: details.durable,
-    'Auto-delete': details.auto_delete,
-    Exclusive: details.exclusive,
-    Arguments: argumentList(details.arguments),
-    Policy: details.policy,
-    'Operator policy': details.operator_policy,
-    'From policies': argumentList(details.effective_policy_definition),
-  }));
+  return section(
+    'Settings',
+    pairs({
+      Type: details.type,
+      State: details.state,
+      Durable: details.durable,
+      'Auto-delete': details.auto_delete,
+      Exclusive: details.exclusive,
+      Arguments: argumentList(details.arguments),
+      Policy: details.policy,
+      'Operator policy': details.operator_policy,
+      'From policies': argumentList(details.effective_policy_definition),
+    }),
+  );
 }

@@ -1,7 +1,7 @@
 // Changes of one queue. Each dialog says what will happen.
 
 import { find, path, send } from '../api.js';
-import { PartialFailure, ask, explain, requireConsent } from '../dialog.js';
+import { ask, explain, PartialFailure, requireConsent } from '../dialog.js';
 import { numberField, objectField, selectField } from '../fields.js';
 import { counted } from '../format.js';
 import { actions, button, dangerButton, open } from '../layout.js';
@@ -12,7 +12,10 @@ const BATCH = 200;
 
 /** Buttons for the actions that the queue and the user's tags allow. `queue.target`: its path in the API. */
 export function queueActions(queue, { user }) {
-  const opens = (dialog, ...more) => () => ask({ vhost: queue.vhost, ...dialog(queue, ...more) });
+  const opens =
+    (dialog, ...more) =>
+    () =>
+      ask({ vhost: queue.vhost, ...dialog(queue, ...more) });
   const purgeButton = dangerButton('Purge', opens(purge));
   const publishButton = button('Publish', () => publish({ vhost: queue.vhost, queue: queue.name }));
   // The queue of a delayed exchange allows no other change.
@@ -24,8 +27,10 @@ export function queueActions(queue, { user }) {
       button('Replay all', opens(replay, queue.messages_ready), { class: 'primary' }),
     ],
     publishButton,
-    user.has('policymaker') && (queue.state === 'paused' ? button('Resume', opens(resume)) : button('Pause', opens(pause))),
-    queue.type !== 'stream' && queue.state !== 'paused' && [button('Move', opens(move)), dangerButton('Discard', opens(discard))],
+    user.has('policymaker') &&
+      (queue.state === 'paused' ? button('Resume', opens(resume)) : button('Pause', opens(pause))),
+    queue.type !== 'stream' &&
+      queue.state !== 'paused' && [button('Move', opens(move)), dangerButton('Discard', opens(discard))],
     purgeButton,
     dangerButton('Delete', opens(remove)),
   );
@@ -57,8 +62,13 @@ function replay({ name, target }, preset) {
     consequence: 'The first messages return to the queues that they came from, in order.',
     fields: numberField('Messages', 'total', { min: 1, required: true, value: preset }),
     action: 'Replay',
-    run: ({ total }, _, progress) => inBatches(Number(total), 'replayed', progress,
-      async (count) => (await send('POST', `warren/${target}/replay`, { count })).replayed),
+    run: ({ total }, _, progress) =>
+      inBatches(
+        Number(total),
+        'replayed',
+        progress,
+        async (count) => (await send('POST', `warren/${target}/replay`, { count })).replayed,
+      ),
   };
 }
 
@@ -75,8 +85,12 @@ function move({ vhost, name, target, messages_ready: ready }) {
       const queue = await find(path('queues', vhost, destination));
       const risk = queue && riskOfLoss(queue);
       if (risk) requireConsent(form, `${destination} ${risk}.`);
-      return inBatches(Number(total), 'moved', progress,
-        async (count) => (await send('POST', `warren/${target}/move`, { count, destination })).moved);
+      return inBatches(
+        Number(total),
+        'moved',
+        progress,
+        async (count) => (await send('POST', `warren/${target}/move`, { count, destination })).moved,
+      );
     },
   };
 }
@@ -94,24 +108,40 @@ function riskOfLoss(queue) {
 function discard({ name, target }) {
   return {
     title: `Discard the first messages of ${name}?`,
-    consequence: 'This removes the ready messages that are first when you confirm. They can differ from those that you have read.',
+    consequence:
+      'This removes the ready messages that are first when you confirm. They can differ from those that you have read.',
     fields: [
       numberField('Messages', 'total', { min: 1, required: true, value: 1 }),
-      selectField('Settlement', 'ackmode', [['reject_requeue_false', 'Reject'], ['ack_requeue_false', 'Acknowledge']], {
-        help: 'Both can delete messages for good. A rejected one survives if a dead-letter exchange routes it to a queue with room. To keep messages, use Move.',
-      }),
+      selectField(
+        'Settlement',
+        'ackmode',
+        [
+          ['reject_requeue_false', 'Reject'],
+          ['ack_requeue_false', 'Acknowledge'],
+        ],
+        {
+          help: 'Both can delete messages for good. A rejected one survives if a dead-letter exchange routes it to a queue with room. To keep messages, use Move.',
+        },
+      ),
     ],
     action: 'Discard',
     isDangerous: true,
-    run: ({ ackmode, total }, _, progress) => inBatches(Number(total), 'discarded', progress,
-      async (count) => (await send('POST', `${target}/get`, { count, ackmode, encoding: 'auto', truncate: 0 })).length),
+    run: ({ ackmode, total }, _, progress) =>
+      inBatches(
+        Number(total),
+        'discarded',
+        progress,
+        async (count) =>
+          (await send('POST', `${target}/get`, { count, ackmode, encoding: 'auto', truncate: 0 })).length,
+      ),
   };
 }
 
 function pause({ name, target }) {
   return {
     title: `Pause ${name}?`,
-    consequence: 'Consumers get no more messages until you resume the queue. Publishers continue, so messages will collect. You cannot move, replay or discard them meanwhile.',
+    consequence:
+      'Consumers get no more messages until you resume the queue. Publishers continue, so messages will collect. You cannot move, replay or discard them meanwhile.',
     action: 'Pause',
     run: () => send('PUT', `${target}/pause`).then(() => 'Deliveries are paused.'),
   };
@@ -127,9 +157,18 @@ function resume({ name, target, owner, messages_ready: ready, consumers }) {
   };
 }
 
-function purge({ name, target, messages_ready: ready, messages_delayed: delayed = 0, messages_dlx: dead = 0, messages_unacknowledged: held }) {
+function purge({
+  name,
+  target,
+  messages_ready: ready,
+  messages_delayed: delayed = 0,
+  messages_dlx: dead = 0,
+  messages_unacknowledged: held,
+}) {
   const waiting = delayed + dead;
-  const others = waiting ? ` It also deletes up to ${counted(waiting, 'message')} in a retry delay or waiting as dead letters.` : '';
+  const others = waiting
+    ? ` It also deletes up to ${counted(waiting, 'message')} in a retry delay or waiting as dead letters.`
+    : '';
   const kept = held ? ` Clients keep ${counted(held, 'unacknowledged message')}.` : '';
   return {
     title: `Purge ${name}?`,

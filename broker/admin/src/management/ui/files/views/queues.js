@@ -1,17 +1,38 @@
 // The list of queues, those that need attention first.
 
 import { create, get, path } from '../api.js';
-import { QUEUE_KEYS, argumentsField, readArguments } from '../arguments.js';
+import { argumentsField, QUEUE_KEYS, readArguments } from '../arguments.js';
 import { loadOwners, ownerTag } from '../declared.js';
 import { ask } from '../dialog.js';
 import { element } from '../elements.js';
 import { checkbox, nameField, options, row, selectField, vhostField } from '../fields.js';
 import { count, rate } from '../format.js';
-import { button, exactText, heading, hint, marked, noneFound, objectLink, open, pageQuery, pager, searchField } from '../layout.js';
+import {
+  button,
+  exactText,
+  heading,
+  hint,
+  marked,
+  noneFound,
+  objectLink,
+  open,
+  pageQuery,
+  pager,
+  searchField,
+} from '../layout.js';
 
 const COLUMNS = [
-  'name', 'vhost', 'type', 'state', 'policy', 'diagnosis', 'consumers', 'messages_ready', 'messages_unacknowledged',
-  'message_stats.publish_details.rate', 'message_stats.ack_details.rate',
+  'name',
+  'vhost',
+  'type',
+  'state',
+  'policy',
+  'diagnosis',
+  'consumers',
+  'messages_ready',
+  'messages_unacknowledged',
+  'message_stats.publish_details.rate',
+  'message_stats.ack_details.rate',
 ].join();
 
 /** The numbers in a row: label, name for `sort`, and text. */
@@ -33,7 +54,8 @@ const ARGUMENTS = [
 
 export const queues = {
   title: 'Queues',
-  load: ({ query, vhost }, signal) => loadQueues({ vhost, type: query.type, ...sortQuery(query), ...pageQuery(query) }, signal),
+  load: ({ query, vhost }, signal) =>
+    loadQueues({ vhost, type: query.type, ...sortQuery(query), ...pageQuery(query) }, signal),
   render: (page, place) => [
     heading('Queues', typeFilter(place), searchField(place), addQueueButton(place)),
     page.items.length ? queueTable(page.items, place) : noneFound('queues', place),
@@ -56,17 +78,29 @@ export function sortQuery({ sort, reverse }) {
 }
 
 function typeFilter({ query, go }) {
-  return element('select', { 'aria-label': 'Filter by type', onchange: ({ target }) => go({ type: target.value, page: '' }) },
-    options([['', 'All types'], ...QUEUE_TYPES], query.type ?? ''));
+  return element(
+    'select',
+    { 'aria-label': 'Filter by type', onchange: ({ target }) => go({ type: target.value, page: '' }) },
+    options([['', 'All types'], ...QUEUE_TYPES], query.type ?? ''),
+  );
 }
 
 /** A table of queues. With a `place`, a click on a column sorts it. */
 export function queueTable(items, place = undefined) {
-  return element('table', { class: 'queues' },
-    element('thead', {}, element('tr', {},
-      columnHead('Queue', 'name', place),
-      element('th', { scope: 'col', class: 'type' }, 'Type'),
-      NUMBERS.map(([label, field]) => columnHead(label, field, place)))),
+  return element(
+    'table',
+    { class: 'queues' },
+    element(
+      'thead',
+      {},
+      element(
+        'tr',
+        {},
+        columnHead('Queue', 'name', place),
+        element('th', { scope: 'col', class: 'type' }, 'Type'),
+        NUMBERS.map(([label, field]) => columnHead(label, field, place)),
+      ),
+    ),
     element('tbody', {}, items.map(queueRow)),
   );
 }
@@ -78,20 +112,33 @@ function columnHead(label, field, place) {
   const isReversed = isSorted && Boolean(place.query.reverse);
   const direction = isName === isReversed ? 'descending' : 'ascending';
   const next = { sort: isReversed ? '' : field, reverse: isSorted && !isReversed ? 'true' : '', page: '' };
-  return element('th', { scope: 'col', class: !isName && `number ${field}`, 'aria-sort': isSorted && direction },
-    place ? button(label, () => place.go(next)) : label);
+  return element(
+    'th',
+    { scope: 'col', class: !isName && `number ${field}`, 'aria-sort': isSorted && direction },
+    place ? button(label, () => place.go(next)) : label,
+  );
 }
 
 function queueRow(queue) {
   const { severity, explanation } = queue.diagnosis;
-  return element('tr', {},
-    element('th', { scope: 'row' }, marked(severity,
-      objectLink('queue', queue),
-      queue.state === 'paused' && element('span', { class: 'tag' }, 'paused'),
-      ownerTag(queue.owner),
-      severity !== 'fine' && element('p', { class: 'explanation' }, explanation))),
+  return element(
+    'tr',
+    {},
+    element(
+      'th',
+      { scope: 'row' },
+      marked(
+        severity,
+        objectLink('queue', queue),
+        queue.state === 'paused' && element('span', { class: 'tag' }, 'paused'),
+        ownerTag(queue.owner),
+        severity !== 'fine' && element('p', { class: 'explanation' }, explanation),
+      ),
+    ),
     element('td', { class: 'type' }, queue.type, queue.policy && hint('Policy ', exactText(queue.policy))),
-    NUMBERS.map(([, field, text]) => element('td', { class: `number ${field}${text(queue) === '0' ? ' zero' : ''}` }, text(queue))),
+    NUMBERS.map(([, field, text]) =>
+      element('td', { class: `number ${field}${text(queue) === '0' ? ' zero' : ''}` }, text(queue)),
+    ),
   );
 }
 
@@ -114,9 +161,15 @@ function add(place) {
     async run({ vhost, name, type, durable, autoDelete }, form) {
       const given = readArguments(form);
       if (type) given['x-queue-type'] = type;
-      await create(path('queues', vhost, name), {
-        durable: Boolean(durable), auto_delete: Boolean(autoDelete), arguments: given,
-      }, { strict: true });
+      await create(
+        path('queues', vhost, name),
+        {
+          durable: Boolean(durable),
+          auto_delete: Boolean(autoDelete),
+          arguments: given,
+        },
+        { strict: true },
+      );
       open('queues', vhost, name);
     },
   });

@@ -14,13 +14,19 @@ export async function loadScaling(vhost, signal) {
 /** The numbers of pods, and the figures behind them. Nothing without such consumers. */
 export function scaling(consumers) {
   if (!consumers.length) return null;
-  return section('Scaled consumers', table(['Consumer', 'Queue', '#Pods', '#Messages per pod', 'Reason'], consumers.map((consumer) => [
-    element('bdi', {}, consumer.target ?? consumer.name),
-    objectLink('queue', { vhost: consumer.vhost, name: consumer.queue }),
-    pods(consumer),
-    consumer.messages_per_second_and_pod && `${consumer.messages_per_second_and_pod}/s`,
-    consumer.explanation ?? consumer.reason,
-  ])));
+  return section(
+    'Scaled consumers',
+    table(
+      ['Consumer', 'Queue', '#Pods', '#Messages per pod', 'Reason'],
+      consumers.map((consumer) => [
+        element('bdi', {}, consumer.target ?? consumer.name),
+        objectLink('queue', { vhost: consumer.vhost, name: consumer.queue }),
+        pods(consumer),
+        consumer.messages_per_second_and_pod && `${consumer.messages_per_second_and_pod}/s`,
+        consumer.explanation ?? consumer.reason,
+      ]),
+    ),
+  );
 }
 
 function pods({ current_replicas: current, wanted_replicas: wanted }) {

@@ -7,7 +7,19 @@ import { element } from '../elements.js';
 import { nameField, row, selectField, textField, vhostField } from '../fields.js';
 import { count, counted } from '../format.js';
 import {
-  actions, button, dangerButton, heading, hint, marked, noneFound, pageOf, pager, qualified, searchField, table, valueText,
+  actions,
+  button,
+  dangerButton,
+  heading,
+  hint,
+  marked,
+  noneFound,
+  pageOf,
+  pager,
+  qualified,
+  searchField,
+  table,
+  valueText,
 } from '../layout.js';
 
 const ADVICE = 'A shovel moves messages from a queue or exchange to another one, also of another broker.';
@@ -31,12 +43,19 @@ const SETTINGS = [
 export const shovels = {
   title: 'Shovels',
   needs: 'monitoring',
-  load: async ({ query, vhost }, signal) => pageOf(await get(path('shovels', vhost), { definitions: true }, signal), query),
+  load: async ({ query, vhost }, signal) =>
+    pageOf(await get(path('shovels', vhost), { definitions: true }, signal), query),
   render: (page, place) => [
-    heading('Shovels', searchField(place),
-      place.user.has('policymaker') && button('Add a shovel', () => add(place), { class: 'primary' })),
+    heading(
+      'Shovels',
+      searchField(place),
+      place.user.has('policymaker') && button('Add a shovel', () => add(place), { class: 'primary' }),
+    ),
     page.items.length
-      ? table(['Shovel', 'From', 'To', 'State', '#Moved', 'Actions'], page.items.map((shovel) => shovelRow(shovel, place)))
+      ? table(
+          ['Shovel', 'From', 'To', 'State', '#Moved', 'Actions'],
+          page.items.map((shovel) => shovelRow(shovel, place)),
+        )
       : noneFound('shovels', place, ADVICE),
     pager(page, place),
     hint('This list has only the virtual hosts in which you have permissions.'),
@@ -51,9 +70,11 @@ function shovelRow(shovel, { user }) {
     end(shovel.definition, 'dest'),
     state(shovel),
     'forwarded' in shovel && count(shovel.forwarded),
-    user.has('policymaker') && actions(
-      button('Restart', () => restart(shovel, target)),
-      dangerButton('Delete', () => remove(shovel, target))),
+    user.has('policymaker') &&
+      actions(
+        button('Restart', () => restart(shovel, target)),
+        dangerButton('Delete', () => remove(shovel, target)),
+      ),
   ];
 }
 
@@ -68,16 +89,20 @@ function end(definition, side) {
 
 function state({ state: name, reason, set_aside: aside }) {
   const [severity, label] = STATES[name];
-  return marked(aside && severity === 'fine' ? 'warning' : severity, label,
+  return marked(
+    aside && severity === 'fine' ? 'warning' : severity,
+    label,
     reason && hint(reason),
-    aside && hint(`${counted(aside.messages, 'message')} set aside in ${aside.queue}: ${aside.reason}`));
+    aside && hint(`${counted(aside.messages, 'message')} set aside in ${aside.queue}: ${aside.reason}`),
+  );
 }
 
 function endFields(label, side) {
   return [
     row(
       selectField(`Kind of ${label.toLowerCase()}`, `${side}-kind`, ['queue', 'exchange']),
-      textField(`${label} name`, `${side}-name`, { required: true })),
+      textField(`${label} name`, `${side}-name`, { required: true }),
+    ),
     textField(`${label} URI`, `${side}-uri`, { placeholder: 'This broker and virtual host' }),
   ];
 }
@@ -85,7 +110,8 @@ function endFields(label, side) {
 function add(place) {
   ask({
     title: 'Add a shovel',
-    consequence: 'Another broker needs a URI such as amqp://user:password@host/vhost. Messages are lost if the destination drops them, as an exchange without bindings or a full queue can.',
+    consequence:
+      'Another broker needs a URI such as amqp://user:password@host/vhost. Messages are lost if the destination drops them, as an exchange without bindings or a full queue can.',
     fields: [
       row(nameField(), vhostField(place)),
       endFields('Source', 'src'),

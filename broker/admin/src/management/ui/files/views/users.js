@@ -6,7 +6,19 @@ import { ask } from '../dialog.js';
 import { element } from '../elements.js';
 import { checkbox, nameField, row, splitList, textField } from '../fields.js';
 import {
-  actions, button, dangerButton, exactText, heading, link, noneFound, open, pageQuery, pager, pairs, searchField, table,
+  actions,
+  button,
+  dangerButton,
+  exactText,
+  heading,
+  link,
+  noneFound,
+  open,
+  pageQuery,
+  pager,
+  pairs,
+  searchField,
+  table,
 } from '../layout.js';
 import { limitSection } from './limits.js';
 import { loadPermissions, permissionSections } from './permissions.js';
@@ -32,11 +44,17 @@ export const users = {
   render: ({ page, permissions, ownerOf }, place) => [
     heading('Users', searchField(place), button('Add a user', add, { class: 'primary' })),
     page.items.length
-      ? table(['User', 'Tags', 'Virtual hosts'], page.items.map((item) => [
-        [link(['users', item.name], exactText(item.name)), ownerTag(ownerOf(item))],
-        item.tags.join(', '),
-        permissions.get(item.name)?.map(({ vhost }) => vhost).join(', ') ?? element('i', { class: 'hint' }, 'no permissions'),
-      ]))
+      ? table(
+          ['User', 'Tags', 'Virtual hosts'],
+          page.items.map((item) => [
+            [link(['users', item.name], exactText(item.name)), ownerTag(ownerOf(item))],
+            item.tags.join(', '),
+            permissions
+              .get(item.name)
+              ?.map(({ vhost }) => vhost)
+              .join(', ') ?? element('i', { class: 'hint' }, 'no permissions'),
+          ]),
+        )
       : noneFound('users', { query: place.query }),
     pager(page, place),
   ],
@@ -46,14 +64,21 @@ export const user = {
   title: 'User',
   needs: 'administrator',
   async load({ names: [name], user: self }, signal) {
-    const [details, permissions] = await Promise.all([get(path('users', name), {}, signal), loadPermissions({ user: name }, signal)]);
+    const [details, permissions] = await Promise.all([
+      get(path('users', name), {}, signal),
+      loadPermissions({ user: name }, signal),
+    ]);
     return { details: { ...details, owner: permissions.subject.owner, isSelf: name === self.name }, permissions };
   },
   render: ({ details, permissions }, place) => [
-    heading(['User ', exactText(details.name)], actions(
-      button('Change password', () => changePassword(details)),
-      button('Change tags', () => changeTags(details)),
-      dangerButton('Delete', () => remove(details)))),
+    heading(
+      ['User ', exactText(details.name)],
+      actions(
+        button('Change password', () => changePassword(details)),
+        button('Change tags', () => changeTags(details)),
+        dangerButton('Delete', () => remove(details)),
+      ),
+    ),
     ownerNote(details.owner),
     pairs({ Tags: details.tags.join(', ') || 'none', 'Has a password': details.password_hash !== '' }),
     permissionSections(permissions, place),
@@ -76,9 +101,16 @@ function readPassword({ password, repeated, hasNone }) {
 }
 
 function tagFields(tags) {
-  return element('fieldset', {}, element('legend', {}, 'Tags (applications need none)'),
+  return element(
+    'fieldset',
+    {},
+    element('legend', {}, 'Tags (applications need none)'),
     [...TAGS].map(([tag, help]) => checkbox(tag, tag, { checked: tags.includes(tag), help })),
-    textField('Other tags', 'others', { value: tags.filter((tag) => !TAGS.has(tag)).join(', '), help: 'With commas between them.' }));
+    textField('Other tags', 'others', {
+      value: tags.filter((tag) => !TAGS.has(tag)).join(', '),
+      help: 'With commas between them.',
+    }),
+  );
 }
 
 function readTags(values) {

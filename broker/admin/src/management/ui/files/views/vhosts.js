@@ -6,7 +6,20 @@ import { ask } from '../dialog.js';
 import { nameField, selectField, splitList, textArea, textField } from '../fields.js';
 import { count, counted, rate } from '../format.js';
 import {
-  actions, button, dangerButton, exactText, heading, link, marked, noneFound, open, pageQuery, pager, pairs, searchField, table,
+  actions,
+  button,
+  dangerButton,
+  exactText,
+  heading,
+  link,
+  marked,
+  noneFound,
+  open,
+  pageQuery,
+  pager,
+  pairs,
+  searchField,
+  table,
 } from '../layout.js';
 import { limitSection } from './limits.js';
 import { loadPermissions, permissionSections } from './permissions.js';
@@ -15,18 +28,25 @@ import { QUEUE_TYPES } from './queues.js';
 
 export const vhosts = {
   title: 'Virtual hosts',
-  load: ({ query }, signal) => Promise.all([get('vhosts', pageQuery(query), signal), loadOwners('vhost', undefined, signal)]),
+  load: ({ query }, signal) =>
+    Promise.all([get('vhosts', pageQuery(query), signal), loadOwners('vhost', undefined, signal)]),
   render: ([page, ownerOf], place) => [
-    heading('Virtual hosts', searchField(place),
-      place.user.has('administrator') && button('Add a virtual host', add, { class: 'primary' })),
+    heading(
+      'Virtual hosts',
+      searchField(place),
+      place.user.has('administrator') && button('Add a virtual host', add, { class: 'primary' }),
+    ),
     page.items.length
-      ? table(['Virtual host', 'Description', '#Ready', '#Unacknowledged', '#Published/s'], page.items.map((item) => [
-        [link(['vhosts', item.name], exactText(item.name)), ownerTag(ownerOf(item)), problemCount(item)],
-        item.description,
-        count(item.messages_ready),
-        count(item.messages_unacknowledged),
-        rate(item.message_stats?.publish_details?.rate),
-      ]))
+      ? table(
+          ['Virtual host', 'Description', '#Ready', '#Unacknowledged', '#Published/s'],
+          page.items.map((item) => [
+            [link(['vhosts', item.name], exactText(item.name)), ownerTag(ownerOf(item)), problemCount(item)],
+            item.description,
+            count(item.messages_ready),
+            count(item.messages_unacknowledged),
+            rate(item.message_stats?.publish_details?.rate),
+          ]),
+        )
       : noneFound('virtual hosts', { query: place.query }),
     pager(page, place),
   ],
@@ -47,10 +67,15 @@ export const vhost = {
     return { details: { ...details, owner: ownerOf(details) }, limits: limits[0]?.value ?? {}, permissions };
   },
   render: ({ details, limits, permissions }, place) => [
-    heading(['Virtual host ', exactText(details.name)], place.user.has('administrator') && actions(
-      button('Edit', () => edit(details)),
-      button(details.protected_from_deletion ? 'Remove protection' : 'Protect', () => toggleProtection(details)),
-      !details.protected_from_deletion && dangerButton('Delete', () => remove(details)))),
+    heading(
+      ['Virtual host ', exactText(details.name)],
+      place.user.has('administrator') &&
+        actions(
+          button('Edit', () => edit(details)),
+          button(details.protected_from_deletion ? 'Remove protection' : 'Protect', () => toggleProtection(details)),
+          !details.protected_from_deletion && dangerButton('Delete', () => remove(details)),
+        ),
+    ),
     ownerNote(details.owner),
     problemList(vhostProblems(details)),
     pairs({
@@ -74,7 +99,10 @@ function settingFields({ description, tags = [], default_queue_type: type } = {}
   return [
     textArea('Description', 'description', { value: description, rows: 2 }),
     textField('Tags', 'tags', { value: tags.join(', '), help: 'With commas between them.' }),
-    selectField('Default queue type', 'type', [['', type ? `Unchanged (${type})` : 'Default of the broker'], ...QUEUE_TYPES]),
+    selectField('Default queue type', 'type', [
+      ['', type ? `Unchanged (${type})` : 'Default of the broker'],
+      ...QUEUE_TYPES,
+    ]),
   ];
 }
 
@@ -111,7 +139,9 @@ function edit(details) {
 
 function toggleProtection({ name, protected_from_deletion: isProtected }) {
   ask({
-    title: isProtected ? `Permit the deletion of the virtual host ${name}?` : `Protect the virtual host ${name} from deletion?`,
+    title: isProtected
+      ? `Permit the deletion of the virtual host ${name}?`
+      : `Protect the virtual host ${name} from deletion?`,
     consequence: 'The protection does not cover single queues and exchanges.',
     action: isProtected ? 'Remove protection' : 'Protect',
     run: () => send(isProtected ? 'DELETE' : 'POST', path('vhosts', name, 'deletion', 'protection')),
