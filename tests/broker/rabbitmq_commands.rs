@@ -184,6 +184,8 @@ fn objects_are_listed_and_changed_as_in_rabbitmq() -> Result<()> {
     let policy = "/\tshort\t^ord\tqueues\t{\"max-length\":5}\t0\n";
     ensure!(policies == policy, "{policies}");
     host.output("rabbitmqctl clear_policy short")?;
+    host.output("rabbitmqctl set_cluster_name north")?;
+    ensure!(host.output("rabbitmqctl cluster_status")?.contains("north"));
     host.output("rabbitmqctl set_vhost_limits {\"max-queues\":9}")?;
     host.output("rabbitmqctl set_user_limits guest {\"max-connections\":9}")?;
     for (list, expected) in [

@@ -45,6 +45,12 @@ pub(super) enum OperationCommand {
         /// Name of the feature flag, or `all`.
         name: String,
     },
+    /// Rename the cluster.
+    #[command(name = "set_cluster_name")]
+    SetClusterName {
+        /// The new name.
+        name: String,
+    },
     /// Stop the node, and wait for its end.
     #[command(alias = "shutdown")]
     Stop {
@@ -80,6 +86,10 @@ impl OperationCommand {
                     node.put(&path("/api/feature-flags/{}/enable", &[name]), &json!({}))
                 }
             },
+            Self::SetClusterName { name } => {
+                node.introduce(&format!("Setting cluster name to {name} ..."))?;
+                node.put("/api/cluster-name", &json!({"name": name}))
+            }
             Self::Stop { .. } => {
                 node.introduce(&format!("Stopping and halting node {name} ..."))?;
                 stop(node)

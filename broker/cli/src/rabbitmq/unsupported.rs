@@ -30,7 +30,6 @@ const REPLACEMENTS: &[(&[&str], &str)] = &[
             "set_vm_memory_high_watermark",
             "set_disk_free_limit",
             "set_log_level",
-            "set_cluster_name",
         ],
         "change the settings; see docs/configuration.md",
     ),
