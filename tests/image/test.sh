@@ -93,7 +93,7 @@ test_configuration_of_a_cluster_is_refused() {
 }
 
 test_volume_that_would_stay_empty_is_refused() {
-    for path in /var/lib/warren /var/lib/rabbitmq/mnesia/rabbit@host /bitnami; do
+    for path in /var/lib/warren /data/rabbit@host /bitnami; do
         refuses 'would stay unused' --volume "$name:$path" --entrypoint rabbitmq-server "$image"
         clean_up
     done
@@ -118,6 +118,11 @@ test_data_of_an_inner_mount_stays_in_use() {
     derive 'CMD mkdir -p /var/lib/rabbitmq/mnesia/warren && exec rabbitmq-server'
     start "$name"
     inside '[ -d /var/lib/rabbitmq/mnesia/warren/log ]'
+}
+
+test_volume_of_a_node_gets_the_data() {
+    start --volume "$name:/var/lib/rabbitmq/mnesia/rabbit@host" "$image"
+    inside '[ -d /var/lib/rabbitmq/mnesia/rabbit@host/warren/log ]'
 }
 
 test_link_to_a_volume_gets_the_data() {

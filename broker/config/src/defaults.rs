@@ -62,11 +62,13 @@ impl Defaults {
     }
 
     /// Returns the keys and values that differ from the built-in defaults.
-    pub(crate) fn values(self) -> Vec<(&'static str, &'static str)> {
+    pub(crate) fn values(self) -> Vec<(&'static str, String)> {
         if self == Self::Host {
             return Vec::new();
         }
-        let mut values = CONTAINER_VALUES.to_vec();
+        let mut values = CONTAINER_VALUES
+            .map(|(key, value)| (key, value.to_owned()))
+            .to_vec();
         values.push(("data_dir", container_data_dir(&mounts())));
         values
     }
@@ -105,13 +107,24 @@ fn paths_in(mounts: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Returns the data directory for a container with these mounts.
-fn container_data_dir(mounts: &str) -> &'static str {
+fn container_data_dir(mounts: &str) -> String {
+    if let Some(node) = paths_in(mounts).find(|path| is_node_directory(path)) {
+        return format!("{node}/warren");
+    }
     // Scripts link these paths to a volume elsewhere.
     // The data of an earlier container stays in use if the user mounts its parent directory instead.
     let volume = RABBITMQ_VOLUMES.iter().find(|(path, data_dir)| {
         is_mounted(mounts, path) || Path::new(path).is_symlink() || Path::new(data_dir).is_dir()
     });
-    volume.map_or(CONTAINER_DATA_DIR, |(_, data_dir)| data_dir)
+    volume
+        .map_or(CONTAINER_DATA_DIR, |(_, data_dir)| data_dir)
+        .to_owned()
+}
+
+/// Returns whether a path is the default data directory of a RabbitMQ node, which has a name such as `rabbit@host`.
+fn is_node_directory(path: &str) -> bool {
+    path.strip_prefix("/var/lib/rabbitmq/mnesia/")
+        .is_some_and(|name| name.contains('@') && !name.contains('/'))
 }
 
 #[cfg(test)]
@@ -127,6 +140,10 @@ mod tests {
             (
                 "/var/lib/rabbitmq/mnesia",
                 "/var/lib/rabbitmq/mnesia/warren",
+            ),
+            (
+                "/var/lib/rabbitmq/mnesia/rabbit@a",
+                "/var/lib/rabbitmq/mnesia/rabbit@a/warren",
             ),
             ("/etc/rabbitmq", "/var/lib/warren"),
         ] {

@@ -28,6 +28,8 @@ pub(super) fn prepare(settings: &Settings) -> Result<(), CommandError> {
     if is_derived {
         check_mounts(data_dir)?;
         check_other_data(RABBITMQ_VOLUME.as_ref(), data_dir)?;
+    }
+    if is_alpine_image() {
         write_pointer(data_dir);
     }
     Ok(())
@@ -37,12 +39,17 @@ pub(super) fn prepare(settings: &Settings) -> Result<(), CommandError> {
 fn check_mounts(data_dir: &Path) -> Result<(), CommandError> {
     for path in mount_points() {
         if is_for_data(&path) && !data_dir.starts_with(&path) {
+            let subdirectory = if path == CONTAINER_DATA_DIR {
+                ""
+            } else {
+                "/warren"
+            };
             return Err(refusal(
                 format!(
                     "the volume at {path} would stay unused, because the data directory is {}",
                     data_dir.display()
                 ),
-                "name a directory of that volume in WARREN_DATA_DIR, or mount that volume at the data directory",
+                &format!("set WARREN_DATA_DIR={path}{subdirectory}"),
             ));
         }
     }
@@ -52,8 +59,8 @@ fn check_mounts(data_dir: &Path) -> Result<(), CommandError> {
 /// Returns whether RabbitMQ or another image would keep data in a volume at this path.
 fn is_for_data(path: &str) -> bool {
     if path == CONTAINER_DATA_DIR {
-        // The image with this variable has its anonymous volume elsewhere, so the user has mounted this one.
-        return env::var_os("RABBITMQ_DATA_DIR").is_some();
+        // The other image has its anonymous volume here.
+        return is_alpine_image();
     }
     let (parent, name) = path.rsplit_once('/').unwrap_or_default();
     let is_of_node =
@@ -73,7 +80,11 @@ fn check_other_data(volume: &Path, data_dir: &Path) -> Result<(), CommandError> 
                 data_dir.display(),
                 other.display()
             ),
-            "name one of the two in WARREN_DATA_DIR",
+            // The earlier data can be in an anonymous volume, so the broker must not continue there.
+            &format!(
+                "move these files into {path}. To start without them, set WARREN_DATA_DIR={path}",
+                path = data_dir.display()
+            ),
         ));
     }
     warn!(
@@ -109,6 +120,11 @@ fn write_pointer(data_dir: &Path) {
     }
 }
 
+/// Returns whether this is the image of `deploy/alpine`, which has the layout of RabbitMQ's.
+fn is_alpine_image() -> bool {
+    env::var_os("RABBITMQ_DATA_DIR").is_some()
+}
+
 fn has_data(directory: &Path) -> bool {
     directory.join("log").is_dir() && directory.join("members").exists()
 }
@@ -127,8 +143,8 @@ fn report_rabbitmq_data(data_dir: &Path) {
     if let Some(data) = directories.next() {
         warn!(
             directory = %data.path().display(),
-            "the volume has a directory for messages and definitions of RabbitMQ. This broker does not read or change them. To move them, \
-             see docs/migrating-from-rabbitmq.md"
+            "the volume has a directory for messages and definitions of RabbitMQ. This broker does not read or change them, so \
+             it also lacks the users of RabbitMQ. To move them, see docs/migrating-from-rabbitmq.md"
         );
     }
 }

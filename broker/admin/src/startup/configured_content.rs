@@ -36,7 +36,8 @@ pub(super) async fn create(
     }
     if importer.authentication.accepts_guest_from_other_hosts() {
         warn!(
-            "any host can log in as guest with the password guest; set WARREN_DEFAULT_USER and WARREN_DEFAULT_PASS"
+            "any host can log in as guest with the password guest; set WARREN_DEFAULT_USER and WARREN_DEFAULT_PASS. If \
+             `rabbitmqctl list_users` still has guest then, delete it"
         );
     }
     if !config

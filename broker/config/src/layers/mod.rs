@@ -186,7 +186,7 @@ impl Layers {
             Defaults::Host
         });
         for (key, value) in defaults.values() {
-            self.set_text(key, value, Origin::ContainerDefaults);
+            self.set_text(key, &value, Origin::ContainerDefaults);
         }
         defaults
     }

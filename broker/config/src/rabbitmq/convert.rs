@@ -193,8 +193,8 @@ impl<'e> Converter<'e> {
                 self.set("skip_unchanged_definitions", boolean(value)?, entry);
             }
             // The default data directory is in the volume at one of these paths.
-            "mnesia_base" if is_rabbitmq_volume(value) => {}
-            "mnesia_base" => self.set("data_dir", format!("{value}/warren"), entry),
+            "mnesia_base" | "mnesia.dir" if is_rabbitmq_volume(value) => {}
+            "mnesia_base" | "mnesia.dir" => self.set("data_dir", format!("{value}/warren"), entry),
             _ => return Ok(self.add_limit(entry)? || self.add_log(entry)?),
         }
         Ok(true)

@@ -81,7 +81,8 @@ pub(super) fn parse_arguments(arguments: &str, variable: &str, entries: &mut Vec
     for argument in arguments.replace(" +", " -").split(" -").skip(1) {
         let argument = argument.trim();
         let (application, mut rest) = argument.split_once(' ').unwrap_or((argument, ""));
-        if !application.starts_with("rabbit") || !rest.contains(' ') {
+        let has_settings = application.starts_with("rabbit") || application == "mnesia";
+        if !has_settings || !rest.contains(' ') {
             // The value may be a secret, as in `-setcookie`.
             settings.push(format!("erlang.{application}"), "", 1);
             continue;

@@ -207,11 +207,18 @@ fn common_settings_that_open_nothing_are_accepted() {
 
 #[test]
 fn named_data_directory_applies_also_inside_the_volume_of_the_image() {
-    let variables = [("RABBITMQ_MNESIA_BASE", "/var/lib/rabbitmq/data")];
-    assert_sets(
-        read_file("rabbitmq.conf", "", &variables),
-        "data_dir = \"/var/lib/rabbitmq/data/warren\"",
-    );
+    for variable in [
+        ("RABBITMQ_MNESIA_BASE", "/var/lib/rabbitmq/data"),
+        (
+            "RABBITMQ_SERVER_ERL_ARGS",
+            "-mnesia dir \"/var/lib/rabbitmq/data\"",
+        ),
+    ] {
+        assert_sets(
+            read_file("rabbitmq.conf", "", &[variable]),
+            "data_dir = \"/var/lib/rabbitmq/data/warren\"",
+        );
+    }
 }
 
 #[test]
