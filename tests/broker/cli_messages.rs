@@ -221,13 +221,20 @@ fn token_gives_access_to_the_management_api() -> Result<()> {
 }
 
 #[test]
-fn move_transfers_all_messages_to_a_new_queue_or_another_broker() -> Result<()> {
+fn move_transfers_all_messages_to_a_queue_that_exists_or_another_broker() -> Result<()> {
     let mut orders = OrdersBroker::start()?;
     let other_directory = DataDirectory::new()?;
     let other = Broker::start(&other_directory)?;
     for _ in 0..3 {
         ensure!(orders.publish("orders")?.code == Some(0));
     }
+    orders.client.declare_queue("new", true, false)?;
+    let misspelt = orders.run(&["move", "orders", "neww", "--all"])?;
+    ensure!(
+        misspelt.code != Some(0) && misspelt.errors.contains("did you mean 'new'?"),
+        "{}",
+        misspelt.errors
+    );
     orders.output_of(&["move", "orders", "new", "--all"])?;
     ensure!(orders.client.get("orders")?.is_none());
     let uri = format!("amqp://{}", other.address);
@@ -529,5 +536,29 @@ fn administrator_cannot_move_all_into_a_short_queue_or_past_a_consumer() -> Resu
         );
         assert_eq!(orders.client.declare_queue(destination, true, true)?.0, 1);
     }
+    Ok(())
+}
+
+#[test]
+fn move_stops_at_a_quorum_queue_whose_policy_drops_the_head() -> Result<()> {
+    let mut orders = OrdersBroker::start()?;
+    orders.client.declare_queue_with("short", |arguments| {
+        arguments
+            .put("x-queue-type", "quorum")
+            .put("x-max-length", 1)
+            .put("x-overflow", "reject-publish");
+    })?;
+    let policy = json!({"pattern": "^short$", "definition": {"overflow": "drop-head"}});
+    orders.broker.put("/api/policies/%2F/short", &policy)?;
+    for _ in 0..3 {
+        orders.publish("orders")?;
+    }
+    let moved = orders.run(&["move", "orders", "short", "--all"])?;
+    assert_eq!(orders.client.declare_queue("orders", true, true)?.0, 2);
+    ensure!(
+        moved.code == Some(1) && moved.errors.contains("is full"),
+        "{}",
+        moved.errors
+    );
     Ok(())
 }

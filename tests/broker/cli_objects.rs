@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
-use warren_testkit::{Broker, Connection, DataDirectory};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, wait_until};
 
 /// Runs a command for the broker in `directory`, and checks its exit code and a part of its output.
 fn expect(directory: &DataDirectory, line: &str, code: i32, part: &str) -> Result<()> {
@@ -128,6 +128,43 @@ fn move_fails_for_a_paused_source_or_a_destination_that_keeps_nothing() -> Resul
     expect(&directory, "move orders void --all", 1, "TTL 0")?;
     broker.put("/api/queues/%2F/orders/pause", &json!({}))?;
     expect(&directory, "move orders other --all", 1, "is paused")?;
+    expect(&directory, "move orders --type quorum", 1, "is paused")?;
     ensure!(broker.api("/api/queues/%2F/orders")?["messages"] == 1);
     Ok(())
+}
+
+#[test]
+fn move_works_in_a_full_virtual_host() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
+    for line in [
+        "create queue old",
+        "create queue new",
+        &format!("publish old --body {}", "x".repeat(5_000)),
+    ] {
+        expect(&directory, line, 0, "")?;
+    }
+    broker.put(
+        "/api/vhost-limits/%2F/max-stored-bytes",
+        &json!({"value": 4_000}),
+    )?;
+    wait_until(HANG, || {
+        Ok(broker.api("/api/vhosts/%2F")?["publishers_blocked"] == true)
+    })?;
+    expect(&directory, "move old new --all", 0, "")?;
+    ensure!(broker.api("/api/queues/%2F/new")?["messages"] == 1);
+    Ok(())
+}
+
+#[test]
+fn import_refuses_a_file_without_definitions() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let _broker = Broker::start(&directory)?;
+    std::fs::write(directory.path().join("other.json"), r#"{"hello": 1}"#)?;
+    expect(
+        &directory,
+        "definitions import other.json",
+        2,
+        "has no list",
+    )
 }

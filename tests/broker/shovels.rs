@@ -284,5 +284,40 @@ fn repeated_move_replaces_the_failed_shovel_of_an_interrupted_one() -> Result<()
     destination.put(limit, &json!({"value": -1}))?;
     let output = command.output()?;
     ensure!(output.status.success(), "{output:?}");
+    ensure!(
+        String::from_utf8(output.stderr)?.contains("an earlier move of 'from' was interrupted")
+    );
     wait_for_messages(&destination, 20)
+}
+
+#[test]
+fn end_of_a_shovel_is_no_failed_delivery_in_its_own_broker() -> Result<()> {
+    let (directory, mut broker) = broker()?;
+    let source = json!({"x-queue-type": "quorum", "x-delivery-limit": 0});
+    let destination = json!({"x-max-length": 0, "x-overflow": "reject-publish"});
+    for (name, arguments) in [("from", source), ("to", destination)] {
+        let queue = json!({"durable": true, "arguments": arguments});
+        broker.put(&format!("/api/queues/%2F/{name}"), &queue)?;
+    }
+    publish(&broker, 5, 1)?;
+    let url = format!("--url=http://{}", broker.management);
+    let moved = Broker::command(&["move", "from", "to", "--all", &url])?.output()?;
+    ensure!(!moved.status.success(), "{moved:?}");
+    let wait_for_all = |broker: &Broker, state: &str| {
+        wait_until(HANG, || Ok(broker.api("/api/queues/%2F/from")?[state] == 5))
+    };
+    wait_for_all(&broker, "messages_ready").context("after a move")?;
+
+    let shovel = json!({"src-uri": "amqp://", "src-queue": "from", "dest-uri": "amqp://", "dest-queue": "to"});
+    let path = "/api/parameters/shovel/%2F/test";
+    broker.put(path, &json!({ "value": shovel }))?;
+    wait_for_all(&broker, "messages_unacknowledged")?;
+    broker.stop()?;
+    broker = Broker::start(&directory)?;
+    wait_for_all(&broker, "messages_unacknowledged").context("after a stop")?;
+    broker.kill()?;
+    broker = Broker::start(&directory)?;
+    wait_for_all(&broker, "messages_unacknowledged").context("after a kill")?;
+    request_as("guest:guest", broker.management, "DELETE", path, None)?;
+    wait_for_all(&broker, "messages_ready").context("after a deletion")
 }

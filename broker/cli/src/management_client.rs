@@ -238,9 +238,12 @@ impl ManagementClient {
             });
         }
         if let (false, Some(directory)) = (has_flags, self.data_directory.named()) {
-            let reason = format!("no running node is accessible in {}", directory.display());
-            let hint = "start the node, run the command as the node's user or root, or use --url and --user. A node of a \
-                        cluster also needs a leader: see `warren-broker cluster inspect`";
+            let reason = format!(
+                "no running node is accessible in {}, or its cluster has no leader",
+                directory.display()
+            );
+            let hint = "start the node, run the command as the node's user or root, or use --url and --user. Without a \
+                        leader, the node's log and its /readyz have the cause; see also `warren-broker cluster inspect`";
             return Err(call.error(error::NOT_REACHABLE, reason, hint));
         }
         let user = self.user.as_deref().unwrap_or("guest");

@@ -71,8 +71,8 @@ impl Worker {
     /// Returns when all messages have been moved.
     async fn move_messages(&self, progress: &mut Progress) -> Result<(), String> {
         let from = self.connect(&self.definition.source.uris, "").await?;
-        // Each delivery that a shovel returns counts towards the delivery limit of the source. The destination therefore
-        // comes first.
+        // Each delivery that a shovel returns to another broker counts towards the delivery limit there. The destination
+        // therefore comes first.
         let to = self.open_destination().await?;
         let running = Running::new(from.uri, to.uri);
         let mut link = in_time(from.uri, self.prepare_source(from, to, progress)).await?;

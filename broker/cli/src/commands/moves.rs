@@ -50,7 +50,7 @@ pub struct Move {
     /// Number of messages.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
-    /// Move all messages that the queue has now. For an administrator, the destination is declared if it does not exist.
+    /// Move all messages that the queue has now.
     #[arg(long, conflicts_with = "count")]
     all: bool,
     /// Move all messages to another broker: its AMQP URI with user and password; - reads it from standard input. First
@@ -77,29 +77,32 @@ pub struct Move {
 impl Move {
     pub(super) fn run(&self) -> anyhow::Result<()> {
         let source = self.queue.name().read(&self.client, PURPOSE)?;
-        if self.queue_type.is_some() || !self.arguments.is_empty() {
-            return Ok(self.replace()?);
-        }
-        // A shovel would wait for the messages without an error.
+        // A shovel would wait for the messages without an error, and a new queue would end the pause.
         if source["state"] == "paused" {
             return Err(
                 CommandError::new(PURPOSE, 1, "the queue is paused", "resume it first").into(),
             );
         }
-        if !self.all && self.to.is_none() {
-            self.move_first(Amount::AtMost(self.count))?;
-            self.queue.report_rest(&self.client);
-            return Ok(());
+        if self.queue_type.is_some() || !self.arguments.is_empty() {
+            return Ok(self.replace()?);
         }
-        if self.to.is_none() && (!self.may_use_shovels()? || self.is_destination_limited()) {
-            self.move_first(Amount::All)?;
-            return Ok(self.queue.check_empty(&self.client)?);
+        let name = self.destination.as_deref().unwrap_or(&self.queue.queue);
+        if self.to.is_none() {
+            let queue = ObjectName::queue(&self.queue.vhost, name).read(&self.client, PURPOSE)?;
+            if !self.all {
+                self.move_first(Amount::AtMost(self.count))?;
+                self.queue.report_rest(&self.client);
+                return Ok(());
+            }
+            if !self.may_use_shovels()? || may_drop_for_a_shovel(&queue) || self.is_vhost_full()? {
+                self.move_first(Amount::All)?;
+                return Ok(self.queue.check_empty(&self.client)?);
+            }
         }
         if source["auto_delete"] == true {
             let reason = "the broker would delete this auto-delete queue with its messages if the move is interrupted";
             return Err(CommandError::new(PURPOSE, 1, reason, "move them with --count").into());
         }
-        let name = self.destination.as_deref().unwrap_or(&self.queue.queue);
         let mut destination = json!({ "dest-queue": name, "dest-uri": self.here() });
         if let Some(uri) = &self.to {
             destination["dest-uri"] = match uri.as_str() {
@@ -114,6 +117,7 @@ impl Move {
             destination["dest-ca-certificates"] = ca.transpose()?.into();
         } else {
             destination["dest-keep-addresses"] = true.into();
+            destination["dest-predeclared"] = true.into();
         }
         self.move_all(&self.queue.queue, destination)?;
         // Publishers may have added messages, or an administrator may have deleted the shovel.
@@ -129,27 +133,8 @@ impl Move {
         })?)
     }
 
-    /// Returns whether the destination exists with a length limit or the TTL 0, at which it would drop messages for a shovel.
-    fn is_destination_limited(&self) -> bool {
-        let Some(Ok(queue)) = self.destination.as_deref().map(|name| self.state(name)) else {
-            return false;
-        };
-        let setting = |key: &str| {
-            let argument = queue["arguments"].get(format!("x-{key}"));
-            argument.or_else(|| queue["effective_policy_definition"].get(key))
-        };
-        let has_limit = setting("max-length").is_some() || setting("max-length-bytes").is_some();
-        let rejects = setting("overflow").is_some_and(|it| it == "reject-publish");
-        let expires_at_once = queue["arguments"]["x-message-ttl"] == 0
-            || queue["effective_policy_definition"]["message-ttl"] == 0;
-        queue["type"] != "stream" && (expires_at_once || (has_limit && !rejects))
-    }
-
     /// Moves the first messages to another queue of the virtual host, and prints their number.
     fn move_first(&self, amount: Amount) -> anyhow::Result<()> {
-        if let Some(name) = &self.destination {
-            ObjectName::queue(&self.queue.vhost, name).read(&self.client, PURPOSE)?;
-        }
         self.queue.move_messages(&self.client, amount, |count| {
             let body = json!({ "count": count, "destination": self.destination });
             let answer = self.queue.change(&self.client, "move", &body)?;
@@ -163,6 +148,12 @@ impl Move {
         Ok(user["tags"]
             .as_array()
             .is_some_and(|tags| tags.contains(&TAGS.into())))
+    }
+
+    /// Returns whether the virtual host blocks publishers. A shovel would then hold the messages whose consumption ends that.
+    fn is_vhost_full(&self) -> Result<bool, CommandError> {
+        let vhost = ObjectName::vhost(&self.queue.vhost).read(&self.client, PURPOSE)?;
+        Ok(vhost["publishers_blocked"] == true)
     }
 
     /// Declares another queue in the place of this one, and moves the messages. Continues an interrupted replacement.
@@ -292,15 +283,24 @@ impl Move {
             method: Method::DELETE,
             ..Call::get(PURPOSE, &parameter, TAGS)
         };
-        // The same definition would not restart the failed shovel of an interrupted command.
-        if self
-            .find_shovel(queue)?
-            .is_some_and(|it| it["state"] == "terminated")
-        {
-            self.client.send(&delete)?;
+        if let Some(earlier) = self.find_shovel(queue)? {
+            eprintln!(
+                "an earlier move of '{queue}' was interrupted; its destination keeps the messages that it has got"
+            );
+            // The same definition would not restart a failed shovel.
+            if earlier["state"] == "terminated" {
+                self.client.send(&delete)?;
+            }
         }
         self.client.call(&put)?;
-        let outcome = self.wait_for_shovel(queue)?;
+        eprintln!(
+            "the shovel 'move {queue}' moves the messages. If this command is interrupted, the shovel continues and can take \
+             new messages, too; repeat the command, or delete the shovel"
+        );
+        let hint = "the move has begun, and its shovel continues after a restart, which can repeat messages; repeat the command";
+        let outcome = self
+            .wait_for_shovel(queue)
+            .map_err(|error| error.with_hint(hint))?;
         self.client.send(&delete)?;
         let hint = "solve the problem and repeat the command; no message is lost";
         match outcome {
@@ -380,6 +380,21 @@ impl Move {
             encode(queue)
         )
     }
+}
+
+/// Returns whether a queue has the TTL 0, or a length limit at which it may drop messages instead of refusing them.
+fn may_drop_for_a_shovel(queue: &Value) -> bool {
+    // The type of the queue decides between an argument and a policy, so both count here.
+    let values = |key: &str| -> Vec<&Value> {
+        let argument = queue["arguments"].get(format!("x-{key}"));
+        let of_policy = queue["effective_policy_definition"].get(key);
+        argument.into_iter().chain(of_policy).collect()
+    };
+    let has_limit = !values("max-length").is_empty() || !values("max-length-bytes").is_empty();
+    let overflow = values("overflow");
+    let rejects = !overflow.is_empty() && overflow.iter().all(|it| *it == "reject-publish");
+    let expires_at_once = values("message-ttl").iter().any(|it| **it == 0);
+    queue["type"] != "stream" && (expires_at_once || (has_limit && !rejects))
 }
 
 fn read_text(file: PathBuf, content: &str) -> Result<String, CommandError> {

@@ -274,6 +274,13 @@ pub enum ShardInput {
         /// The queue to detach from, or `None` for all queues of the shard.
         queue: Option<QueueId>,
     },
+    /// Like [`Self::Detach`], for a client of the node itself. Its messages return without a failed delivery.
+    DetachInternal {
+        /// The connection.
+        connection: ConnectionId,
+        /// The queue to detach from, or `None` for all queues of the shard.
+        queue: Option<QueueId>,
+    },
     /// Serves a client that can claim its messages.
     Claimant(Box<ClaimantRequest>),
     /// Requests [`Event::Synced`] when all commands of earlier inputs are committed.

@@ -145,12 +145,17 @@ impl Queue {
     }
 
     /// Removes a connection and requeues its messages.
-    pub(super) fn detach(&mut self, connection: ConnectionId, context: &mut QueueContext<'_>) {
+    pub(super) fn detach(
+        &mut self,
+        connection: ConnectionId,
+        settlement: Settlement,
+        context: &mut QueueContext<'_>,
+    ) {
         if self.consumers.consumer_count() > 0 {
             self.record_use(context.now_ms);
         }
         let count = self.consumers.detach(connection);
-        self.requeue_held(count, Settlement::Fail, context, |consumers, token| {
+        self.requeue_held(count, settlement, context, |consumers, token| {
             consumers.is_held_by_connection(token, connection)
         });
         self.consumers.remove_connection(connection);

@@ -323,7 +323,12 @@ impl Session {
             .take()
             .iter()
             .for_each(|deferred| return_delivery(deferred.shard, key, &deferred.delivery, out));
-        channel.unacked.settle_up_to(key, 0, Settlement::Fail, out);
+        let settlement = if self.is_internal {
+            Settlement::Requeue
+        } else {
+            Settlement::Fail
+        };
+        channel.unacked.settle_up_to(key, 0, settlement, out);
         of_auto_delete
     }
 

@@ -247,6 +247,8 @@ impl Session {
         for (shard, queue) in core::mem::take(&mut self.used_queues).into_parts() {
             let input = if may_claim {
                 ShardInput::Disconnect { connection, queue }
+            } else if self.is_internal {
+                ShardInput::DetachInternal { connection, queue }
             } else {
                 ShardInput::Detach { connection, queue }
             };

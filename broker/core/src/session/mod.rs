@@ -234,6 +234,8 @@ pub struct Session {
     has_publish_options: bool,
     /// See [`Self::with_kept_addresses`].
     keeps_addresses: bool,
+    /// See [`Self::with_internal_client`].
+    is_internal: bool,
     /// Number of channels that have published.
     publishers: usize,
     confirm_watch: ConfirmWatch,
@@ -286,6 +288,7 @@ impl Session {
             owns_queues: false,
             has_publish_options: false,
             keeps_addresses: false,
+            is_internal: false,
             publishers: 0,
             confirm_watch: ConfirmWatch::Off,
             routes: RouteCache::new(),
@@ -318,6 +321,16 @@ impl Session {
     pub fn with_kept_addresses(self, keeps_addresses: bool) -> Self {
         Self {
             keeps_addresses,
+            ..self
+        }
+    }
+
+    /// Marks the client as a part of the node, such as a shovel. The end of its channel or connection is no failed delivery,
+    /// so a quorum queue does not drop messages that nobody has tried to process.
+    #[must_use]
+    pub fn with_internal_client(self, is_internal: bool) -> Self {
+        Self {
+            is_internal,
             ..self
         }
     }

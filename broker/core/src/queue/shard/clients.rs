@@ -10,12 +10,23 @@ use crate::identity::{ConnectionId, ConsumerKey, QueueId};
 use crate::limits::{DELIVERY_RETRY_MILLIS, DISCONNECTED_CLAIMANTS};
 use crate::queue::dispatch::QueueContext;
 use crate::queue::event::{Event, GotMessage, ShardOutput, SubscribeError};
-use crate::queue::{Queue, Subscription};
+use crate::queue::{Queue, Settlement, Subscription};
 
 /// The queues to which a drain applies. A shard knows no names, so it asks for each queue that a drained connection uses.
 pub trait DrainScope: Debug + Send + Sync {
     /// Returns whether the drain stops deliveries from `queue`. The answer must not change while the queue exists.
     fn contains(&self, queue: QueueId) -> bool;
+}
+
+/// The way in which a connection has ended, which decides about its unacknowledged messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ConnectionEnd {
+    /// Their deliveries have failed.
+    Closed,
+    /// Like `Closed`, but the messages of its claimants wait for their claims.
+    Failed,
+    /// The client was a part of the node, so no message has caused the end.
+    Internal,
 }
 
 impl Shard {
@@ -198,12 +209,12 @@ impl Shard {
         shard_context.out.send(holder.connection, Event::Got(got));
     }
 
-    /// Removes a connection from a queue, or from all. If it `has_failed`, the messages of its claimants wait for their claims.
+    /// Removes a connection from a queue, or from all.
     pub(super) fn detach(
         &mut self,
         connection: ConnectionId,
         queue: Option<QueueId>,
-        has_failed: bool,
+        end: ConnectionEnd,
         shard_context: &mut ShardContext<'_>,
     ) {
         if queue.is_none() {
@@ -219,13 +230,17 @@ impl Shard {
             Some(id) => Vec::from([id]),
             None => self.queue_ids().collect(),
         };
+        let settlement = match end {
+            ConnectionEnd::Closed | ConnectionEnd::Failed => Settlement::Fail,
+            ConnectionEnd::Internal => Settlement::Requeue,
+        };
         for id in ids {
             let room = DISCONNECTED_CLAIMANTS.saturating_sub(self.memory_use.disconnected);
             let unused = self.update(id, shard_context, |queue, context| {
-                if has_failed {
+                if end == ConnectionEnd::Failed {
                     queue.disconnect_claimants(connection, room, context);
                 }
-                queue.detach(connection, context);
+                queue.detach(connection, settlement, context);
                 queue.is_unused()
             });
             if unused == Some(true) {

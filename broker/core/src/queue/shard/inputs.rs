@@ -1,5 +1,6 @@
 //! Decides whether an input waits for the log, and applies it.
 
+use super::clients::ConnectionEnd;
 use super::{Shard, ShardContext};
 use crate::body_reader::BodyReader;
 use crate::command::{self};
@@ -45,7 +46,9 @@ impl Shard {
             | ShardInput::FlushDeadLetters { queue, .. }
             | ShardInput::Delete { queue, .. } => Some(*queue),
             ShardInput::Claimant(request) => Some(request.queue),
-            ShardInput::Detach { queue, .. } | ShardInput::Disconnect { queue, .. } => {
+            ShardInput::Detach { queue, .. }
+            | ShardInput::DetachInternal { queue, .. }
+            | ShardInput::Disconnect { queue, .. } => {
                 if queue.is_none() {
                     return self.outbox.has_unapplied();
                 }
@@ -121,6 +124,7 @@ impl Shard {
                 }
             }
             ShardInput::Detach { connection, queue }
+            | ShardInput::DetachInternal { connection, queue }
             | ShardInput::Disconnect { connection, queue } => {
                 for (_, left) in self
                     .queues
@@ -241,10 +245,13 @@ impl Shard {
                 self.resume_dead_lettering(shard_context);
             }
             ShardInput::Detach { connection, queue } => {
-                self.detach(connection, queue, false, shard_context)
+                self.detach(connection, queue, ConnectionEnd::Closed, shard_context)
+            }
+            ShardInput::DetachInternal { connection, queue } => {
+                self.detach(connection, queue, ConnectionEnd::Internal, shard_context)
             }
             ShardInput::Disconnect { connection, queue } => {
-                self.detach(connection, queue, true, shard_context)
+                self.detach(connection, queue, ConnectionEnd::Failed, shard_context)
             }
             ShardInput::Claimant(request) => self.serve_claimant(*request, shard_context),
             ShardInput::Sync { connection } => shard_context.out.send(connection, Event::Synced),

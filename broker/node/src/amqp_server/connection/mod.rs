@@ -208,6 +208,7 @@ impl<S: ClientStream> Connection<S> {
                 .with_heartbeat(server.heartbeat_secs)
                 .with_passwords(passwords)
                 .with_kept_addresses(facts.is_mover)
+                .with_internal_client(facts.inside.is_some())
                 .with_tracing(server.traces.as_ref().map(|traces| traces.one_in))
                 .with_certified_user(
                     facts

@@ -105,7 +105,6 @@ impl Mover<'_> {
             return Ok(false);
         };
         let result = self.publish(&mut got, destination, address).await;
-        // Without a requeue, the end of the connection would count towards the delivery limit of the message.
         let settle = match result {
             Ok(true) => SettleMode::Ack,
             Ok(false) | Err(_) => SettleMode::Requeue,
