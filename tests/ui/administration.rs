@@ -187,6 +187,32 @@ fn policy_that_displaces_another_needs_a_confirmation() -> Result<()> {
 }
 
 #[test]
+fn displaced_policy_is_found_at_an_exchange_and_behind_many_queues() -> Result<()> {
+    let ui = UiSession::start()?;
+    let queues: Vec<_> = (1_000..2_000)
+        .map(|number| json!({"vhost": "/", "name": format!("q{number}"), "durable": true}))
+        .collect();
+    ui.import(&json!({
+        "queues": queues,
+        "policies": [
+            {"vhost": "/", "name": "last", "pattern": "^q1999$", "definition": {"dead-letter-exchange": "amq.direct"}},
+            {"vhost": "/", "name": "unrouted", "pattern": "topic", "definition": {"alternate-exchange": "amq.fanout"}},
+        ],
+    }))?;
+    ui.go("#/policies")?;
+    for (pattern, displaced) in [("^q", "last"), ("^amq", "unrouted")] {
+        ui.browser.click("Add a policy")?;
+        ui.browser.click("+ consumer-timeout")?;
+        ui.browser.choose("//select[@name = 'target']", "all")?;
+        ui.confirm(&[("Name", "new"), ("Pattern", pattern), ("Value", "3600000")])?;
+        ui.browser
+            .wait_for(&format!("can lose all settings of {displaced}"))?;
+        ui.browser.click("Cancel")?;
+    }
+    Ok(())
+}
+
+#[test]
 fn stopped_follower_is_a_problem() -> Result<()> {
     let mut cluster = Cluster::start(3)?;
     cluster.wait_until_complete()?;

@@ -87,3 +87,19 @@ fn interrupted_action_is_reported_after_the_next_login() -> Result<()> {
         .wait_for("Discard the first messages of orders?")?;
     ui.browser.wait_for("may have had its effect")
 }
+
+#[test]
+fn unknown_outcome_in_an_open_dialog_survives_a_reload() -> Result<()> {
+    let mut ui = UiSession::start_logged_out("")?;
+    ui.client.declare_queue("orders", true, false)?;
+    let (proxy, drops) = start_lossy_proxy(ui.broker.management)?;
+    ui.browser.open(&format!("http://{proxy}/{ORDERS}"))?;
+    ui.log_in("guest")?;
+    ui.browser.click("Publish")?;
+    drops.store(true, Ordering::SeqCst);
+    ui.confirm(&[("Payload", "one")])?;
+    ui.browser.wait_for("may have had its effect")?;
+    ui.browser.run("location.reload()")?;
+    ui.browser.wait_at("//body[not(dialog)]")?;
+    ui.browser.wait_for("may have had its effect")
+}

@@ -11,7 +11,7 @@ fn wrong_password_is_refused_and_no_address_contains_it() -> Result<()> {
     let ui = UiSession::start_logged_out("")?;
     ui.log_in("wrong")?;
     ui.browser
-        .wait_for("The user name or the password is wrong.")?;
+        .wait_for("Check the user name and the password.")?;
     ui.browser
         .open(&format!("http://{}/", ui.broker.management))?;
     ui.log_in("guest")?;

@@ -46,7 +46,7 @@ pub(super) enum Proof {
 }
 
 impl Caller {
-    /// Authenticates the credentials of a request, or returns 401.
+    /// Authenticates the credentials of a request, or returns 401. Returns 503 if those of a session cannot be checked.
     pub(super) async fn authenticate(
         headers: &HeaderMap,
         peer: IpAddr,
@@ -70,9 +70,18 @@ impl Caller {
             }
             _ => login.await,
         };
-        // Otherwise the session would continue if the user gets the old password back.
-        if let (Proof::Session(id), Err(LoginError::Credentials)) = (&proof, &authenticated) {
-            handles.sessions.close(*id);
+        match (&proof, &authenticated) {
+            // Otherwise the session would continue if the user gets the old password back.
+            (Proof::Session(id), Err(LoginError::Credentials)) => handles.sessions.close(*id),
+            // After a 401, the management UI forgets its token.
+            (Proof::Session(_), Err(error)) if error.is_unchecked() => {
+                return Err(ApiError::new(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    "unavailable",
+                    "the broker cannot check the credentials of this session now; its log has the reason",
+                ));
+            }
+            _ => {}
         }
         // The log has the reason. The response must not reveal it.
         let Authenticated {

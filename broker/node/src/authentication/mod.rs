@@ -174,6 +174,19 @@ pub enum LoginError {
     NotCompared,
 }
 
+impl LoginError {
+    /// Returns whether the credentials were not checked, so that a later attempt with them can succeed.
+    pub fn is_unchecked(&self) -> bool {
+        matches!(
+            self,
+            Self::Secret { .. }
+                | Self::TooManyFailures
+                | Self::Review(ReviewError::Unavailable(_))
+                | Self::NotCompared
+        )
+    }
+}
+
 impl Authenticator {
     /// Starts to fetch the keys of token issuers, and to log the counts of suppressed audit lines.
     pub(crate) fn start(

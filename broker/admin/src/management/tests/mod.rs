@@ -51,7 +51,7 @@ struct World {
     node: Node,
     admin: Admin,
     router: Router,
-    _directory: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 /// A response of the API.
@@ -110,7 +110,7 @@ impl World {
             node,
             admin,
             router,
-            _directory: directory,
+            directory,
         }
     }
 

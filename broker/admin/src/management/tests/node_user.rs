@@ -147,7 +147,7 @@ async fn new_guest_keeps_all_permissions() {
 }
 
 /// Starts a node whose configuration defines the user `guest`.
-async fn with_configured_user() -> World {
+pub(super) async fn with_configured_user() -> World {
     World::start_with(0, |directory| {
         let [name_file, password_file] = ["username", "password"].map(|name| directory.join(name));
         for file in [&name_file, &password_file] {
@@ -217,7 +217,7 @@ async fn definitions_cannot_create_the_configured_default_user() {
             && handles.topology.load().user("bob").is_some()
     );
     // The node's own user stays visible while its files cannot be read, and its name stays reserved.
-    std::fs::remove_file(world._directory.path().join("username")).expect("removed");
+    std::fs::remove_file(world.directory.path().join("username")).expect("removed");
     assert!(handles.authentication.is_reserved("guest"));
     let refused = world.ask(super::Method::Get, "/whoami", json!(null)).await;
     assert_eq!(refused.status, StatusCode::UNAUTHORIZED);

@@ -49,3 +49,15 @@ async fn session_ends_with_its_password() {
     assert_eq!(status(&world, &token, Method::Get, "/users").await, 401);
     world.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn session_continues_after_its_password_could_not_be_checked() {
+    let world = node_user::with_configured_user().await;
+    let token = log_in(&world, ("guest", "guest")).await;
+    let file = world.directory.path().join("password");
+    std::fs::remove_file(&file).expect("removed");
+    assert_eq!(status(&world, &token, Method::Get, "/users").await, 503);
+    std::fs::write(&file, "guest").expect("written");
+    assert_eq!(status(&world, &token, Method::Get, "/users").await, 200);
+    world.stop().await;
+}

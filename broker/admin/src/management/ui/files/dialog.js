@@ -77,7 +77,9 @@ export function ask({ title, vhost, owner, consequence, fields = [], action, isD
       failure.textContent = message;
       failure.scrollIntoView({ block: 'nearest' });
       if (error instanceof PartialFailure || error.isLoginNeeded) dialog.close();
-      if (!dialog.open) notifyFailure({ message: `${form.firstChild.textContent}: ${message}` });
+      // The text in a dialog would vanish with the reload that follows a restart of the broker.
+      if (!dialog.open || error.isOutcomeUnknown)
+        notifyFailure({ message: `${form.firstChild.textContent}: ${message}` });
     }
     unfinished.delete(form);
     removeEventListener('beforeunload', askBeforeLeaving);

@@ -84,7 +84,9 @@ async function tokenOfLink() {
 function loginForm(issuers, notice, done) {
   const failure = element('p', { class: 'failure', role: 'alert' }, notice);
   const fail = (error) => {
-    failure.textContent = error.isLoginNeeded ? 'The user name or the password is wrong.' : error.message;
+    failure.textContent = error.isLoginNeeded
+      ? 'The broker has refused the login. Check the user name and the password. Its log has the reason.'
+      : error.message;
   };
   const submit = (event) => {
     event.preventDefault();

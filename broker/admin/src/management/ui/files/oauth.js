@@ -19,6 +19,12 @@ export async function beginLogin({ issuer, client_id: client, scope }, issuers) 
   // OpenID Connect Discovery 1.0, section 4.3.
   if (endpoints.issuer !== issuer)
     throw new Error(`${url} describes the issuer ${endpoints.issuer}, and not ${issuer}.`);
+  // The content security policy permits no other server. The user would learn that only after the login there.
+  if (new URL(endpoints.token_endpoint).origin !== new URL(issuer).origin) {
+    throw new Error(
+      `The token endpoint ${endpoints.token_endpoint} is not on the host of its issuer, which this UI does not support. Log in with a password.`,
+    );
+  }
   const needsName =
     endpoints.authorization_response_iss_parameter_supported === true ||
     issuers.some((other) => other.issuer !== issuer);

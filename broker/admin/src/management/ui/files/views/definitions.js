@@ -66,6 +66,7 @@ function importFile(place) {
     async run({ vhost, file }) {
       await check(file, vhost);
       const answer = await send('POST', path('definitions', vhost || undefined), file).catch((error) => {
+        if (error.isOutcomeUnknown) throw error;
         throw new Error(`${error.message}\nValid entries of the file may have been imported.`);
       });
       if (answer?.skipped) throw new Error(`The definitions are imported, except:\n${answer.skipped.join('\n')}`);

@@ -47,8 +47,10 @@ const OPERATOR_POLICY = {
   keys: QUEUE_KEYS.filter(([, type]) => type === 'Number'),
 };
 
-/** Matching queues whose current policy the dialog examines: the largest page of the API. */
-const CHECKED_QUEUES = 500;
+/** Matching queues or exchanges whose current policy the dialog examines: the largest page of the API. */
+const CHECKED_OBJECTS = 500;
+
+const DEAD_LETTERS = 'A queue that loses its dead-letter exchange drops its waiting dead letters.';
 
 const EFFECT =
   'It applies at once. A length limit, an expiry or a retention can delete messages that queues already hold.';
@@ -132,21 +134,23 @@ function readRule({ pattern, target, priority }, form) {
   return { pattern, 'apply-to': target, priority: Number(priority), definition: readArguments(form) };
 }
 
-/** Asks before a policy takes queues from other policies, because settings such as a dead-letter exchange would end. */
+/** Asks before a policy takes objects from other policies, because settings such as a dead-letter exchange would end. */
 async function checkDisplaced({ kind, vhost, name, pattern, target, priority }, form) {
-  if (target === 'exchanges') return;
   const all = await get(path(kind.collection, vhost));
   const weaker = all.filter((other) => other.name !== name && other.priority <= Number(priority));
   if (!weaker.length) return;
-  const query = { vhost, name: pattern, use_regex: true, page_size: CHECKED_QUEUES, columns: kind.field };
-  const { items } = await get('warren/queues', query);
-  const displaced = weaker
-    .map((other) => other.name)
-    .filter((other) => items.some((queue) => queue[kind.field] === other));
+  const query = { name: pattern, use_regex: true, page: 1, page_size: CHECKED_OBJECTS, columns: kind.field };
+  const pages = [];
+  if (target !== 'exchanges') pages.push(await get('warren/queues', { vhost, ...query }));
+  if (target === 'exchanges' || target === 'all') pages.push(await get(path('exchanges', vhost), query));
+  // The objects of further pages can have any of these policies.
+  const mayApply = (policy) =>
+    pages.some((page) => page.page_count > 1 || page.items.some((object) => object[kind.field] === policy));
+  const displaced = weaker.map((other) => other.name).filter(mayApply);
   if (displaced.length) {
     requireConsent(
       form,
-      `Only one ${kind.noun} applies to a queue, so matching queues can lose all settings of ${displaced.join(', ')}.`,
+      `Only one ${kind.noun} applies to a queue or an exchange, so those that match can lose all settings of ${displaced.join(', ')}. ${DEAD_LETTERS}`,
     );
   }
 }
@@ -171,7 +175,7 @@ function edit(policy) {
     title: `Edit the ${kind.noun} ${name}`,
     vhost,
     owner,
-    consequence: EFFECT,
+    consequence: `${EFFECT} ${DEAD_LETTERS}`,
     fields: ruleFields(kind, policy),
     action: 'Save',
     async run(rule, form) {
@@ -189,8 +193,7 @@ function remove({ kind, vhost, name, owner }) {
     title: `Delete the ${kind.noun} ${name}?`,
     vhost,
     owner,
-    consequence:
-      'Its queues and exchanges lose these settings. The next matching policy applies at once, and its limits can delete messages.',
+    consequence: `Its queues and exchanges lose these settings. The next matching policy applies at once, and its limits can delete messages. ${DEAD_LETTERS}`,
     action: `Delete the ${kind.noun}`,
     isDangerous: true,
     run: () => send('DELETE', path(kind.collection, vhost, name)).then(() => `${name} is deleted.`),

@@ -59,7 +59,8 @@ async function inBatches(total, verb, progress, request) {
 function replay({ name, target }, preset) {
   return {
     title: `Replay dead letters of ${name}?`,
-    consequence: 'The first messages return to the queues that they came from, in order.',
+    consequence:
+      'The first messages return to the queues that they came from, in order. They can expire there again, or end with a temporary queue.',
     fields: numberField('Messages', 'total', { min: 1, required: true, value: preset }),
     action: 'Replay',
     run: ({ total }, _, progress) =>
@@ -137,9 +138,10 @@ function discard({ name, target }) {
   };
 }
 
-function pause({ name, target }) {
+function pause({ name, target, owner }) {
   return {
     title: `Pause ${name}?`,
+    owner,
     consequence:
       'Consumers get no more messages until you resume the queue. Publishers continue, so messages will collect. You cannot move, replay or discard them meanwhile.',
     action: 'Pause',
@@ -175,7 +177,7 @@ function purge({
     consequence: `This deletes ${counted(ready, 'ready message')} for good, and those that arrive until you confirm.${others}${kept}`,
     action: 'Delete the messages',
     isDangerous: true,
-    run: () => send('DELETE', `${target}/contents`).then(() => 'The queue is purged.'),
+    run: () => send('DELETE', `${target}/contents`).then(() => 'The queue is purged. Unacknowledged messages stay.'),
   };
 }
 

@@ -69,13 +69,21 @@ function shovelRow(shovel, { user }) {
     end(shovel.definition, 'src'),
     end(shovel.definition, 'dest'),
     state(shovel),
-    'forwarded' in shovel && count(shovel.forwarded),
+    'forwarded' in shovel && [
+      count(shovel.forwarded - shovel.pending),
+      !isConfirmed(shovel.definition) && hint('not confirmed'),
+    ],
     user.has('policymaker') &&
       actions(
         button('Restart', () => restart(shovel, target)),
         dangerButton('Delete', () => remove(shovel, target)),
       ),
   ];
+}
+
+/** Returns whether the source keeps a message until the destination has confirmed it. */
+function isConfirmed(definition) {
+  return (definition['ack-mode'] ?? 'on-confirm') === 'on-confirm';
 }
 
 /** A queue or an exchange with the addresses of its broker. `side`: `src` or `dest`. */
@@ -142,8 +150,9 @@ function isCircle(definition) {
 }
 
 function consequenceOfStop(definition) {
-  if ('src-queue' in definition) return 'Messages that it has not moved stay in the source queue.';
-  return 'Messages that it has not moved are deleted with its temporary queue.';
+  if (!('src-queue' in definition)) return 'Messages that it has not moved are deleted with its temporary queue.';
+  if (!isConfirmed(definition)) return 'Messages that it has taken and not moved can be lost, because of its ack-mode.';
+  return 'Messages that it has not moved return to the source queue. A quorum queue on another host counts a failed delivery, and drops them at its delivery limit.';
 }
 
 function restart({ vhost, name, definition }, target) {
