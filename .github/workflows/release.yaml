@@ -13,7 +13,13 @@ permissions:
   packages: write
 
 jobs:
+  test:
+    permissions:
+      contents: read
+    uses: ./.github/workflows/test.yaml
+
   release:
+    needs: test
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     defaults:
