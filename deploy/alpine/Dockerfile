@@ -13,7 +13,7 @@ RUN [ -z "$PACKAGES" ] || apk add --no-cache $PACKAGES
 COPY --from=broker /warren-broker /warren-broker
 COPY install.sh docker-entrypoint.sh /usr/local/bin/
 RUN sh /usr/local/bin/install.sh && rm /usr/local/bin/install.sh
-ENV WARREN_DEFAULTS=container \
+ENV WARREN_DEFAULTS=rabbitmq-image \
     HOME=/var/lib/rabbitmq \
     RABBITMQ_DATA_DIR=/var/lib/rabbitmq \
     RABBITMQ_HOME=/opt/rabbitmq \

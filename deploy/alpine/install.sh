@@ -12,7 +12,7 @@ for directory in /etc/rabbitmq /etc/rabbitmq/conf.d /var/lib/rabbitmq /var/log/r
     mkdir -p -m 1777 "$directory"
     chown rabbitmq:rabbitmq "$directory"
 done
-# The data directory with a container runtime that ignores the volumes of an image.
+# The broker writes the path of its data directory here, for commands that lack the variables of a start script.
 mkdir -m 1777 /var/lib/warren
 
 cat >/etc/rabbitmq/conf.d/10-defaults.conf <<'END'
@@ -34,7 +34,7 @@ for name in rabbitmq-diagnostics rabbitmq-plugins rabbitmq-queues rabbitmq-serve
     ln -s /warren-broker "/opt/rabbitmq/libexec/$name"
     cat >"/opt/rabbitmq/sbin/$name" <<END
 #!/bin/sh
-export WARREN_DEFAULTS="\${WARREN_DEFAULTS:-container}" RABBITMQ_DATA_DIR=/var/lib/rabbitmq
+export WARREN_DEFAULTS="\${WARREN_DEFAULTS:-rabbitmq-image}"
 exec /opt/rabbitmq/libexec/$name "\$@"
 END
     chmod 755 "/opt/rabbitmq/sbin/$name"

@@ -29,7 +29,12 @@ impl Host {
         let data = DataDirectory::new()?;
         let programs = TempDir::with_prefix("warren-programs-")?;
         let command = Broker::command(&["help"])?;
-        for name in ["rabbitmqctl", "rabbitmq-diagnostics", "rabbitmq-plugins"] {
+        for name in [
+            "rabbitmqctl",
+            "rabbitmq-diagnostics",
+            "rabbitmq-plugins",
+            "rabbitmqadmin",
+        ] {
             symlink(command.get_program(), programs.path().join(name))?;
         }
         Ok(Self {
@@ -49,6 +54,7 @@ impl Host {
         for (name, _) in command.get_envs() {
             link.env_remove(name);
         }
+        link.env("HOME", self.programs.path());
         let output = link.env("WARREN_DATA_DIR", self.data.path()).output()?;
         Ok(CommandOutput {
             output: String::from_utf8(output.stdout)?,
@@ -347,4 +353,23 @@ fn user_with_a_hashed_password_gets_permissions_in_all_virtual_hosts() -> Result
         "/\ta\tb\tc\nshop\ta\tb\tc\n"
     );
     Ok(())
+}
+
+#[test]
+fn rabbitmqadmin_with_a_configuration_does_not_change_the_local_broker() -> Result<()> {
+    let host = Host::start()?;
+    host.output("rabbitmqadmin declare queue name=orders")?;
+    for option in ["-c staging.conf", "-N staging"] {
+        host.failure(
+            &format!("rabbitmqadmin {option} delete queue name=orders"),
+            64,
+        )?;
+    }
+    std::fs::write(host.programs.path().join(".rabbitmqadmin.conf"), "")?;
+    let errors = host.failure("rabbitmqadmin delete queue name=orders", 64)?;
+    ensure!(
+        errors.contains(".rabbitmqadmin.conf is not supported"),
+        "{errors}"
+    );
+    host.broker.api("/api/queues/%2F/orders").map(drop)
 }

@@ -82,6 +82,16 @@ fn stored_guest_for_all_hosts_causes_a_warning() -> Result<()> {
 }
 
 #[test]
+fn changed_default_password_causes_a_warning() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    start(&directory, "default_user = app\ndefault_pass = old")?.stop()?;
+    let broker = start(&directory, "default_user = app\ndefault_pass = new")?;
+    broker.wait_for_line(|line| line.to_string().contains("apply only at the first start"))?;
+    ensure!(logs_in(&broker, "app", "old", "/"));
+    Ok(())
+}
+
+#[test]
 fn default_user_is_created_after_its_invalid_pattern_is_corrected() -> Result<()> {
     let directory = DataDirectory::new()?;
     let conf = |pattern: &str| {

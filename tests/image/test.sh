@@ -114,6 +114,22 @@ test_data_at_another_path_prevents_an_empty_start() {
     refuses 'has data in /var/lib/rabbitmq/warren/warren' --volume "$name:/var/lib/rabbitmq/warren" "$image"
 }
 
+test_data_at_the_path_of_the_other_tag_prevents_an_empty_start() {
+    derive 'RUN mkdir /var/lib/warren/log && touch /var/lib/warren/members'
+    refuses 'has data in /var/lib/warren' "$name"
+}
+
+test_unreadable_data_of_another_user_prevents_an_empty_start() {
+    derive 'RUN mkdir -m 700 /var/lib/warren/warren'
+    refuses 'has data in /var/lib/warren/warren' "$name"
+}
+
+# BuildKit mounts no volumes, and a Dockerfile can start the broker to add users.
+test_data_directory_is_the_same_without_the_volume() {
+    start --cap-add SYS_ADMIN --security-opt apparmor=unconfined "$image" sh -c 'cd / && umount /var/lib/rabbitmq && exec rabbitmq-server'
+    inside '[ -d /var/lib/rabbitmq/warren/log ]'
+}
+
 test_data_of_an_inner_mount_stays_in_use() {
     derive 'CMD mkdir -p /var/lib/rabbitmq/mnesia/warren && exec rabbitmq-server'
     start "$name"
@@ -128,6 +144,12 @@ test_volume_of_a_node_gets_the_data() {
 test_link_to_a_volume_gets_the_data() {
     start --volume "$name:/data" "$image" sh -c 'ln -s /data /var/lib/rabbitmq/mnesia && exec rabbitmq-server'
     inside '[ -d /data/warren/log ]'
+}
+
+test_link_of_a_node_gets_the_data() {
+    start --volume "$name:/data" --env RABBITMQ_NODENAME=rabbit@service "$image" \
+        sh -c 'cd && mkdir mnesia && ln -s /data mnesia/rabbit@service && exec rabbitmq-server'
+    inside '[ -d /data/warren/log ] && rabbitmqctl --node rabbit@service ping'
 }
 
 test_empty_environment_keeps_the_defaults_of_a_container() {
@@ -147,8 +169,8 @@ test_guest_has_no_permissions_in_a_virtual_host_of_rabbitmqctl() {
 }
 
 test_directory_in_the_place_of_the_configuration_is_named() {
-    start --volume "$name:/etc/rabbitmq/rabbitmq.conf" "$image"
-    [[ $(docker logs "$name" 2>&1) == *'rabbitmq.conf (missing)'* ]]
+    start --volume "$name:/etc/rabbitmq/rabbitmq.conf" --volume /etc/rabbitmq/conf.d/20-users.conf "$image"
+    [[ $(docker logs "$name" 2>&1) == *'rabbitmq.conf (missing)'*'20-users.conf (missing)'* ]]
 }
 
 for test in $(compgen -A function test_); do

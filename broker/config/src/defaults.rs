@@ -3,14 +3,14 @@
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-/// The environment variable that selects the defaults: `host` or `container`.
+/// The environment variable that selects the defaults: `host`, `container` or `rabbitmq-image`.
 ///
-/// It is not a setting, because settings depend on it. The container image sets it to `container`.
+/// It is not a setting, because settings depend on it. The container images set it.
 pub const DEFAULTS_VARIABLE: &str = "WARREN_DEFAULTS";
 
 /// A set of default values.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Defaults {
+pub enum Defaults {
     /// The broker listens on loopback addresses and keeps its data in the working directory.
     #[default]
     Host,
@@ -18,6 +18,8 @@ pub(crate) enum Defaults {
     /// `guest` from other hosts: through a published port, each client has the address of the
     /// container's gateway.
     Container,
+    /// Like [`Self::Container`], in the image of `deploy/alpine`, which has its volume at the path of RabbitMQ's.
+    RabbitmqImage,
 }
 
 /// The volume of the container image.
@@ -27,13 +29,19 @@ pub const CONTAINER_DATA_DIR: &str = "/var/lib/warren";
 /// do not know the variables of a start script.
 pub const DATA_DIR_POINTER: &str = "/var/lib/warren/data-dir";
 
+/// The data directory in the volume of RabbitMQ's image.
+const RABBITMQ_DATA_DIR: &str = "/var/lib/rabbitmq/warren";
+
+/// The directory in which RabbitMQ has one for each node.
+const MNESIA: &str = "/var/lib/rabbitmq/mnesia/";
+
 /// Volumes of containers that were written for RabbitMQ's image, and the broker's directory there, beside the data of RabbitMQ.
 const RABBITMQ_VOLUMES: [(&str, &str); 2] = [
     (
         "/var/lib/rabbitmq/mnesia",
         "/var/lib/rabbitmq/mnesia/warren",
     ),
-    ("/var/lib/rabbitmq", "/var/lib/rabbitmq/warren"),
+    ("/var/lib/rabbitmq", RABBITMQ_DATA_DIR),
 ];
 
 /// The values of [`Defaults::Container`] beside `data_dir` that differ from [`crate::Config::default`].
@@ -57,19 +65,22 @@ impl Defaults {
         match value.map(OsStr::to_str) {
             None | Some(Some("host")) => Ok(Self::Host),
             Some(Some("container")) => Ok(Self::Container),
-            Some(_) => Err("must be host or container".to_owned()),
+            Some(Some("rabbitmq-image")) => Ok(Self::RabbitmqImage),
+            Some(_) => Err("must be host, container or rabbitmq-image".to_owned()),
         }
     }
 
     /// Returns the keys and values that differ from the built-in defaults.
     pub(crate) fn values(self) -> Vec<(&'static str, String)> {
-        if self == Self::Host {
-            return Vec::new();
-        }
+        let own_data_dir = match self {
+            Self::Host => return Vec::new(),
+            Self::Container => CONTAINER_DATA_DIR,
+            Self::RabbitmqImage => RABBITMQ_DATA_DIR,
+        };
         let mut values = CONTAINER_VALUES
             .map(|(key, value)| (key, value.to_owned()))
             .to_vec();
-        values.push(("data_dir", container_data_dir(&mounts())));
+        values.push(("data_dir", container_data_dir(&mounts(), own_data_dir)));
         values
     }
 }
@@ -106,9 +117,11 @@ fn paths_in(mounts: &str) -> impl Iterator<Item = &str> {
     mounts.lines().filter_map(|line| line.split(' ').nth(4))
 }
 
-/// Returns the data directory for a container with these mounts.
-fn container_data_dir(mounts: &str) -> String {
-    if let Some(node) = paths_in(mounts).find(|path| is_node_directory(path)) {
+/// Returns the data directory for a container with these mounts. `own`: the directory without a volume for RabbitMQ.
+fn container_data_dir(mounts: &str, own: &str) -> String {
+    let links = links_in(MNESIA);
+    let mut volumes = paths_in(mounts).chain(links.iter().map(String::as_str));
+    if let Some(node) = volumes.find(|path| is_node_directory(path)) {
         return format!("{node}/warren");
     }
     // Scripts link these paths to a volume elsewhere.
@@ -116,14 +129,24 @@ fn container_data_dir(mounts: &str) -> String {
     let volume = RABBITMQ_VOLUMES.iter().find(|(path, data_dir)| {
         is_mounted(mounts, path) || Path::new(path).is_symlink() || Path::new(data_dir).is_dir()
     });
-    volume
-        .map_or(CONTAINER_DATA_DIR, |(_, data_dir)| data_dir)
-        .to_owned()
+    volume.map_or(own, |(_, data_dir)| data_dir).to_owned()
+}
+
+/// Returns the sorted paths of the symbolic links in a directory.
+fn links_in(directory: &str) -> Vec<String> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let mut links: Vec<String> = entries
+        .map(|entry| entry.path())
+        .filter(|path| path.is_symlink())
+        .map(|path| path.display().to_string())
+        .collect();
+    links.sort();
+    links
 }
 
 /// Returns whether a path is the default data directory of a RabbitMQ node, which has a name such as `rabbit@host`.
 fn is_node_directory(path: &str) -> bool {
-    path.strip_prefix("/var/lib/rabbitmq/mnesia/")
+    path.strip_prefix(MNESIA)
         .is_some_and(|name| name.contains('@') && !name.contains('/'))
 }
 
@@ -148,7 +171,11 @@ mod tests {
             ("/etc/rabbitmq", "/var/lib/warren"),
         ] {
             let mounts = mount("/") + &mount("/var/lib/warren") + &mount(volume);
-            assert_eq!(container_data_dir(&mounts), expected, "{volume}");
+            assert_eq!(
+                container_data_dir(&mounts, CONTAINER_DATA_DIR),
+                expected,
+                "{volume}"
+            );
         }
     }
 }

@@ -28,7 +28,8 @@ mod sections;
 mod tests;
 
 pub use defaults::{
-    CONTAINER_DATA_DIR, DATA_DIR_POINTER, DEFAULTS_VARIABLE, container_data_dirs, mount_points,
+    CONTAINER_DATA_DIR, DATA_DIR_POINTER, DEFAULTS_VARIABLE, Defaults, container_data_dirs,
+    mount_points,
 };
 pub use error::{ConfigError, InvalidSettings};
 pub use layers::{FILE_VARIABLE, Flag, Settings, Sources, overview};

@@ -579,7 +579,7 @@ fn defaults_are_those_of_a_host_or_a_container() {
     for value in ["Container", ""] {
         assert_eq!(
             invalid_settings(load("", &[(DEFAULTS_VARIABLE, value)], &[])),
-            "WARREN_DEFAULTS: must be host or container"
+            "WARREN_DEFAULTS: must be host, container or rabbitmq-image"
         );
     }
 }

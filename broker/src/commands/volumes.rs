@@ -1,17 +1,18 @@
 //! The check that a container keeps its data in the volume that its user has meant for it.
 
+use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::{env, fs};
 
 use tracing::warn;
 use warren_cli::error::CommandError;
-use warren_config::{CONTAINER_DATA_DIR, DATA_DIR_POINTER, Origin, Settings, mount_points};
+use warren_config::{CONTAINER_DATA_DIR, DATA_DIR_POINTER, Defaults, Settings, mount_points};
 
 /// The volume of RabbitMQ's image.
 const RABBITMQ_VOLUME: &str = "/var/lib/rabbitmq";
 
-/// The deepest level of a data directory in that volume, as in `mnesia/rabbit@host/warren`.
-const VOLUME_DEPTH: u8 = 3;
+/// The deepest level of a data directory in that volume. Further down, RabbitMQ has a directory for each queue.
+const VOLUME_DEPTH: u8 = 6;
 
 /// The paths at which users of Bitnami's image mount their data.
 const BITNAMI_VOLUMES: [&str; 3] = ["/bitnami", "/bitnami/rabbitmq", "/bitnami/rabbitmq/mnesia"];
@@ -20,25 +21,22 @@ const BITNAMI_VOLUMES: [&str; 3] = ["/bitnami", "/bitnami/rabbitmq", "/bitnami/r
 pub(super) fn prepare(settings: &Settings) -> Result<(), CommandError> {
     let data_dir = &settings.config.data_dir;
     report_rabbitmq_data(data_dir);
-    let is_derived = match settings.origin("data_dir") {
-        Origin::ContainerDefaults => true,
-        Origin::Variable(name) => name.contains("MNESIA"),
-        _ => false,
-    };
-    if is_derived {
-        check_mounts(data_dir)?;
-        check_other_data(RABBITMQ_VOLUME.as_ref(), data_dir)?;
+    if settings.defaults != Defaults::Host && !settings.has_own_data_dir {
+        check_mounts(data_dir, settings.defaults)?;
+        for volume in [RABBITMQ_VOLUME, CONTAINER_DATA_DIR] {
+            check_other_data(volume.as_ref(), data_dir)?;
+        }
     }
-    if is_alpine_image() {
+    if settings.defaults == Defaults::RabbitmqImage {
         write_pointer(data_dir);
     }
     Ok(())
 }
 
 /// With an unused volume, the messages would be in the anonymous one of the image, and the next container would lack them.
-fn check_mounts(data_dir: &Path) -> Result<(), CommandError> {
+fn check_mounts(data_dir: &Path, defaults: Defaults) -> Result<(), CommandError> {
     for path in mount_points() {
-        if is_for_data(&path) && !data_dir.starts_with(&path) {
+        if is_for_data(&path, defaults) && !data_dir.starts_with(&path) {
             let subdirectory = if path == CONTAINER_DATA_DIR {
                 ""
             } else {
@@ -57,10 +55,10 @@ fn check_mounts(data_dir: &Path) -> Result<(), CommandError> {
 }
 
 /// Returns whether RabbitMQ or another image would keep data in a volume at this path.
-fn is_for_data(path: &str) -> bool {
+fn is_for_data(path: &str, defaults: Defaults) -> bool {
     if path == CONTAINER_DATA_DIR {
         // The other image has its anonymous volume here.
-        return is_alpine_image();
+        return defaults == Defaults::RabbitmqImage;
     }
     let (parent, name) = path.rsplit_once('/').unwrap_or_default();
     let is_of_node =
@@ -80,17 +78,15 @@ fn check_other_data(volume: &Path, data_dir: &Path) -> Result<(), CommandError> 
                 data_dir.display(),
                 other.display()
             ),
-            // The earlier data can be in an anonymous volume, so the broker must not continue there.
-            &format!(
-                "move these files into {path}. To start without them, set WARREN_DATA_DIR={path}",
-                path = data_dir.display()
-            ),
+            // Either directory can be in the anonymous volume of the image, which the next container lacks.
+            "set WARREN_DATA_DIR to a directory in your own volume; outside it, the data ends with the container. If that is \
+             not the earlier directory, move its files there first",
         ));
     }
     warn!(
         unused = %other.display(),
         used = %data_dir.display(),
-        "the volume has another data directory of Warren. To serve its messages instead, name it in WARREN_DATA_DIR"
+        "the container has another data directory of Warren. To serve its messages instead, name it in WARREN_DATA_DIR"
     );
     Ok(())
 }
@@ -108,7 +104,21 @@ fn find_other_data(directory: &Path, data_dir: &Path, depth: u8) -> Option<PathB
         .ok()?
         .flatten()
         .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
-        .find_map(|entry| find_other_data(&entry.path(), data_dir, depth - 1))
+        .find_map(|entry| {
+            let path = entry.path();
+            if path != data_dir && is_data_of_another_user(&path) {
+                return Some(path);
+            }
+            find_other_data(&path, data_dir, depth - 1)
+        })
+}
+
+/// Returns whether a directory has the name of a data directory, and hides its content. The two images have different users.
+fn is_data_of_another_user(directory: &Path) -> bool {
+    directory.ends_with("warren")
+        && directory
+            .read_dir()
+            .is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
 }
 
 /// Writes [`DATA_DIR_POINTER`]. That fails in a read-only container, where commands then depend on their settings.
@@ -118,11 +128,6 @@ fn write_pointer(data_dir: &Path) {
     if data_dir != Path::new(CONTAINER_DATA_DIR) {
         let _ = fs::write(DATA_DIR_POINTER, data_dir.as_os_str().as_encoded_bytes());
     }
-}
-
-/// Returns whether this is the image of `deploy/alpine`, which has the layout of RabbitMQ's.
-fn is_alpine_image() -> bool {
-    env::var_os("RABBITMQ_DATA_DIR").is_some()
 }
 
 fn has_data(directory: &Path) -> bool {
@@ -158,7 +163,7 @@ mod tests {
         let volume = tempfile::tempdir()?;
         let data_dir = volume.path().join("warren");
         check_other_data(volume.path(), &data_dir)?;
-        for (used, is_accepted) in [("mnesia/rabbit@a/warren", false), ("warren", true)] {
+        for (used, is_accepted) in [("data/mnesia/rabbit@a/warren", false), ("warren", true)] {
             let used = volume.path().join(used);
             fs::create_dir_all(used.join("log"))?;
             fs::write(used.join("members"), "")?;

@@ -24,10 +24,13 @@ pub(super) async fn create(
     }
     if let FirstUser::Stored(user) = &config.default_variables.first_user
         && !importer.authentication.configures_node_user()
-        && !importer.topology.load().has_had_users()
     {
-        let vhost = config.default_variables.vhost.as_deref();
-        create_user(user, vhost.unwrap_or(DEFAULT_VHOST), importer).await;
+        if importer.topology.load().has_had_users() {
+            tokio::spawn(warn_about_unused_password(user.clone(), importer.clone()));
+        } else {
+            let vhost = config.default_variables.vhost.as_deref();
+            create_user(user, vhost.unwrap_or(DEFAULT_VHOST), importer).await;
+        }
     }
     definitions_file::apply(definitions, config, importer, problems).await;
     let default_user = config.default_user.as_ref();
@@ -62,23 +65,42 @@ pub(super) async fn create(
 
 /// Logs a warning if the topology has the user `guest` with its well-known password.
 async fn warn_about_stored_guest(importer: Importer) {
-    let stored = importer
-        .topology
-        .load()
-        .user(GUEST)
-        .and_then(|user| user.password.clone());
-    if stored.is_none() || importer.authentication.is_reserved(GUEST) {
-        return;
-    }
-    let hash = importer
-        .authentication
-        .hash_for(GUEST, GUEST.as_bytes().into())
-        .await;
-    if hash.ok() == stored {
+    if !importer.authentication.is_reserved(GUEST)
+        && has_password(GUEST, GUEST.as_bytes(), &importer).await
+    {
         warn!(
             "any host can log in as guest with the password guest; change the password, or run `rabbitmqctl delete_user guest`"
         );
     }
+}
+
+/// Logs a warning if RabbitMQ's default user or its password has changed since the first start.
+async fn warn_about_unused_password(user: StoredUser, importer: Importer) {
+    let name = &user.credentials.name;
+    if !has_password(name, user.credentials.password(), &importer).await {
+        warn!(
+            user = %name,
+            "default_user and default_pass apply only at the first start, and the stored users differ from them. Earlier \
+             passwords stay valid; use `rabbitmqctl change_password` or `add_user`"
+        );
+    }
+}
+
+/// Returns whether the topology has a user with this password.
+async fn has_password(name: &str, password: &[u8], importer: &Importer) -> bool {
+    let stored = importer
+        .topology
+        .load()
+        .user(name)
+        .and_then(|user| user.password.clone());
+    if stored.is_none() {
+        return false;
+    }
+    let hash = importer
+        .authentication
+        .hash_for(name, password.into())
+        .await;
+    hash.ok() == stored
 }
 
 /// Creates the virtual host of `WARREN_DEFAULT_VHOST`. An existing one keeps its metadata.

@@ -72,6 +72,10 @@ fn read(config: &Config) -> anyhow::Result<Definitions> {
         return Ok(Definitions::default());
     };
     let definitions = definitions::load(path)?;
+    // Docker mounts a new directory if the file on the host does not exist.
+    if definitions.list.is_empty() && path.is_dir() {
+        warn!(path = %path.display(), "the path of the definitions is a directory without definitions");
+    }
     definitions.check_restrictions()?;
     Ok(definitions)
 }

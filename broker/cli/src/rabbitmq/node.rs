@@ -67,6 +67,8 @@ impl Node {
         let host = flags.node.as_deref().and_then(|name| name.split_once('@'));
         if let Some((_, host)) = host
             && !is_this_host(host)
+            // Compose files give the node the name of its service, which is not the host name.
+            && flags.node != std::env::var("RABBITMQ_NODENAME").ok()
         {
             let reason = format!("'{host}' is another host");
             let hint = "run the command on that host without --node, or use `rabbitmqadmin --host`";

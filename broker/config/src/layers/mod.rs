@@ -60,6 +60,10 @@ pub struct Settings {
     pub ignored_variables: Vec<String>,
     /// A line for each setting of RabbitMQ that Warren does not have, with the reason or a replacement.
     pub unsupported: Vec<String>,
+    /// The defaults that the environment selects.
+    pub defaults: Defaults,
+    /// Whether Warren's own file, variables or flags name `data_dir`. The settings of RabbitMQ do not count.
+    pub has_own_data_dir: bool,
     pub(super) origins: BTreeMap<String, Origin>,
 }
 
@@ -87,6 +91,7 @@ impl Settings {
         let mut layers = Layers::new();
         let defaults = layers.set_defaults(&sources.variables);
         let rabbitmq = layers.set_rabbitmq_settings(defaults, &sources.variables);
+        let derived_data_dir = layers.origins.get("data_dir").cloned();
         if let Some(file) = &sources.file {
             layers.read_file(file)?;
         }
@@ -119,6 +124,8 @@ impl Settings {
             config,
             ignored_variables,
             unsupported: rabbitmq.unsupported,
+            defaults,
+            has_own_data_dir: origins.get("data_dir") != derived_data_dir.as_ref(),
             origins,
         })
     }
@@ -209,7 +216,7 @@ impl Layers {
 
     /// Sets the default of `listeners.amqps` in a container, which depends on the section `[tls]`.
     fn set_tls_defaults(&mut self, defaults: Defaults) {
-        let needs_default = defaults == Defaults::Container
+        let needs_default = defaults != Defaults::Host
             && self.values.contains_key("tls")
             && find(&self.values, "listeners.amqps").is_none();
         if needs_default {

@@ -12,6 +12,11 @@ pub(super) fn parse(
     invalid: &mut InvalidSettings,
 ) -> Vec<Entry> {
     let mut entries = Vec::new();
+    if has_escaped_line_ends(&file.text) {
+        let text = "stands between the settings of this file instead of a line end; write the file with printf instead of echo";
+        invalid.add_at(file.origin(1), r"\n", text);
+        return entries;
+    }
     for (index, line) in file.text.lines().enumerate() {
         let line = line.trim();
         if line.is_empty() || line.starts_with('#') {
@@ -40,6 +45,16 @@ pub(super) fn parse(
         }
     }
     entries
+}
+
+/// Returns whether a script has written all settings into one line. In RabbitMQ's image on Debian, `echo` expands `\n`, and in
+/// BusyBox it does not. Behind a comment, no setting would apply.
+fn has_escaped_line_ends(text: &str) -> bool {
+    let is_setting = |part: &str| {
+        part.split_once('=')
+            .is_some_and(|(key, _)| is_key(key.trim()))
+    };
+    text.lines().count() == 1 && text.split(r"\n").skip(1).any(is_setting)
 }
 
 /// An invisible character must not turn a key that restricts access into an unknown one.

@@ -94,12 +94,22 @@ impl Files<'_> {
 
     fn add_missing_files(&mut self) {
         // Docker mounts a new directory if the file on the host does not exist.
-        for name in ["rabbitmq.conf", "rabbitmq.config", "advanced.config"] {
-            let path = Path::new(DIRECTORY).join(name);
+        let names = ["rabbitmq.conf", "rabbitmq.config", "advanced.config"];
+        let mut paths = names.map(|name| Path::new(DIRECTORY).join(name)).to_vec();
+        let fragments = fs::read_dir(FRAGMENTS).into_iter().flatten().flatten();
+        paths.extend(
+            fragments
+                .map(|file| file.path())
+                .filter(|path| path.extension().is_some_and(|end| end == "conf")),
+        );
+        for path in paths {
             if path.is_dir() {
+                let key = format!(
+                    "missing_file.{}",
+                    path.file_name().unwrap_or_default().display()
+                );
                 let origin = Origin::MissingFile(Arc::new(path));
-                self.entries
-                    .push(Entry::new(&format!("missing_file.{name}"), "", origin));
+                self.entries.push(Entry::new(&key, "", origin));
             }
         }
         for name in VARIABLES_OF_PATHS {

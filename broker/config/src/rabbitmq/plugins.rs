@@ -1,7 +1,7 @@
 //! RabbitMQ's plugins, whose features Warren contains or does not have.
 
 /// The plugins whose features every node has.
-pub const CONTAINED: [&str; 10] = [
+pub const CONTAINED: [&str; 11] = [
     "rabbitmq_auth_backend_oauth2",
     "rabbitmq_auth_mechanism_ssl",
     "rabbitmq_consistent_hash_exchange",
@@ -12,6 +12,7 @@ pub const CONTAINED: [&str; 10] = [
     "rabbitmq_random_exchange",
     "rabbitmq_shovel",
     "rabbitmq_shovel_management",
+    "rabbitmq_web_dispatch",
 ];
 
 /// Plugins whose features Warren does not have, with a replacement.

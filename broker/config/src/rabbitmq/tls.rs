@@ -96,7 +96,7 @@ fn allows(value: &str, suite: CipherSuite) -> bool {
     }
 }
 
-/// Returns the requirement of a listener for client certificates. `None`: it has no valid `verify`.
+/// Returns the requirement of a listener for client certificates. `None`: it requests none.
 fn client_certificates<'e>(
     converter: &mut Converter<'e>,
     section: &str,
@@ -115,7 +115,8 @@ fn client_certificates<'e>(
         if verify.value != "verify_none" {
             converter.refuse_value(verify, "verify_peer or verify_none");
         }
-        return Some((ClientCertificates::None, verify));
+        // This is the default. A setting would create the section `[tls]`, which needs a certificate.
+        return None;
     }
     if let Some(entry) = depth
         && !entry

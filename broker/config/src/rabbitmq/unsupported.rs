@@ -93,6 +93,10 @@ const LISTENERS: [&str; 8] = [
 /// Keys without which no further client can log in or has further permissions, with the reason or a replacement.
 const HARMLESS: &[(&str, &str)] = &[
     ("missing_file", "the file does not exist"),
+    (
+        "queue_directory",
+        "all queues are in the data directory; if only this path is a volume, name it in WARREN_DATA_DIR",
+    ),
     ("channel_max", "a connection has at most 2047 channels"),
     ("frame_max", "a frame has at most 131072 bytes"),
     ("max_message_size", "the limit is 134217728 bytes"),

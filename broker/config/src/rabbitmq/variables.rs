@@ -9,10 +9,12 @@ use super::{Entry, InvalidSettings, Origin};
 const PREFIX: &str = "RABBITMQ_";
 
 /// Variables whose setting a file can replace.
-const DEFAULTS: [(&str, &str); 7] = [
+const DEFAULTS: [(&str, &str); 9] = [
     ("RABBITMQ_LOGS", "log.file"),
     ("RABBITMQ_MNESIA_BASE", "mnesia_base"),
     ("RABBITMQ_MNESIA_DIR", "mnesia_base"),
+    ("RABBITMQ_QUORUM_DIR", "queue_directory.quorum"),
+    ("RABBITMQ_STREAM_DIR", "queue_directory.stream"),
     (
         "RABBITMQ_VM_MEMORY_HIGH_WATERMARK",
         "vm_memory_high_watermark",

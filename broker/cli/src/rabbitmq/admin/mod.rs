@@ -3,6 +3,7 @@
 mod arguments;
 mod objects;
 
+use std::env;
 use std::path::Path;
 
 use hyper::Method;
@@ -40,17 +41,57 @@ Both `name=orders` and `--name orders` are valid. Without --host and --username,
 
 const PURPOSE: &str = "rabbitmqadmin failed";
 
+/// Prefixes of the variables with which version 2 selects a broker or a virtual host.
+const TARGET_VARIABLES: [&str; 4] = [
+    "RABBITMQADMIN_BASE_URI",
+    "RABBITMQADMIN_CONFIG_",
+    "RABBITMQADMIN_NODE_",
+    "RABBITMQADMIN_TARGET_",
+];
+
 /// Runs a command. `arguments`: those behind the name of the program.
 pub(super) fn run(arguments: &[String]) -> Result<(), CommandError> {
     let arguments = Arguments::parse(arguments).map_err(|reason| usage(&reason))?;
     if arguments.has("help") || arguments.words.is_empty() {
         return print(HELP);
     }
+    refuse_configuration(&arguments)?;
     let admin = Admin {
         client: client(&arguments)?,
         arguments,
     };
     admin.run()
+}
+
+/// Refuses the files and variables of RabbitMQ's tool. They can name another broker or virtual host, so that a command
+/// without them would change the wrong one.
+fn refuse_configuration(arguments: &Arguments) -> Result<(), CommandError> {
+    let Some(source) = find_configuration(arguments) else {
+        return Ok(());
+    };
+    let reason = format!("{source} is not supported, and may name another broker or virtual host");
+    let hint = "remove it, and use --host, --port, --vhost, --username and --password";
+    Err(CommandError::new(PURPOSE, exit_code::USAGE, reason, hint))
+}
+
+fn find_configuration(arguments: &Arguments) -> Option<String> {
+    for option in ["config", "node"] {
+        if arguments.option(option).is_some() {
+            return Some(format!("--{option}"));
+        }
+    }
+    for (name, _) in env::vars_os() {
+        let name = name.to_string_lossy();
+        if TARGET_VARIABLES
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
+        {
+            return Some(format!("the variable {name}"));
+        }
+    }
+    let file = env::home_dir()?.join(".rabbitmqadmin.conf");
+    file.exists()
+        .then(|| format!("the file {}", file.display()))
 }
 
 /// Returns a client for the server that the arguments name, or for the node on this host.

@@ -509,3 +509,30 @@ fn erlang_map_is_read_like_a_list_of_pairs() {
     let terms = "[{rabbit, [{ssl_options, #{unknown => 1}}]}].";
     assert_refuses(read_terms("", terms), "ssl_options.unknown");
 }
+
+#[test]
+fn verify_none_alone_needs_no_certificate() {
+    let (converted, invalid) = read_conf("ssl_options.verify = verify_none");
+    assert_eq!(invalid, "");
+    assert!(!settings(&converted).iter().any(|it| it.starts_with("tls.")));
+}
+
+#[test]
+fn settings_in_one_line_behind_a_comment_are_refused() {
+    assert_refuses(
+        read_conf(r"# Users\ndefault_user = app\ndefault_pass = canary"),
+        r"\n",
+    );
+}
+
+#[test]
+fn directory_for_quorum_queues_is_named_as_unused() {
+    let (converted, invalid) = read_file("rabbitmq.conf", "", &[("RABBITMQ_QUORUM_DIR", "/data")]);
+    assert_eq!(invalid, "");
+    assert!(
+        converted
+            .unsupported
+            .concat()
+            .contains("RABBITMQ_QUORUM_DIR does not apply")
+    );
+}
