@@ -321,3 +321,17 @@ fn end_of_a_shovel_is_no_failed_delivery_in_its_own_broker() -> Result<()> {
     request_as("guest:guest", broker.management, "DELETE", path, None)?;
     wait_for_all(&broker, "messages_ready").context("after a deletion")
 }
+
+#[test]
+fn problem_counts_the_further_shovels_that_fail() -> Result<()> {
+    let (_directory, broker) = broker()?;
+    let shovel = json!({"src-uri": "amqp://", "src-queue": "absent", "src-predeclared": true, "dest-uri": "amqp://", "dest-queue": "to"});
+    for name in ["one", "two"] {
+        let path = format!("/api/parameters/shovel/%2F/{name}");
+        broker.put(&path, &json!({ "value": shovel }))?;
+    }
+    wait_until(2 * HANG, || {
+        let problems = broker.api("/api/warren/problems")?.to_string();
+        Ok(problems.contains("moves no messages, like 1 more"))
+    })
+}

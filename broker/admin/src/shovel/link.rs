@@ -46,6 +46,8 @@ struct Wait {
     moved: u64,
     /// The time from which the shovel counts as blocked.
     blocked_at: Instant,
+    /// Whether the destination has refused a message in this time. Each further attempt would otherwise look like a slow one.
+    is_refused: bool,
 }
 
 /// A connection has ended. Contains the reason.
@@ -114,6 +116,9 @@ impl Link {
         if wait.moved != self.transfer.moved() || Instant::now() < wait.blocked_at {
             return None;
         }
+        if wait.is_refused {
+            return Some(Blockage::Refused);
+        }
         if self.transfer.pending() > 0 {
             return Some(Blockage::SlowDestination);
         }
@@ -127,7 +132,14 @@ impl Link {
             self.wait = None;
         } else if self.wait.is_none_or(|wait| wait.moved != moved) {
             let blocked_at = now + SHOVEL_BLOCKED_TIME;
-            self.wait = Some(Wait { moved, blocked_at });
+            self.wait = Some(Wait {
+                moved,
+                blocked_at,
+                is_refused: false,
+            });
+        }
+        if let Some(wait) = &mut self.wait {
+            wait.is_refused |= self.transfer.is_paused();
         }
     }
 

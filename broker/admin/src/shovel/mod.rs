@@ -126,13 +126,21 @@ impl Shovels {
     /// Reports the first shovel with a lasting failure or with refused messages as a problem of the node.
     fn report_failures(&self) {
         let problems = &self.handles.problems;
-        for ((vhost, name), shovel) in self.running.lock().iter() {
+        let mut failures = Vec::new();
+        for (key, shovel) in self.running.lock().iter() {
             if let Some(reason) = shovel.status.lasting_failure(SHOVEL_FAILURE_TIME) {
-                let message = format!(
-                    "the shovel '{name}' in virtual host '{vhost}' moves no messages. Remove the cause, or delete the shovel; `rabbitmqctl shovel_status` lists all shovels. Reason: {reason}"
-                );
-                return problems.set(ProblemKind::ShovelFailed, message);
+                failures.push((key.clone(), reason));
             }
+        }
+        if let Some((((vhost, name), reason), others)) = failures.split_first() {
+            let others = match others.len() {
+                0 => String::new(),
+                count => format!(", like {count} more"),
+            };
+            let message = format!(
+                "the shovel '{name}' in virtual host '{vhost}' moves no messages{others}. Remove the cause, or delete the shovel; `rabbitmqctl shovel_status` lists all shovels. Reason: {reason}"
+            );
+            return problems.set(ProblemKind::ShovelFailed, message);
         }
         for ((vhost, name), shovel) in self.running.lock().iter() {
             if let Some(SetAside { queue, reason, .. }) = shovel.status.set_aside() {

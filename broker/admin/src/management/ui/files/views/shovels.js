@@ -152,7 +152,7 @@ function isCircle(definition) {
 function consequenceOfStop(definition) {
   if (!('src-queue' in definition)) return 'Messages that it has not moved are deleted with its temporary queue.';
   if (!isConfirmed(definition)) return 'Messages that it has taken and not moved can be lost, because of its ack-mode.';
-  return 'Messages that it has not moved return to the source queue. A quorum queue on another host counts a failed delivery, and drops them at its delivery limit.';
+  return 'Messages that it has not moved return to the source queue, whose length limit or TTL can then drop them. A quorum queue on another host also counts a failed delivery towards its limit. To be safe, unblock the destination first.';
 }
 
 function restart({ vhost, name, definition }, target) {
