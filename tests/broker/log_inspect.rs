@@ -90,6 +90,29 @@ fn log_of_a_stopped_node_is_sound_and_stays_unchanged() -> Result<()> {
 }
 
 #[test]
+fn single_broker_does_not_start_empty_after_the_loss_of_its_log() -> Result<()> {
+    let directory = directory_with_orders(5)?;
+    let log = directory.path().join("log");
+    let elsewhere = directory.path().join("elsewhere");
+    let check_refusal = || {
+        let error = Broker::start(&directory).err().context("it has started")?;
+        ensure!(
+            format!("{error:#}").contains("log is missing or empty"),
+            "{error:#}"
+        );
+        Ok(())
+    };
+    fs::rename(&log, &elsewhere)?;
+    check_refusal()?;
+    fs::create_dir(&log)?;
+    check_refusal()?;
+    fs::rename(&elsewhere, &log)?;
+    let broker = Broker::start(&directory)?;
+    assert_eq!(broker.api("/api/queues/%2F/orders")?["messages"], 5);
+    Ok(())
+}
+
+#[test]
 fn log_of_a_running_node_can_be_inspected() -> Result<()> {
     let directory = DataDirectory::new()?;
     let settings = Settings {

@@ -74,7 +74,7 @@ pub use error::{CopyError, LogError, OpenError};
 pub use faulty::FaultyDisk;
 pub use inspection::{Inspection, inspect};
 pub use log::{Log, Record, RecordError};
-pub use log_files::{LogFile, begin_file, continue_file, receive_file, remove_log};
+pub use log_files::{LogFile, begin_file, continue_file, has_log, receive_file, remove_log};
 pub use options::Options;
 pub use piece::{Piece, PieceReader};
 pub use random::Random;

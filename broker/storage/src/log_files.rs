@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::checkpoint::copy::COPY_NAME;
 use crate::directory::{Checkpoints, Directory};
-use crate::disk::{Disk, write_synced};
+use crate::disk::{Disk, Files, write_synced};
 use crate::error::LogError;
 use crate::retention::Retention;
 use crate::segment::{Segment, file_name, parse_file_name};
@@ -130,6 +130,14 @@ impl<D: Disk> Retention<D> {
         }
         Ok(files)
     }
+}
+
+/// Returns whether a directory has any file of a log.
+pub fn has_log(files: &impl Files) -> io::Result<bool> {
+    let names = files.list()?;
+    Ok(names
+        .iter()
+        .any(|name| is_log_file(name) || is_local_file(name)))
 }
 
 /// Removes all files of a log from `disk`, which no log has open.

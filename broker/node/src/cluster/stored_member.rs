@@ -1,14 +1,18 @@
 //! A node before it takes part in the consensus.
 
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
+use anyhow::Context;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tracing::error;
 use warren_config::ClusterConfig;
-use warren_replication::{MemberFile, MemberFileError, SharedMember};
-use warren_storage::{FileDisk, Log, last_readable_record, owner_of_log};
+use warren_replication::{MemberFile, MemberFileError, RecordId, SharedMember};
+use warren_storage::{
+    FileDisk, Log, ReadOnlyDirectory, has_log, last_readable_record, owner_of_log,
+};
 
 use super::control::Control;
 use super::joining::join;
@@ -58,6 +62,30 @@ impl StoredMember {
         self.content.cluster
     }
 
+    /// Fails if the only voter has lost its whole log. It would otherwise start empty, and report no loss.
+    pub(crate) fn check_log_exists(&self, data_dir: &Path) -> anyhow::Result<()> {
+        let content = &self.content;
+        // A node creates its log before its first term. A restored one has records before that.
+        let had_log = content.term > 0 || content.membership.changed_by != RecordId::default();
+        let is_only_voter = content.membership.current.voters == [content.node];
+        if !had_log || !is_only_voter || content.pending_copy.is_some() {
+            return Ok(());
+        }
+        let directory = data_dir.join("log");
+        let shown = directory.display();
+        let exists = match ReadOnlyDirectory::open(&directory).and_then(|files| has_log(&files)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => false,
+            exists => exists.with_context(|| format!("cannot read {shown}"))?,
+        };
+        anyhow::ensure!(
+            exists,
+            "{shown} is missing or empty, but this broker has stored its messages and definitions there. Mount or copy that \
+             directory again. To restore a backup or to start without them, empty {}",
+            data_dir.display()
+        );
+        Ok(())
+    }
+
     /// Reads the member file, and waits until the node is a member of a cluster. Returns at once if it already was.
     ///
     /// A recovery that the last process has accepted comes first. The node then answers local commands, and surveys the other
@@ -75,6 +103,7 @@ impl StoredMember {
         let founds = is_founder && may_bootstrap(settings, &ports.problems).await;
         let has_others = settings.borrow().nodes.len() > 1;
         let mut member = Self::open(data_dir, founds, has_others)?;
+        member.check_log_exists(data_dir)?;
         let surveyor =
             block_in_place(|| Surveyor::new(settings, ports, &member.content, data_dir))?;
         let surveyor = Arc::new(surveyor);
@@ -152,6 +181,19 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn missing_log_is_a_loss_after_a_restore_but_not_at_the_first_start() {
+        let directory = tempfile::tempdir().expect("created");
+        let check = || {
+            let member = StoredMember::open(directory.path(), true, false).expect("read");
+            member.check_log_exists(directory.path())
+        };
+        check().expect("the first start");
+        check().expect("the first start was interrupted");
+        found_with_log(directory.path(), 7, RecordId { term: 1, index: 9 }).expect("written");
+        assert!(check().is_err());
+    }
 
     #[test]
     fn damaged_member_file_is_replaced() {

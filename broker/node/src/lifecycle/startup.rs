@@ -301,6 +301,7 @@ async fn apply_authentication(
 /// Replays the log of a node without others into `state`.
 fn recover_alone(config: &Config, mut state: RecoveredState) -> anyhow::Result<Recovered> {
     let member = StoredMember::open(&config.data_dir, true, false)?;
+    member.check_log_exists(&config.data_dir)?;
     let mut opened = log::open(config, member.cluster_id(), true, Vec::new(), &mut state)?;
     let consensus = member.lead_alone(&mut opened.log)?;
     Ok(Recovered {
