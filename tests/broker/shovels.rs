@@ -332,6 +332,27 @@ fn problem_counts_the_further_shovels_that_fail() -> Result<()> {
     }
     wait_until(2 * HANG, || {
         let problems = broker.api("/api/warren/problems")?.to_string();
-        Ok(problems.contains("moves no messages, like 1 more"))
+        Ok(problems.contains("Other failing shovels: 1."))
     })
+}
+
+#[test]
+fn shovel_for_the_queue_length_ends_when_others_have_taken_its_messages() -> Result<()> {
+    let (_directory, broker) = broker()?;
+    broker.put("/api/queues/%2F/from", &json!({"durable": true}))?;
+    broker.put("/api/queues/%2F/to", &json!({"durable": true}))?;
+    let policy =
+        json!({"pattern": "^to$", "definition": {"max-length": 0, "overflow": "reject-publish"}});
+    broker.put("/api/policies/%2F/full", &policy)?;
+    publish(&broker, 5, 1)?;
+    let settings = json!({"src-delete-after": "queue-length", "src-prefetch-count": 1});
+    put_shovel(&broker, &broker, settings)?;
+    wait_until(HANG, || {
+        Ok(broker.api("/api/queues/%2F/from")?["messages_ready"] == 4)
+    })?;
+    for path in ["/api/queues/%2F/from/contents", "/api/policies/%2F/full"] {
+        request_as("guest:guest", broker.management, "DELETE", path, None)?;
+    }
+    wait_until(HANG, || Ok(broker.api("/api/shovels")? == json!([])))?;
+    wait_for_messages(&broker, 1)
 }

@@ -24,6 +24,9 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// Interval in which a blocked shovel checks for memory. A thousand of them may wait.
 const BLOCKED_PAUSE: Duration = Duration::from_millis(100);
 
+/// Time without a delivery after which a shovel that ends with an empty source asks for its length.
+const SOURCE_LENGTH_PAUSE: Duration = Duration::from_secs(1);
+
 /// The connections of a running shovel.
 pub(super) struct Link {
     pub(super) transfer: Transfer,
@@ -34,6 +37,8 @@ pub(super) struct Link {
     wait: Option<Wait>,
     /// The time at which a refused message is published again.
     resume_at: Option<Instant>,
+    /// The time of the next request for the length of the source.
+    source_length_at: Option<Instant>,
     /// True if the link has once left deliveries unread, because it had no memory for them.
     pub(super) has_stalled: bool,
     timer: Timer,
@@ -87,6 +92,7 @@ impl Link {
             destination: None,
             wait: None,
             resume_at: None,
+            source_length_at: None,
             has_stalled: false,
             timer: Timer::new(),
         })
@@ -209,7 +215,7 @@ impl Link {
         LinkError::Destination(reason)
     }
 
-    /// Sends heartbeats, and ends the pause after a refused message.
+    /// Sends heartbeats and requests for the length of the source, and ends the pause after a refused message.
     fn handle_timers(&mut self) -> Result<(), LinkError> {
         let now = Instant::now();
         let transfer = &mut self.transfer;
@@ -217,6 +223,14 @@ impl Link {
             transfer.resume();
         } else if transfer.is_paused() {
             self.resume_at.get_or_insert(now + REFUSED_PAUSE);
+        }
+        if !transfer.needs_source_length() {
+            self.source_length_at = None;
+        } else if self.source_length_at.take_if(|at| *at <= now).is_some() {
+            transfer.request_source_length();
+        } else {
+            self.source_length_at
+                .get_or_insert(now + SOURCE_LENGTH_PAUSE);
         }
         if !transfer.source_is_closed {
             let beat = self.source.beat(now, &mut transfer.to_source);
@@ -255,7 +269,7 @@ impl Link {
         let beats = [&source, &destination].map(|side| side.as_ref()?.beat_at());
         let wake_at = beats
             .into_iter()
-            .chain([self.resume_at, check_at])
+            .chain([self.resume_at, self.source_length_at, check_at])
             .flatten()
             .min();
         let sockets = poll_fn(|context| {

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! [`definition`](mod@definition) has the settings, [`uri`] the addresses, [`worker`] the reactions to errors, [`link`] the sockets, and
-//! [`transfer`] the rules for each message. [`memory`] limits the messages that shovels hold, and [`set_aside`] removes
-//! those that cannot move.
+//! [`transfer`] the rules for each message. [`memory`] limits the messages that shovels hold, [`set_aside`] removes
+//! those that cannot move, and [`source_length`] ends a move whose messages are gone.
 
 mod connect;
 mod definition;
@@ -19,6 +19,7 @@ mod message;
 mod message_changes;
 mod progress;
 mod set_aside;
+mod source_length;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -135,10 +136,10 @@ impl Shovels {
         if let Some((((vhost, name), reason), others)) = failures.split_first() {
             let others = match others.len() {
                 0 => String::new(),
-                count => format!(", like {count} more"),
+                count => format!(" Other failing shovels: {count}."),
             };
             let message = format!(
-                "the shovel '{name}' in virtual host '{vhost}' moves no messages{others}. Remove the cause, or delete the shovel; `rabbitmqctl shovel_status` lists all shovels. Reason: {reason}"
+                "the shovel '{name}' in virtual host '{vhost}' moves no messages.{others} Remove the cause, or delete the shovel; `rabbitmqctl shovel_status` lists all shovels. Reason: {reason}"
             );
             return problems.set(ProblemKind::ShovelFailed, message);
         }

@@ -20,6 +20,7 @@ use warren_node::alarms::MemoryLevel;
 use super::definition::AckMode;
 use super::memory::{Reservation, Shortage};
 use super::message::{Message, Publishing};
+use super::source_length::SourceLength;
 use crate::amqp_client::{CHANNEL, ClientError, refuse_close};
 use crate::limits::{SHOVEL_PENDING_BYTES, SHOVEL_WRITE_BYTES};
 
@@ -90,6 +91,8 @@ pub(super) struct Transfer {
     has_invalid_message: bool,
     /// Size of the next message in bytes, if it exceeds the limit.
     oversized: Option<u64>,
+    /// Present if the transfer also ends when its source is empty.
+    source_length: Option<SourceLength>,
     /// The connections that have ended after [`Self::close`].
     pub(super) source_is_closed: bool,
     pub(super) destination_is_closed: bool,
@@ -128,6 +131,7 @@ impl Transfer {
             is_paused: false,
             has_invalid_message: false,
             oversized: None,
+            source_length: None,
             source_is_closed: false,
             destination_is_closed: false,
         }
@@ -269,6 +273,27 @@ impl Transfer {
 
 /// The source.
 impl Transfer {
+    /// Lets the transfer end before its number of messages if the source `queue` is empty.
+    pub(super) fn end_when_empty(&mut self, queue: String) {
+        self.source_length = Some(SourceLength::new(queue));
+    }
+
+    /// Returns whether the transfer waits for messages that its source may no longer have.
+    pub(super) fn needs_source_length(&self) -> bool {
+        let Some(length) = &self.source_length else {
+            return false;
+        };
+        let is_idle = self.pending() == 0 && self.incoming.is_none();
+        is_idle && !self.ignores_deliveries() && !length.awaits_answer()
+    }
+
+    /// Asks the source for the length of its queue.
+    pub(super) fn request_source_length(&mut self) {
+        if let Some(length) = &mut self.source_length {
+            length.request(&mut self.to_source);
+        }
+    }
+
     /// Handles the whole frames at the start of `bytes`, and returns their length. Stops before a message for which there is
     /// no memory: see [`Self::shortage`].
     ///
@@ -315,6 +340,14 @@ impl Transfer {
             }
             ToClient::BasicDeliver(deliver) if !self.ignores_deliveries() => {
                 self.incoming = Some(Message::new(deliver, &self.publishing));
+            }
+            ToClient::QueueDeclareOk(queue) => {
+                if let Some(length) = &mut self.source_length
+                    && length.record(queue.message_count, self.forwarded)
+                    && self.oversized.is_none()
+                {
+                    self.limits.messages = Some(0);
+                }
             }
             ToClient::ConnectionCloseOk(_) => self.source_is_closed = true,
             ToClient::BasicCancel(_) => return Err(deleted("source")),

@@ -362,7 +362,10 @@ impl Worker {
         };
         let level = self.handles.alarms.memory();
         let memory = Reservation::new(&self.memory, &self.shovel.vhost, level);
-        let transfer = Transfer::new(self.publishing(&from, &to, ack_mode), limits, memory);
+        let mut transfer = Transfer::new(self.publishing(&from, &to, ack_mode), limits, memory);
+        if matches!(source.delete_after, DeleteAfter::QueueLength) {
+            transfer.end_when_empty(queue);
+        }
         let mut link = Link::new(transfer, from)?;
         link.set_destination(to)?;
         Ok(link)
