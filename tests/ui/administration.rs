@@ -187,6 +187,38 @@ fn policy_that_displaces_another_needs_a_confirmation() -> Result<()> {
 }
 
 #[test]
+fn dead_letter_exchange_that_leads_nowhere_is_named_before_a_loss() -> Result<()> {
+    let ui = UiSession::start()?;
+    ui.broker
+        .put("/api/queues/%2F/orders", &json!({"durable": true}))?;
+    ui.go("#/policies")?;
+    ui.browser.click("Add a policy")?;
+    ui.browser.click("+ dead-letter-exchange")?;
+    ui.confirm(&[
+        ("Name", "keep"),
+        ("Pattern", "^orders$"),
+        ("Value", "faild"),
+    ])?;
+    ui.browser.wait_for("exchange “faild” does not exist.")?;
+    ui.browser.click_at("//dialog//*[@name = 'consent']")?;
+    ui.complete(&[])?;
+    ui.go("#/queues/%2F/orders")?;
+    ui.browser.wait_for("exchange “faild” does not exist.")?;
+    ui.check_appearance()?;
+    ui.broker
+        .put("/api/exchanges/%2F/faild", &json!({"type": "fanout"}))?;
+    ui.browser.wait_for("exchange “faild” has no bindings.")?;
+
+    let arguments = json!({"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "ded"});
+    ui.broker.put(
+        "/api/queues/%2F/jobs",
+        &json!({"durable": true, "arguments": arguments}),
+    )?;
+    ui.go("#/queues/%2F/jobs")?;
+    ui.browser.wait_for("queue “ded” does not exist.")
+}
+
+#[test]
 fn displaced_policy_is_found_at_an_exchange_and_behind_many_queues() -> Result<()> {
     let ui = UiSession::start()?;
     let queues: Vec<_> = (1_000..2_000)

@@ -58,6 +58,16 @@ fn each_view_with_50_000_bound_queues() -> Result<()> {
         }
         ui.import(&json!({"queues": queues, "bindings": bindings}))?;
     }
+    // The operator's inventory marks each queue.
+    for (part, names) in names.chunks(250).enumerate() {
+        let objects: Vec<_> = names
+            .iter()
+            .map(|name| json!({"queue": ["/", name]}))
+            .collect();
+        let path = format!("/api/global-parameters/warren_declared_{part}");
+        ui.broker
+            .put(&path, &json!({"value": {"objects": objects}}))?;
+    }
     let policy =
         json!({"pattern": "^queue-", "definition": {"dead-letter-exchange": "amq.direct"}});
     ui.broker.put("/api/policies/%2F/dead-letters", &policy)?;

@@ -370,7 +370,7 @@ impl Diagnosis {
             }
             Self::Paused => "Resume the queue.",
             Self::RejectsPublishes | Self::DropsOldest => {
-                "Add consumers, or raise the limit. Of an argument and a policy, the smaller one applies; `warren-broker move --argument` changes an argument."
+                "Add consumers, or raise the limit. If both an argument and a policy set it, the smaller limit applies. `warren-broker move --argument` changes an argument."
             }
             Self::DeadLetters => {
                 "Start a consumer if the queue needs one. If it has failed messages that wait for no retry, read and replay them."

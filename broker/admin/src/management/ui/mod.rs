@@ -52,6 +52,7 @@ const FILES: &[(&str, &str)] = &files![
     "api.js",
     "arguments.js",
     "chart.js",
+    "dead_letter_route.js",
     "declared.js",
     "dialog.js",
     "elements.js",

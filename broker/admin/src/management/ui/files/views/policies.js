@@ -2,6 +2,7 @@
 
 import { create, get, getUnchanged, path, send } from '../api.js';
 import { ALTERNATE_EXCHANGE, argumentList, argumentsField, QUEUE_KEYS, readArguments } from '../arguments.js';
+import { findDeadLetterRisk } from '../dead_letter_route.js';
 import { loadOwners, ownerTag } from '../declared.js';
 import { ask, requireConsent } from '../dialog.js';
 import { element } from '../elements.js';
@@ -134,11 +135,21 @@ function readRule({ pattern, target, priority }, form) {
   return { pattern, 'apply-to': target, priority: Number(priority), definition: readArguments(form) };
 }
 
-/** Asks before a policy takes objects from other policies, because settings such as a dead-letter exchange would end. */
-async function checkDisplaced({ kind, vhost, name, pattern, target, priority }, form) {
+/** Asks before a policy is saved that can lose messages in a way that its definition does not show. */
+async function checkRisks(policy, form) {
+  const found = await Promise.all([
+    findDisplaced(policy),
+    findDeadLetterRisk({ vhost: policy.vhost, policy: readArguments(form) }),
+  ]);
+  const risks = found.filter(Boolean);
+  if (risks.length) requireConsent(form, risks.join(' '));
+}
+
+/** Returns a warning if a policy takes objects from other policies, because settings such as a dead-letter exchange would end. */
+async function findDisplaced({ kind, vhost, name, pattern, target, priority }) {
   const all = await get(path(kind.collection, vhost));
   const weaker = all.filter((other) => other.name !== name && other.priority <= Number(priority));
-  if (!weaker.length) return;
+  if (!weaker.length) return null;
   const query = { name: pattern, use_regex: true, page: 1, page_size: CHECKED_OBJECTS, columns: kind.field };
   const pages = [];
   if (target !== 'exchanges') pages.push(await get('warren/queues', { vhost, ...query }));
@@ -147,12 +158,8 @@ async function checkDisplaced({ kind, vhost, name, pattern, target, priority }, 
   const mayApply = (policy) =>
     pages.some((page) => page.page_count > 1 || page.items.some((object) => object[kind.field] === policy));
   const displaced = weaker.map((other) => other.name).filter(mayApply);
-  if (displaced.length) {
-    requireConsent(
-      form,
-      `Only one ${kind.noun} applies to a queue or an exchange, so those that match can lose all settings of ${displaced.join(', ')}. ${DEAD_LETTERS}`,
-    );
-  }
+  if (!displaced.length) return null;
+  return `Only one ${kind.noun} applies to a queue or an exchange, so those that match can lose all settings of ${displaced.join(', ')}. ${DEAD_LETTERS}`;
 }
 
 function add(kind, place) {
@@ -162,7 +169,7 @@ function add(kind, place) {
     fields: [row(nameField(), vhostField(place)), ruleFields(kind)],
     action: 'Add',
     async run({ vhost, name, ...rule }, form) {
-      await checkDisplaced({ kind, vhost, name, ...rule }, form);
+      await checkRisks({ kind, vhost, name, ...rule }, form);
       await create(path(kind.collection, vhost, name), readRule(rule, form));
       return `The ${kind.noun} ${name} is added in ${vhost}.`;
     },
@@ -181,7 +188,7 @@ function edit(policy) {
     async run(rule, form) {
       const target = path(kind.collection, vhost, name);
       await getUnchanged(target, policy, ['pattern', 'apply-to', 'priority', 'definition']);
-      await checkDisplaced({ kind, vhost, name, ...rule }, form);
+      await checkRisks({ kind, vhost, name, ...rule }, form);
       await send('PUT', target, readRule(rule, form));
       return `${name} is saved.`;
     },

@@ -3,6 +3,7 @@
 import { get, path } from '../api.js';
 import { argumentList } from '../arguments.js';
 import { historyCharts } from '../chart.js';
+import { findDeadLetterRisk } from '../dead_letter_route.js';
 import { loadOwners, ownerNote } from '../declared.js';
 import { bytes, count, duration, rate } from '../format.js';
 import { diagnosis, heading, hint, pairs, qualified, section, tiles } from '../layout.js';
@@ -25,12 +26,33 @@ export const queue = {
       loadOwners('queue', vhost, signal),
       loadOwners('binding', vhost, signal),
     ]);
-    return { end, details: { ...details, target, owner: ownerOf(end) }, history, bindings, scaled, ownerOfBinding };
+    const risk =
+      details.type === 'stream'
+        ? null
+        : await findDeadLetterRisk(
+            { vhost, policy: details.effective_policy_definition, queueArguments: details.arguments },
+            signal,
+          );
+    return {
+      end,
+      details: { ...details, target, owner: ownerOf(end) },
+      risk,
+      history,
+      bindings,
+      scaled,
+      ownerOfBinding,
+    };
   },
-  render: ({ end, details, history, bindings, scaled, ownerOfBinding }, place) => [
+  render: ({ end, details, risk, history, bindings, scaled, ownerOfBinding }, place) => [
     heading(qualified(end.name, end.vhost), queueActions(details, place)),
     ownerNote(details.owner),
     details.diagnosis && diagnosis(details.diagnosis),
+    risk &&
+      diagnosis({
+        severity: 'warning',
+        explanation: risk,
+        remedy: 'Declare the exchange or queue, add a binding, or correct the name.',
+      }),
     statistics(details),
     historyCharts(history) ?? hint('Charts appear some seconds after the next activity of this queue.'),
     consumerSection(details, 'Client', place),

@@ -152,7 +152,7 @@ function isCircle(definition) {
 function consequenceOfStop(definition) {
   if (!('src-queue' in definition)) return 'Messages that it has not moved are deleted with its temporary queue.';
   if (!isConfirmed(definition)) return 'Messages that it has taken and not moved can be lost, because of its ack-mode.';
-  return 'Messages that it has not moved return to the source queue, whose length limit or TTL can then drop them. A quorum queue on another host also counts a failed delivery towards its limit. To be safe, unblock the destination first.';
+  return 'Messages that it has not moved return to the source queue, whose length limit or TTL can then drop them. A quorum queue on another host also counts a failed delivery towards its limit. If the shovel is blocked, unblock its destination first.';
 }
 
 function restart({ vhost, name, definition }, target) {
