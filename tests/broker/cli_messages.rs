@@ -67,6 +67,8 @@ fn messages_are_published_read_and_replayed() -> Result<()> {
         row == ["0", "-", "orders", "false", "5", "hello"],
         "{messages}"
     );
+    let messages = orders.output_of(&["peek", "orders", "--json"])?;
+    ensure!(messages.contains("typed_headers"), "{messages}");
 
     let message = orders
         .client
@@ -557,6 +559,22 @@ fn move_stops_at_a_quorum_queue_whose_policy_drops_the_head() -> Result<()> {
     assert_eq!(orders.client.declare_queue("orders", true, true)?.0, 2);
     ensure!(
         moved.code == Some(1) && moved.errors.contains("is full"),
+        "{}",
+        moved.errors
+    );
+    Ok(())
+}
+
+#[test]
+fn move_does_not_wait_behind_a_single_active_consumer() -> Result<()> {
+    let mut orders = OrdersBroker::start()?;
+    orders.client.declare_queue_with("single", |arguments| {
+        arguments.put("x-single-active-consumer", true);
+    })?;
+    orders.client.consume("single", false, 1)?;
+    let moved = orders.run(&["move", "single", "dead", "--all"])?;
+    ensure!(
+        moved.code == Some(1) && moved.errors.contains("single active consumer"),
         "{}",
         moved.errors
     );

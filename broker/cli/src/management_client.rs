@@ -390,7 +390,7 @@ impl Server {
             }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                 let hint = format!(
-                    "set --user and --password-file of a user with the tag {}",
+                    "set --user and --password-file of a user with the tag {}, and check its permissions with `rabbitmqctl list_user_permissions USER`",
                     call.tags
                 );
                 call.error(error::ACCESS_REFUSED, why, &hint)

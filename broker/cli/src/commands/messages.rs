@@ -219,8 +219,10 @@ impl Peek {
     pub(super) fn run(&self) -> anyhow::Result<()> {
         let mut path = self.queue.path("messages");
         path += &format!("?count={}&skip={}", self.count, self.skip);
-        if self.output.format() == Format::Text {
-            path += &format!("&truncate={SHOWN_BYTES}");
+        match self.output.format() {
+            Format::Text => path += &format!("&truncate={SHOWN_BYTES}"),
+            // Plain JSON cannot show all values of headers, such as decimals.
+            Format::Json => path += "&typed_headers=true",
         }
         let call = Call::get("the messages cannot be read", &path, MANAGEMENT);
         let messages = self.queue.call(&self.client, &call)?;

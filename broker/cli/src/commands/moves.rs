@@ -103,6 +103,14 @@ impl Move {
             let reason = "the broker would delete this auto-delete queue with its messages if the move is interrupted";
             return Err(CommandError::new(PURPOSE, 1, reason, "move them with --count").into());
         }
+        // The shovel of an interrupted move is a consumer, too.
+        if let Some(tag) = source["single_active_consumer_tag"].as_str()
+            && self.find_shovel(&self.queue.queue)?.is_none()
+        {
+            let reason =
+                format!("only the single active consumer {tag:?} gets messages of this queue");
+            return Err(CommandError::new(PURPOSE, 1, reason, "stop the consumers first").into());
+        }
         let mut destination = json!({ "dest-queue": name, "dest-uri": self.here() });
         if let Some(uri) = &self.to {
             destination["dest-uri"] = match uri.as_str() {

@@ -73,7 +73,7 @@ impl Status {
         if let Some(all) = nodes.as_array().filter(|all| all.len() > 1) {
             let running = all.iter().filter(|node| node["running"] == true).count();
             lines.push(format!(
-                "cluster      {running} of {} nodes answer",
+                "cluster      {running} of {} nodes answer; uptime, memory and disk are the leader's",
                 all.len()
             ));
         }
