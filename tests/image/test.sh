@@ -141,6 +141,22 @@ test_volume_of_a_node_gets_the_data() {
     inside '[ -d /var/lib/rabbitmq/mnesia/rabbit@host/warren/log ]'
 }
 
+test_mount_for_plugins_gets_no_data() {
+    start --tmpfs /var/lib/rabbitmq/mnesia/rabbit@host-plugins-expand "$image"
+    inside '[ -d /var/lib/rabbitmq/warren/log ]'
+    [[ $(docker logs "$name" 2>&1) != *'not in a persistent volume'* ]]
+}
+
+test_data_directory_in_memory_is_named() {
+    start --tmpfs /var/lib/rabbitmq "$image"
+    [[ $(docker logs "$name" 2>&1) == *'not in a persistent volume'* ]]
+}
+
+test_path_that_only_a_shell_can_expand_is_refused() {
+    derive 'RUN echo "MNESIA_BASE=~/db" >/etc/rabbitmq/rabbitmq-env.conf'
+    refuses 'runs no shell for this file' "$name"
+}
+
 test_link_to_a_volume_gets_the_data() {
     start --volume "$name:/data" "$image" sh -c 'ln -s /data /var/lib/rabbitmq/mnesia && exec rabbitmq-server'
     inside '[ -d /data/warren/log ]'

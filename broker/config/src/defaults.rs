@@ -147,7 +147,13 @@ fn links_in(directory: &str) -> Vec<String> {
 /// Returns whether a path is the default data directory of a RabbitMQ node, which has a name such as `rabbit@host`.
 fn is_node_directory(path: &str) -> bool {
     path.strip_prefix(MNESIA)
-        .is_some_and(|name| name.contains('@') && !name.contains('/'))
+        .is_some_and(|name| is_node_name(name) && !name.contains('/'))
+}
+
+/// Returns whether a directory has the name of a RabbitMQ node. RabbitMQ unpacks its plugins beside that directory, and some
+/// users mount a temporary volume for them.
+pub fn is_node_name(name: &str) -> bool {
+    name.contains('@') && !name.ends_with("-plugins-expand")
 }
 
 #[cfg(test)]
@@ -167,6 +173,10 @@ mod tests {
             (
                 "/var/lib/rabbitmq/mnesia/rabbit@a",
                 "/var/lib/rabbitmq/mnesia/rabbit@a/warren",
+            ),
+            (
+                "/var/lib/rabbitmq/mnesia/rabbit@a-plugins-expand",
+                "/var/lib/warren",
             ),
             ("/etc/rabbitmq", "/var/lib/warren"),
         ] {

@@ -29,7 +29,7 @@ mod tests;
 
 pub use defaults::{
     CONTAINER_DATA_DIR, DATA_DIR_POINTER, DEFAULTS_VARIABLE, Defaults, container_data_dirs,
-    mount_points,
+    is_node_name, mount_points,
 };
 pub use error::{ConfigError, InvalidSettings};
 pub use layers::{FILE_VARIABLE, Flag, Settings, Sources, overview};

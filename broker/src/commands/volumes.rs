@@ -4,9 +4,12 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{FsWord, statfs};
 use tracing::warn;
 use warren_cli::error::CommandError;
-use warren_config::{CONTAINER_DATA_DIR, DATA_DIR_POINTER, Defaults, Settings, mount_points};
+use warren_config::{
+    CONTAINER_DATA_DIR, DATA_DIR_POINTER, Defaults, Settings, is_node_name, mount_points,
+};
 
 /// The volume of RabbitMQ's image.
 const RABBITMQ_VOLUME: &str = "/var/lib/rabbitmq";
@@ -17,6 +20,9 @@ const VOLUME_DEPTH: u8 = 6;
 /// The paths at which users of Bitnami's image mount their data.
 const BITNAMI_VOLUMES: [&str; 3] = ["/bitnami", "/bitnami/rabbitmq", "/bitnami/rabbitmq/mnesia"];
 
+/// The types of tmpfs and overlayfs (man 2 statfs).
+const TEMPORARY_FILE_SYSTEMS: [FsWord; 2] = [0x0102_1994, 0x794c_7630];
+
 /// Refuses a start that would leave a data volume or earlier messages unused. An explicit `data_dir` is always accepted.
 pub(super) fn prepare(settings: &Settings) -> Result<(), CommandError> {
     let data_dir = &settings.config.data_dir;
@@ -26,6 +32,9 @@ pub(super) fn prepare(settings: &Settings) -> Result<(), CommandError> {
         for volume in [RABBITMQ_VOLUME, CONTAINER_DATA_DIR] {
             check_other_data(volume.as_ref(), data_dir)?;
         }
+    }
+    if settings.defaults != Defaults::Host {
+        report_temporary_storage(data_dir);
     }
     if settings.defaults == Defaults::RabbitmqImage {
         write_pointer(data_dir);
@@ -62,7 +71,7 @@ fn is_for_data(path: &str, defaults: Defaults) -> bool {
     }
     let (parent, name) = path.rsplit_once('/').unwrap_or_default();
     let is_of_node =
-        name.starts_with("rabbit@") || (parent.starts_with(RABBITMQ_VOLUME) && name.contains('@'));
+        is_node_name(name) && (name.starts_with("rabbit@") || parent.starts_with(RABBITMQ_VOLUME));
     (is_of_node && Path::new(path).is_dir()) || BITNAMI_VOLUMES.contains(&path)
 }
 
@@ -136,6 +145,18 @@ fn has_data(directory: &Path) -> bool {
 
 fn refusal(reason: String, hint: &str) -> CommandError {
     CommandError::new("the node cannot start", 2, reason, hint)
+}
+
+/// Warns if the data directory is in memory or in the writable layer of the container.
+fn report_temporary_storage(data_dir: &Path) {
+    // The broker creates the directory later.
+    let file_system = data_dir.ancestors().find_map(|path| statfs(path).ok());
+    if file_system.is_some_and(|found| TEMPORARY_FILE_SYSTEMS.contains(&found.f_type)) {
+        warn!(
+            directory = %data_dir.display(),
+            "the data directory is not in a persistent volume, so messages and definitions end with this container"
+        );
+    }
 }
 
 /// Explains why the messages of a RabbitMQ that used the same volume are missing.

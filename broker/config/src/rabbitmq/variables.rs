@@ -109,7 +109,7 @@ impl Variables {
                     self.0.insert(name.to_owned(), value.to_owned());
                 }
                 None => {
-                    let text = "the broker runs no shell for this file; write `NAME=value`, without `$` and commands";
+                    let text = "the broker runs no shell for this file; write `NAME=value`, without `$`, `~` and commands";
                     invalid.add_at(file.origin(index + 1), "unsupported line", text);
                 }
             }
@@ -163,6 +163,8 @@ fn assignment(line: &str) -> Option<(&str, &str)> {
     }
     let (value, rest) = match value.chars().next() {
         Some(quote @ ('"' | '\'')) => value[1..].split_once(quote)?,
+        // A shell replaces it by a home directory.
+        Some('~') => return None,
         _ if value.contains([';', '&', '"', '\'']) => return None,
         _ => value.split_once(char::is_whitespace).unwrap_or((value, "")),
     };
