@@ -96,13 +96,20 @@ fn wrong_arguments_of_lists_are_explained() -> Result<()> {
 
     broker.stop()?;
     // Another node on the default port must not answer for this one.
-    let result = queues(&[])?;
-    ensure!(result.code == Some(6), "{:?}", result.code);
-    ensure!(
-        result.errors.contains("no running node is accessible in"),
-        "{}",
-        result.errors
-    );
+    let file = directory.path().join("warren.toml").display().to_string();
+    std::fs::write(&file, format!("data_dir = '{data_dir}'"))?;
+    for result in [
+        queues(&[])?,
+        run(&["queues"], &[("WARREN_DATA_DIR", &data_dir)])?,
+        run(&["queues", "--config", &file], &[])?,
+    ] {
+        ensure!(result.code == Some(6), "{:?}", result.code);
+        ensure!(
+            result.errors.contains("no running node is accessible in"),
+            "{}",
+            result.errors
+        );
+    }
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! The flags that name a node's data directory.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 use warren_config::{
@@ -36,9 +36,17 @@ impl DataDirectory {
         directory
     }
 
-    /// Returns the directory of `--data-dir`.
-    pub(crate) fn named(&self) -> Option<&Path> {
-        self.data_dir.as_deref()
+    /// Returns the directory if the user has selected one. No other node may then answer a command.
+    pub(crate) fn named(&self) -> Option<PathBuf> {
+        if self.data_dir.is_none() && !self.has_own_settings() {
+            return None;
+        }
+        self.path().ok()
+    }
+
+    /// Returns whether a file or a variable of this command selects the directory.
+    fn has_own_settings(&self) -> bool {
+        self.config.is_some() || std::env::var_os("WARREN_DATA_DIR").is_some()
     }
 
     /// Returns the directory of `--data-dir` or of the settings.
@@ -57,9 +65,8 @@ impl DataDirectory {
     /// Like [`Self::path`], but follows [`DATA_DIR_POINTER`] if the settings lead to no node. They can differ from those at its start.
     fn of_running_node(&self) -> Result<PathBuf, ConfigError> {
         let configured = self.path();
-        let is_named = (self.data_dir.is_some() && !self.is_from_settings)
-            || self.config.is_some()
-            || std::env::var_os("WARREN_DATA_DIR").is_some();
+        let is_named =
+            (self.data_dir.is_some() && !self.is_from_settings) || self.has_own_settings();
         if is_named
             || configured
                 .as_ref()
@@ -75,11 +82,11 @@ impl DataDirectory {
 
     /// Returns the token for the node that runs in the directory. `None`: this user cannot read a token there.
     ///
-    /// Without flags, this also looks in the data directory of the container image. Pods get their settings by
+    /// Without a [named](Self::named) directory, this also looks in the data directory of the container image. Pods get their settings by
     /// an argument of `serve`, which `kubectl exec` does not repeat.
     pub(crate) fn local_access(&self) -> Result<Option<LocalAccess>, ConfigError> {
         let configured = LocalAccess::read(&self.of_running_node()?).ok();
-        if configured.is_some() || self.data_dir.is_some() || self.config.is_some() {
+        if configured.is_some() || self.named().is_some() {
             return Ok(configured);
         }
         Ok(LocalAccess::read(CONTAINER_DATA_DIR.as_ref()).ok())

@@ -36,7 +36,7 @@ pub struct ManagementClient {
     // A text, because clap prints values that it cannot parse, and this one may contain a password.
     #[arg(long, value_name = "URL", help_heading = "Connection")]
     url: Option<String>,
-    /// User name. Default: none for the node on this host if you can read its data directory, otherwise guest.
+    /// User name. Default: none for the node on this host if you can read or have named its data directory, otherwise guest.
     #[arg(long, value_name = "NAME", help_heading = "Connection")]
     user: Option<String>,
     /// File with the user's password; - is standard input. Default: the password `guest`.
