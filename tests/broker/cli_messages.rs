@@ -300,7 +300,12 @@ fn move_refuses_to_lose_or_reorder_messages() -> Result<()> {
     orders.broker.put("/api/policies/%2F/order", &policy)?;
     let short = serde_json::json!({"pattern": "^orders$", "apply-to": "quorum_queues", "definition": {"max-length": 1}});
     orders.broker.put("/api/policies/%2F/short", &short)?;
+    orders.broker.put("/api/queues/%2F/guarded", &durable)?;
+    let guard = json!({"pattern": "^guarded$", "apply-to": "classic_queues", "definition": {"dead-letter-exchange": "amq.direct"}});
+    orders.broker.put("/api/policies/%2F/guard", &guard)?;
     for (arguments, reason) in [
+        ("guarded --type quorum", "would drop its dead letters"),
+        ("orders --argument x-mesage-ttl=5", "is unknown"),
         ("orders --argument x-max-length=2", "the queue has 3"),
         ("orders --type quorum", "max-length would be 1"),
         ("orders --argument x-max-length=3", "push out new ones"),
@@ -578,5 +583,61 @@ fn move_does_not_wait_behind_a_single_active_consumer() -> Result<()> {
         "{}",
         moved.errors
     );
+    Ok(())
+}
+
+#[test]
+fn unfinished_replacement_is_a_problem_and_its_dead_letters_return_to_the_new_queue() -> Result<()>
+{
+    let mut orders = OrdersBroker::start()?;
+    orders.publish("orders")?;
+    let message = orders
+        .client
+        .get_to_acknowledge("orders")?
+        .context("a message")?;
+    let body = json!({"arguments": {"x-queue-type": "quorum"}});
+    let path = "/api/warren/queues/%2F/orders/replace";
+    request_as(
+        "guest:guest",
+        orders.broker.management,
+        "POST",
+        path,
+        Some(&body),
+    )?;
+    let doctor = orders.run(&["doctor"])?.output;
+    ensure!(
+        doctor.contains("Another queue has replaced this one"),
+        "{doctor}"
+    );
+
+    let reject = basic::Reject {
+        delivery_tag: message.delivery_tag,
+        requeue: false,
+    };
+    orders.client.send(1, ToServer::BasicReject(reject))?;
+    orders.output_of(&["move", "orders", "--type", "quorum"])?;
+    wait_until(HANG, || {
+        Ok(orders.client.declare_queue("dead", true, true)?.0 == 1)
+    })?;
+    orders.output_of(&["replay", "dead"])?;
+    assert_eq!(orders.client.declare_queue("orders", true, true)?.0, 1);
+    Ok(())
+}
+
+#[test]
+fn peek_prints_more_large_messages_than_one_answer_has() -> Result<()> {
+    let mut orders = OrdersBroker::start()?;
+    orders.client.confirm_select()?;
+    orders
+        .client
+        .publish_all((0..12).map(|_| (to_queue("orders"), true, vec![b'x'; 2 << 20])))?;
+    orders.client.wait_for_confirms(12)?;
+    let table = orders.output_of(&["peek", "orders", "--skip", "1"])?;
+    let places: Vec<_> = table
+        .lines()
+        .skip(1)
+        .filter_map(|row| row.split(' ').next())
+        .collect();
+    assert_eq!(places.join(" "), "1 2 3 4 5 6 7 8 9 10 11");
     Ok(())
 }

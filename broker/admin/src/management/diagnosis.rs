@@ -72,6 +72,8 @@ pub(super) struct QueueCondition {
     pub(super) keys: Option<KeyStatistics>,
     /// True if the dead letters of other queues are routed to this queue.
     pub(super) collects_dead_letters: bool,
+    /// True if `warren-broker move` has given the name of this queue to a new one.
+    pub(super) is_replaced: bool,
 }
 
 /// The condition of a queue.
@@ -83,6 +85,7 @@ pub(super) enum Diagnosis {
     Idle,
     KeepsUp,
     Paused,
+    Replaced,
     AwaitsClaims,
     Retries,
     UndeliverableDeadLetters,
@@ -127,6 +130,7 @@ impl QueueCondition {
             redelivered: rates.per_second(recent.redelivered),
             keys: of.keys.clone(),
             collects_dead_letters: false,
+            is_replaced: report.record.is_replaced(),
         }
     }
 
@@ -138,6 +142,8 @@ impl QueueCondition {
             Diagnosis::Delayed
         } else if self.has_undeliverable_dead_letters {
             Diagnosis::UndeliverableDeadLetters
+        } else if self.is_replaced {
+            Diagnosis::Replaced
         } else if self.is_full && self.settings.overflow != Overflow::DropHead {
             Diagnosis::RejectsPublishes
         } else if self.settings.paused && self.messages.ready > 0 {
@@ -242,6 +248,10 @@ impl QueueCondition {
                 verb(self.consumers, "keep")
             ),
             Diagnosis::Paused => format!("Deliveries are paused, and {ready} {wait}."),
+            Diagnosis::Replaced => format!(
+                "Another queue has replaced this one, and gets all new messages. This one still has {} and {consumers}.",
+                messages(self.messages.total())
+            ),
             Diagnosis::AwaitsClaims => format!(
                 "The queue keeps the messages of {} until their sidecars have connected again.",
                 counted(self.absent_claimants, "consumer")
@@ -348,6 +358,7 @@ impl Diagnosis {
             | Self::BusyKeys
             | Self::DropsOldest
             | Self::DeadLetters
+            | Self::Replaced
             | Self::Paused => Severity::Warning,
             Self::NoConsumers
             | Self::NoAcknowledgements
@@ -369,6 +380,9 @@ impl Diagnosis {
                 "Bind a queue to the dead-letter exchange, or make room in its queues. A purge deletes the dead letters."
             }
             Self::Paused => "Resume the queue.",
+            Self::Replaced => {
+                "If `warren-broker move` was interrupted, repeat it. If consumers return the same messages again and again, close their connections."
+            }
             Self::RejectsPublishes | Self::DropsOldest => {
                 "Add consumers, or raise the limit. If both an argument and a policy set it, the smaller limit applies. `warren-broker move --argument` changes an argument."
             }

@@ -60,7 +60,7 @@ pub struct Peek {
     #[command(flatten)]
     queue: QueueName,
     /// Number of messages.
-    #[arg(long, default_value_t = 20)]
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
     /// Number of messages before the first one.
     #[arg(long, default_value_t = 0)]
@@ -217,17 +217,17 @@ impl QueueName {
 impl Peek {
     /// Prints ready messages, which stay in the queue unchanged.
     pub(super) fn run(&self) -> anyhow::Result<()> {
-        let mut path = self.queue.path("messages");
-        path += &format!("?count={}&skip={}", self.count, self.skip);
-        match self.output.format() {
-            Format::Text => path += &format!("&truncate={SHOWN_BYTES}"),
-            // Plain JSON cannot show all values of headers, such as decimals.
-            Format::Json => path += "&typed_headers=true",
+        let mut messages = Vec::new();
+        // One answer has a limited number of bytes.
+        while (messages.len() as u64) < self.count {
+            let more = self.read_after(messages.len() as u64)?;
+            if more.is_empty() {
+                break;
+            }
+            messages.extend(more);
         }
-        let call = Call::get("the messages cannot be read", &path, MANAGEMENT);
-        let messages = self.queue.call(&self.client, &call)?;
-        let text = match (self.output.format(), &messages) {
-            (Format::Text, Value::Array(items)) => table(
+        let text = match self.output.format() {
+            Format::Text => table(
                 &[
                     "place",
                     "exchange",
@@ -236,11 +236,33 @@ impl Peek {
                     "payload_bytes",
                     "payload",
                 ],
-                items,
+                &messages,
             ),
-            _ => format!("{messages:#}\n"),
+            Format::Json => format!("{:#}\n", Value::Array(messages)),
         };
         Ok(stdout::print(text.as_bytes())?)
+    }
+
+    /// Returns the next messages, after the first `done` of this command.
+    fn read_after(&self, done: u64) -> Result<Vec<Value>, CommandError> {
+        let count = self.count - done;
+        let skip = self.skip.saturating_add(done);
+        let mut path = self.queue.path("messages");
+        path += &format!("?count={count}&skip={skip}");
+        match self.output.format() {
+            Format::Text => path += &format!("&truncate={SHOWN_BYTES}"),
+            // Plain JSON cannot show all values of headers, such as decimals.
+            Format::Json => path += "&typed_headers=true",
+        }
+        let call = Call::get("the messages cannot be read", &path, MANAGEMENT);
+        match self.queue.call(&self.client, &call)? {
+            Value::Array(messages) => Ok(messages),
+            _ => Err(call.error(
+                1,
+                "the answer is no list of messages",
+                "check that --url is the management API",
+            )),
+        }
     }
 }
 

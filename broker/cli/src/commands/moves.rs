@@ -173,6 +173,11 @@ impl Move {
         if current["arguments"].as_object() != Some(&arguments) {
             let body = json!({ "arguments": arguments, "publishers_are_stopped": self.publishers_are_stopped });
             self.queue.change(&self.client, "replace", &body)?;
+            if let Some(policy) = current["policy"].as_str()
+                && self.state(new)?["policy"] != policy
+            {
+                eprintln!("the policy {policy:?} does not apply to the new queue");
+            }
         }
         for old in self.replaced_queues()? {
             if earlier.contains(&old) && self.state(&old)?["type"] == "stream" {
@@ -208,6 +213,7 @@ impl Move {
 
     /// Moves all messages of the replaced queue as soon as it has no consumers, and deletes it.
     fn empty(&self, old: &str) -> Result<(), CommandError> {
+        let mut has_named_consumers = false;
         while !self.delete_if_empty(old)? {
             let queue = self.state(old)?;
             if queue["type"] == "stream" {
@@ -217,6 +223,13 @@ impl Move {
                 return Ok(());
             }
             let has_consumers = queue["consumers"].as_u64().unwrap_or_default() > 0;
+            if has_consumers && !has_named_consumers {
+                eprintln!(
+                    "the consumers of '{old}' get no new messages until it is empty and this command has deleted it. If they \
+                     return the same messages again and again, close their connections"
+                );
+                has_named_consumers = true;
+            }
             if has_consumers || queue["messages_ready"] == 0 {
                 sleep(INTERVAL);
                 continue;

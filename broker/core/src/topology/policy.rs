@@ -278,7 +278,7 @@ impl Vhost {
     pub fn policy_of_queue(&self, queue: &QueueRecord) -> EffectivePolicy {
         self.policies.effective(
             PolicyTarget::Queue(QueueType::of(&queue.arguments)),
-            queue.name_for_policies(),
+            queue.original_name(),
         )
     }
 

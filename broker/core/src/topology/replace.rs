@@ -31,8 +31,13 @@ impl QueueRecord {
         format!("{}{REPLACED}{}", self.name, self.id.0)
     }
 
+    /// Returns whether another queue has taken the name of this one.
+    pub fn is_replaced(&self) -> bool {
+        self.original_name().len() < self.name.len()
+    }
+
     /// Returns the name that policies match. A replaced queue keeps its policies, such as a dead-letter exchange.
-    pub(super) fn name_for_policies(&self) -> &str {
+    pub(super) fn original_name(&self) -> &str {
         match self.name.rsplit_once(REPLACED) {
             Some((name, id)) if id.parse() == Ok(self.id.0) => name,
             _ => &self.name,

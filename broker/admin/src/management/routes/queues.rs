@@ -413,6 +413,18 @@ fn is_unknown_argument(key: &str) -> bool {
     (key.starts_with("x-") && !is_queue_argument(key)) || is_queue_argument(&format!("x-{key}"))
 }
 
+/// Refuses the names of arguments that a queue would ignore, such as misspelt ones.
+pub(crate) fn refuse_unknown_arguments<'a>(
+    mut keys: impl Iterator<Item = &'a String>,
+) -> Result<(), ApiError> {
+    match keys.find(|key| is_unknown_argument(key)) {
+        Some(key) => Err(ApiError::bad_request(format!(
+            "the argument {key} is unknown and would have no effect; compare it with docs/queue-arguments.md"
+        ))),
+        None => Ok(()),
+    }
+}
+
 async fn declare(request: ApiRequest) -> ApiResult {
     let Declared {
         durable,
@@ -431,12 +443,8 @@ async fn declare(request: ApiRequest) -> ApiResult {
     if name.is_empty() {
         return Err(ApiError::bad_request("the queue has no name"));
     }
-    if request.query.flag("strict")
-        && let Some(key) = arguments.keys().find(|key| is_unknown_argument(key))
-    {
-        return Err(ApiError::bad_request(format!(
-            "the argument {key} is unknown and would have no effect; compare it with docs/queue-arguments.md"
-        )));
+    if request.query.flag("strict") {
+        refuse_unknown_arguments(arguments.keys())?;
     }
     let arguments = arguments::table(&arguments).map_err(ApiError::bad_request)?;
     let generated_name = String::new();

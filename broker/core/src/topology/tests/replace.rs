@@ -25,9 +25,9 @@ fn replaced_queue_keeps_the_name_that_policies_match() {
     let old = fixture.queue_with("q", |declaration| declaration.durable = true);
     fixture.execute_in("/", Action::ReplaceQueue(declaration("q", "quorum")));
     let replaced = fixture.topology.queue_by_id(old.id).expect("it stays");
-    assert_eq!(replaced.name_for_policies(), "q");
+    assert_eq!(replaced.original_name(), "q");
     let other = fixture.queue_with("q.replaced-999", |_| {});
-    assert_eq!(other.name_for_policies(), "q.replaced-999");
+    assert_eq!(other.original_name(), "q.replaced-999");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use warren_amqp::{Header, Table};
-use warren_core::topology::{Destination, Topology, Vhost};
+use warren_core::topology::{Destination, REPLACED, Topology, Vhost};
 use warren_core::{Message, QueueId};
 
 use super::mover::{Address, COPIES, message_count, move_first};
@@ -77,6 +77,19 @@ struct Origin {
     address: Address,
 }
 
+impl Origin {
+    /// Changes the name of a replaced queue that no longer exists to that of its successor.
+    fn after_replacement(mut self, vhost: &Vhost) -> Self {
+        if vhost.queue(&self.queue).is_none()
+            && let Some((successor, id)) = self.queue.rsplit_once(REPLACED)
+            && id.parse::<u64>().is_ok()
+        {
+            self.queue.truncate(successor.len());
+        }
+        self
+    }
+}
+
 /// The SHA-256 hash of a header and a body.
 type Digest = [u8; 32];
 
@@ -118,9 +131,10 @@ async fn first_dead_letters(
     let queue = readable_queue(request)?;
     let mut letters = Vec::new();
     for delivery in read_messages(request, queue, 0, count).await? {
-        let problem = match origin(&delivery.message) {
+        let origin = origin(&delivery.message).map(|origin| origin.after_replacement(vhost));
+        let problem = match origin {
             None => String::from(
-                "the next message is not a dead letter: a client published it to this queue",
+                "the next message is not a dead letter: a client published it to this queue, or it was moved there; move it to its queue instead",
             ),
             Some(Origin { queue: name, .. }) if vhost.queue(&name).is_none() => {
                 format!(

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
+use warren_amqp::Table;
 use warren_core::ConnectionId;
-use warren_core::queue::{QueueFilter, QueueSettings, QueueStatistics};
+use warren_core::queue::{DeadLettering, QueueFilter, QueueKind, QueueSettings, QueueStatistics};
 use warren_core::topology::{Action, QueueDeclaration, QueueRecord, Request, Topology};
 
 use super::mover::{Address, COPIES, drops_head, message_count, move_first};
@@ -55,6 +56,9 @@ struct Replacement {
 async fn replace(request: ApiRequest) -> ApiResult {
     let replacement: Replacement = request.json()?;
     let old = queues::named(&request)?;
+    let old_arguments = Table::new(&old.arguments);
+    let is_old = |key: &str| old_arguments.get(key).is_ok_and(|value| value.is_some());
+    queues::refuse_unknown_arguments(replacement.arguments.keys().filter(|key| !is_old(key)))?;
     // The messages of the old queue could not move.
     refuse_during_alarm(&request)?;
     let declaration = QueueDeclaration {
@@ -76,6 +80,9 @@ async fn replace(request: ApiRequest) -> ApiResult {
         let reports = statistics.queues(&request.topology, &filter).await;
         let content = &reports.first().ok_or_else(ApiError::not_found)?.statistics;
         let settings = [&request.topology.settings(old), &new];
+        if !is_old("x-dead-letter-exchange") {
+            check_dead_letter_policy(settings).map_err(ApiError::bad_request)?;
+        }
         check_replacement(settings, content, replacement.publishers_are_stopped)
             .map_err(ApiError::bad_request)?;
     }
@@ -101,6 +108,21 @@ fn settings_after(
         topology.apply(change);
     }
     Some(topology.settings(topology.queue(&old.vhost, &old.name)?))
+}
+
+/// Checks that the new queue does not lose a dead-letter exchange because its policy applies only to the old type.
+fn check_dead_letter_policy([old, new]: [&QueueSettings; 2]) -> Result<(), &'static str> {
+    // A stream has no dead letters.
+    if new.kind != QueueKind::Stream
+        && old.dead_lettering != DeadLettering::None
+        && new.dead_lettering == DeadLettering::None
+    {
+        return Err(
+            "the policy with the dead-letter exchange would not apply to the new type, so the queue would drop its dead \
+             letters; first let the policy apply to all queues",
+        );
+    }
+    Ok(())
 }
 
 /// Checks that the new queue keeps all messages of the old one, and their order if it promises one.
