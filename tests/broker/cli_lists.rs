@@ -94,12 +94,18 @@ fn wrong_arguments_of_lists_are_explained() -> Result<()> {
         result.errors
     );
 
+    let result = queues(&["name", "--user", "guest"])?;
+    ensure!(result.output == "name\norders\n", "{}", result.errors);
+    let result = queues(&["--user", "unknown"])?;
+    ensure!(result.errors.contains("401"), "{}", result.errors);
+
     broker.stop()?;
     // Another node on the default port must not answer for this one.
     let file = directory.path().join("warren.toml").display().to_string();
     std::fs::write(&file, format!("data_dir = '{data_dir}'"))?;
     for result in [
         queues(&[])?,
+        queues(&["--user", "guest"])?,
         run(&["queues"], &[("WARREN_DATA_DIR", &data_dir)])?,
         run(&["queues", "--config", &file], &[])?,
     ] {
@@ -110,6 +116,21 @@ fn wrong_arguments_of_lists_are_explained() -> Result<()> {
             result.errors
         );
     }
+    Ok(())
+}
+
+#[test]
+fn command_beside_a_stopped_node_uses_no_default_port() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    std::fs::create_dir(directory.path().join("warren-data"))?;
+    let result = Broker::command(&["health"])?
+        .current_dir(directory.path())
+        .output()?;
+    let errors = String::from_utf8(result.stderr)?;
+    ensure!(
+        errors.contains("no running node is accessible in"),
+        "{errors}"
+    );
     Ok(())
 }
 

@@ -316,6 +316,7 @@ fn move_refuses_to_lose_or_reorder_messages() -> Result<()> {
             "--publishers-are-stopped",
         ),
         ("ordered --type quorum", "--publishers-are-stopped"),
+        ("orders orders --all", "already are in"),
         ("once orders --all", "auto-delete"),
         ("once --argument x-max-length=2", "auto-delete"),
     ] {

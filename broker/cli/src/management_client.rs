@@ -13,7 +13,7 @@ use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
-use warren_contract::local_access::LOCAL_TOKEN_HEADER;
+use warren_contract::local_access::{LOCAL_TOKEN_HEADER, LocalAccess};
 use warren_platform::https_client::{Authorities, HttpsClient, HttpsError, PlainHttp};
 
 use crate::data_directory::DataDirectory;
@@ -22,21 +22,19 @@ use crate::error::{self, CommandError};
 /// The maximum size of a response in bytes.
 const RESPONSE_BYTES: usize = 256 << 20;
 
-const DEFAULT_URL: &str = "http://127.0.0.1:15672";
-
 /// The variable with a bearer token. It applies to `--url` without `--user`.
 pub(crate) const TOKEN_VARIABLE: &str = "WARREN_TOKEN";
 
 /// The flags for the management API.
 ///
-/// Without a URL and a user, the command uses the token in the data directory of the node on this host.
+/// Without a URL, the command uses the node on this host. Its data directory has its address and a token.
 #[derive(Debug, Args)]
 pub struct ManagementClient {
-    /// URL of the management API. Default: the node on this host.
+    /// URL of the management API, such as `http://127.0.0.1:15672`. Default: the node in the data directory.
     // A text, because clap prints values that it cannot parse, and this one may contain a password.
     #[arg(long, value_name = "URL", help_heading = "Connection")]
     url: Option<String>,
-    /// User name. Default: none for the node on this host if you can read or have named its data directory, otherwise guest.
+    /// User name. Default: guest with --url; the node in the data directory needs none.
     #[arg(long, value_name = "NAME", help_heading = "Connection")]
     user: Option<String>,
     /// File with the user's password; - is standard input. Default: the password `guest`.
@@ -211,49 +209,53 @@ impl ManagementClient {
         Ok((server, response))
     }
 
-    /// Returns the URL and the credentials: those of the flags, or the token of the node on this host.
+    /// Returns the server of `--url`, or else the node on this host.
     fn server(&self, call: &Call<'_>) -> Result<Server, CommandError> {
-        if let (Some(url), None, Ok(token)) = (&self.url, &self.user, std::env::var(TOKEN_VARIABLE))
-        {
-            return Ok(Server {
-                url: parse_url(call, url)?,
-                authorization: format!("Bearer {token}"),
-                local_token: None,
-            });
-        }
-        let has_flags = self.url.is_some() || self.user.is_some() || self.password_file.is_some();
-        let access = if has_flags {
-            None
-        } else {
-            self.data_directory.local_access().map_err(|error| {
-                let hint = "correct the settings, or name the node with --url";
-                call.error(2, error, hint)
-            })?
+        let Some(url) = &self.url else {
+            return self.local_server(call);
         };
-        if let Some(access) = access {
-            return Ok(Server {
-                url: parse_url(call, &access.url)?,
-                authorization: format!("Bearer {}", access.token),
-                local_token: Some(access.token),
-            });
-        }
-        if let (false, Some(directory)) = (has_flags, self.data_directory.named()) {
+        let authorization = match (&self.user, std::env::var(TOKEN_VARIABLE)) {
+            (None, Ok(token)) => format!("Bearer {token}"),
+            _ => self.user_authorization(call)?,
+        };
+        Ok(Server {
+            url: parse_url(call, url)?,
+            authorization,
+            local_token: None,
+        })
+    }
+
+    /// Returns the node in the data directory. There is no default port, because another broker may listen on it.
+    fn local_server(&self, call: &Call<'_>) -> Result<Server, CommandError> {
+        let directory = self.data_directory.of_running_node().map_err(|error| {
+            let hint = "correct the settings, or name the node with --url";
+            call.error(2, error, hint)
+        })?;
+        let Ok(access) = LocalAccess::read(&directory) else {
             let reason = format!(
                 "no running node is accessible in {}, or its cluster has no leader",
                 directory.display()
             );
-            let hint = "start the node, run the command as the node's user or root, or use --url and --user. Without a \
-                        leader, the node's log and its /readyz have the cause; see also `warren-broker cluster inspect`";
+            let hint = "start the node, set WARREN_DATA_DIR to its directory, run the command as the node's user or root, or \
+                        use --url and --user. Without a leader, the node's log and its /readyz have the cause; see also \
+                        `warren-broker cluster inspect`";
             return Err(call.error(error::NOT_REACHABLE, reason, hint));
-        }
-        let user = self.user.as_deref().unwrap_or("guest");
-        let password = self.password(call)?;
-        let url = self.url.as_deref().unwrap_or(DEFAULT_URL);
+        };
+        let authorization = if self.user.is_some() || self.password_file.is_some() {
+            self.user_authorization(call)?
+        } else {
+            format!("Bearer {}", access.token)
+        };
         Ok(Server {
-            url: parse_url(call, url)?,
-            authorization: basic(user, &password),
-            local_token: None,
+            url: parse_url(call, &access.url)?,
+            authorization,
+            local_token: Some(access.token),
         })
+    }
+
+    fn user_authorization(&self, call: &Call<'_>) -> Result<String, CommandError> {
+        let user = self.user.as_deref().unwrap_or("guest");
+        Ok(basic(user, &self.password(call)?))
     }
 
     fn send_to(&self, server: &Server, call: &Call<'_>) -> Result<Response<Bytes>, CommandError> {
@@ -403,6 +405,11 @@ impl Server {
             StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED => {
                 call.error(4, why, "a different object with this name exists, or another operation is running")
             }
+            StatusCode::PAYLOAD_TOO_LARGE => call.error(
+                1,
+                why,
+                "send less; a message grows by a third in a request, so publish a large one with an AMQP client",
+            ),
             StatusCode::BAD_REQUEST => call.error(1, why, "correct the input and try again"),
             status if status.is_server_error() => call.error(1, why, "see the log of the node"),
             _ => call.error(1, why, "check that --url is the management API"),

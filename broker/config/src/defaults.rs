@@ -25,7 +25,7 @@ pub enum Defaults {
 /// The volume of the container image.
 pub const CONTAINER_DATA_DIR: &str = "/var/lib/warren";
 
-/// A file with the path of the container's data directory, if that is another one. The broker writes it for local commands, which
+/// A file with the path of the container's data directory. The broker writes it for local commands, which
 /// do not know the variables of a start script.
 pub const DATA_DIR_POINTER: &str = "/var/lib/warren/data-dir";
 

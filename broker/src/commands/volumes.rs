@@ -134,9 +134,7 @@ fn is_data_of_another_user(directory: &Path) -> bool {
 fn write_pointer(data_dir: &Path) {
     // The file of an earlier start can belong to another user.
     let _ = fs::remove_file(DATA_DIR_POINTER);
-    if data_dir != Path::new(CONTAINER_DATA_DIR) {
-        let _ = fs::write(DATA_DIR_POINTER, data_dir.as_os_str().as_encoded_bytes());
-    }
+    let _ = fs::write(DATA_DIR_POINTER, data_dir.as_os_str().as_encoded_bytes());
 }
 
 fn has_data(directory: &Path) -> bool {

@@ -392,7 +392,9 @@ impl Diagnosis {
             Self::BusyKeys => {
                 "Make the work on these keys faster, or use a finer key. More consumers do not help."
             }
-            Self::NoConsumers => "Start a consumer, or check why its application has disconnected.",
+            Self::NoConsumers => {
+                "Start a consumer, or check why its application has disconnected. A queue that only delays retries by a TTL needs none."
+            }
             Self::NoAcknowledgements => {
                 "This is normal for long jobs and for Celery's tasks with a countdown. Otherwise the application may hang: check its log. \
                  Closing its connection returns the messages to the queue."

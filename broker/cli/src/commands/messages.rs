@@ -329,7 +329,13 @@ impl Purge {
         if !self.yes {
             let length = self.queue.length(&self.client)?;
             let reason = format!("messages of '{queue}' in the virtual host '{vhost}': {length}");
-            return Err(call.error(2, reason, "add --yes to delete them").into());
+            return Err(call
+                .error(
+                    2,
+                    reason,
+                    "add --yes to delete those that no consumer holds",
+                )
+                .into());
         }
         self.queue.call(&self.client, &call)?;
         stdout::print(format!("purged queue '{queue}'\n").as_bytes())?;

@@ -88,6 +88,12 @@ impl Move {
         }
         let name = self.destination.as_deref().unwrap_or(&self.queue.queue);
         if self.to.is_none() {
+            if name == self.queue.queue {
+                let reason = format!("the messages already are in queue '{name}'");
+                return Err(
+                    CommandError::new(PURPOSE, 1, reason, "name another destination").into(),
+                );
+            }
             let queue = ObjectName::queue(&self.queue.vhost, name).read(&self.client, PURPOSE)?;
             if !self.all {
                 self.move_first(Amount::AtMost(self.count))?;
