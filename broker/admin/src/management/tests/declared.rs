@@ -34,5 +34,9 @@ async fn caller_sees_only_declarations_in_its_virtual_hosts() {
         world.get("/warren/declared?kind=queue&vhost=bank").await,
         json!([{"kind": "queue", "vhost": "bank", "name": "loans", "namespace": "bank"}])
     );
+    assert_eq!(
+        world.get("/warren/declared?name=app").await,
+        json!([{"kind": "user", "name": "app", "namespace": null}])
+    );
     world.stop().await;
 }

@@ -3,8 +3,13 @@
 //! The operator keeps its inventory in global parameters, whose format is in `operator/src/declarations/inventory.rs`.
 //! These name the objects of all teams, so this route selects those that the caller may see.
 
+use std::collections::HashMap;
+use std::sync::Arc;
+
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
+use warren_core::QueueId;
+use warren_core::topology::QueueRecord;
 
 use crate::management::request::ApiRequest;
 use crate::management::response::{ApiResponse, ApiResult};
@@ -15,7 +20,7 @@ pub(crate) const ROUTES: &[Route] = &[get(
     "/api/warren/declared",
     Access::Management,
     ResponseSize::List,
-    "The objects that the Kubernetes operator has declared, with their `kind` and the `namespace` of their team. The parameters `kind` and `vhost` select some.",
+    "The objects that the Kubernetes operator has declared, with their `kind` and the `namespace` of their team. The parameters `kind`, `vhost` and `name` select some.",
     Sync(list),
 )];
 
@@ -38,16 +43,50 @@ enum DeclaredObject {
 }
 
 fn list(request: &ApiRequest) -> ApiResult {
-    let objects = request
-        .topology
-        .global_parameters()
-        .flat_map(|(name, value)| objects_of(request, name, value))
-        .filter(|object| is_visible(request, object) && is_selected(request, object));
+    let objects = visible_objects(request)
+        .filter(|(object, _)| object.is_selected(request))
+        .map(|(object, namespace)| object.to_json(namespace));
     Ok(ApiResponse::Json(request.memory.collect(objects)?.into()))
 }
 
+/// Returns the declarations of some queues, as the route lists them.
+pub(super) fn of_queues(
+    request: &ApiRequest,
+    queues: &[Arc<QueueRecord>],
+) -> HashMap<QueueId, Json> {
+    let ids: HashMap<(&str, &str), QueueId> = queues
+        .iter()
+        .map(|queue| ((&*queue.vhost, &*queue.name), queue.id))
+        .collect();
+    let mut found = HashMap::new();
+    for (object, namespace) in visible_objects(request) {
+        if let DeclaredObject::Queue(vhost, name) = &object
+            && let Some(id) = ids.get(&(vhost.as_str(), name.as_str()))
+        {
+            found.insert(*id, object.to_json(namespace));
+        }
+    }
+    found
+}
+
+/// Returns the objects that the caller may see, each with the namespace of its team.
+fn visible_objects(request: &ApiRequest) -> impl Iterator<Item = (DeclaredObject, Option<&str>)> {
+    request
+        .topology
+        .global_parameters()
+        .flat_map(|(name, value)| objects_of(request, name, value))
+        .filter(|(object, _)| match object.vhost() {
+            Some(vhost) => request.caller.sees(&request.topology, vhost),
+            None => request.caller.is_administrator(),
+        })
+}
+
 /// Returns the objects in a global parameter, if it is a part of an inventory.
-fn objects_of(request: &ApiRequest, parameter: &str, value: &str) -> Vec<Json> {
+fn objects_of<'a>(
+    request: &ApiRequest,
+    parameter: &'a str,
+    value: &str,
+) -> Vec<(DeclaredObject, Option<&'a str>)> {
     let (inventory, part_number) = parameter.rsplit_once('_').unwrap_or_default();
     let namespace = inventory.strip_prefix("warren_namespace_");
     if namespace.is_none() && inventory != "warren_declared" {
@@ -70,39 +109,65 @@ fn objects_of(request: &ApiRequest, parameter: &str, value: &str) -> Vec<Json> {
         objects.push(DeclaredObject::Vhost(namespace.to_owned()));
     }
     objects
-        .iter()
-        .map(|object| object.to_json(namespace))
+        .into_iter()
+        .map(|object| (object, namespace))
         .collect()
 }
 
-fn is_visible(request: &ApiRequest, object: &Json) -> bool {
-    match object["vhost"].as_str() {
-        Some(vhost) => request.caller.sees(&request.topology, vhost),
-        None => request.caller.is_administrator(),
-    }
-}
-
-fn is_selected(request: &ApiRequest, object: &Json) -> bool {
-    ["kind", "vhost"].into_iter().all(|field| {
-        request
-            .query
-            .get(field)
-            .is_none_or(|value| object[field] == value)
-    })
-}
-
 impl DeclaredObject {
+    fn kind(&self) -> &'static str {
+        match self {
+            Self::Vhost(_) => "vhost",
+            Self::User(_) => "user",
+            Self::Policy(..) => "policy",
+            Self::Exchange(..) => "exchange",
+            Self::Queue(..) => "queue",
+            Self::Binding(_) => "binding",
+        }
+    }
+
+    fn vhost(&self) -> Option<&str> {
+        match self {
+            Self::User(_) => None,
+            Self::Vhost(vhost)
+            | Self::Policy(vhost, _)
+            | Self::Exchange(vhost, _)
+            | Self::Queue(vhost, _) => Some(vhost),
+            Self::Binding(fields) => fields.get("vhost")?.as_str(),
+        }
+    }
+
+    /// Returns whether the object has this name. A binding has those of its two ends.
+    fn has_name(&self, wanted: &str) -> bool {
+        match self {
+            Self::Vhost(name)
+            | Self::User(name)
+            | Self::Policy(_, name)
+            | Self::Exchange(_, name)
+            | Self::Queue(_, name) => name == wanted,
+            Self::Binding(fields) => ["source", "destination"]
+                .into_iter()
+                .any(|end| fields.get(end).is_some_and(|name| name == wanted)),
+        }
+    }
+
+    fn is_selected(&self, request: &ApiRequest) -> bool {
+        let query = &request.query;
+        query.get("kind").is_none_or(|kind| kind == self.kind())
+            && query
+                .get("vhost")
+                .is_none_or(|vhost| Some(vhost) == self.vhost())
+            && query.get("name").is_none_or(|name| self.has_name(name))
+    }
+
     fn to_json(&self, namespace: Option<&str>) -> Json {
         let mut object = match self {
-            Self::Vhost(name) => json!({"kind": "vhost", "vhost": name, "name": name}),
-            Self::User(name) => json!({"kind": "user", "name": name}),
-            Self::Policy(vhost, name) => json!({"kind": "policy", "vhost": vhost, "name": name}),
-            Self::Exchange(vhost, name) => {
-                json!({"kind": "exchange", "vhost": vhost, "name": name})
+            Self::Vhost(name) => json!({"vhost": name, "name": name}),
+            Self::User(name) => json!({"name": name}),
+            Self::Policy(vhost, name) | Self::Exchange(vhost, name) | Self::Queue(vhost, name) => {
+                json!({"vhost": vhost, "name": name})
             }
-            Self::Queue(vhost, name) => json!({"kind": "queue", "vhost": vhost, "name": name}),
             Self::Binding(fields) => json!({
-                "kind": "binding",
                 "vhost": fields.get("vhost"),
                 "source": fields.get("source"),
                 "destination": fields.get("destination"),
@@ -111,6 +176,7 @@ impl DeclaredObject {
                 "arguments": fields.get("arguments"),
             }),
         };
+        object["kind"] = self.kind().into();
         object["namespace"] = namespace.into();
         object
     }

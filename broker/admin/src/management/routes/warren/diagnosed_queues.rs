@@ -11,7 +11,7 @@ use warren_core::topology::{QueueRecord, Vhost};
 use warren_node::statistics::{QueueReport, Rates};
 use warren_platform::blocking;
 
-use super::dead_letters;
+use super::{dead_letters, declared};
 use crate::management::diagnosis::{Diagnosis, QueueCondition, Severity};
 use crate::management::listing::Page;
 use crate::management::request::ApiRequest;
@@ -44,6 +44,8 @@ struct ListedQueue<'a> {
 struct SelectedQueues {
     records: Vec<Arc<QueueRecord>>,
     collectors: BTreeSet<QueueId>,
+    /// The declarations of the Kubernetes operator.
+    declared: HashMap<QueueId, Json>,
     answer: Map<String, Json>,
 }
 
@@ -187,9 +189,10 @@ fn select(
     });
     let (shown, mut answer) = page.cut(listed, total)?;
     answer.insert("severities".to_owned(), json!(severities));
-    let records = shown.iter().map(|queue| Arc::clone(queue.record));
+    let records: Vec<_> = shown.iter().map(|queue| Arc::clone(queue.record)).collect();
     Ok(SelectedQueues {
-        records: records.collect(),
+        declared: declared::of_queues(request, &records),
+        records,
         collectors,
         answer,
     })
@@ -258,6 +261,7 @@ fn answer(request: &ApiRequest, selected: SelectedQueues, reports: &[QueueReport
     let SelectedQueues {
         records,
         collectors,
+        declared,
         mut answer,
     } = selected;
     let rates = request.handles.statistics.rates();
@@ -273,6 +277,9 @@ fn answer(request: &ApiRequest, selected: SelectedQueues, reports: &[QueueReport
             None => QueueCondition::default(),
         };
         object.insert("diagnosis".to_owned(), json!(condition.explained()));
+        if let Some(declaration) = declared.get(&record.id) {
+            object.insert("declared".to_owned(), declaration.clone());
+        }
         Some(Json::Object(object))
     });
     answer.insert("items".to_owned(), request.memory.collect(items)?.into());

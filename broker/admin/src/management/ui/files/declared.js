@@ -6,10 +6,10 @@ import { stringify } from './json.js';
 
 /**
  * Loads the operator's declarations of a `kind`, in one virtual host or in all. Returns a function that gives the place
- * of an object's declaration, or undefined if it has none.
+ * of an object's declaration, or undefined if it has none. `name` selects one object, or its bindings.
  */
-export async function loadOwners(kind, vhost, signal) {
-  const declared = await get('warren/declared', { kind, vhost }, signal);
+export async function loadOwners(kind, vhost, signal, name = undefined) {
+  const declared = await get('warren/declared', { kind, vhost, name }, signal);
   const owners = new Map(declared.map((object) => [identity(kind, object), owner(object)]));
   return (object) => owners.get(identity(kind, object));
 }
@@ -30,7 +30,8 @@ function identity(kind, object) {
   ]);
 }
 
-function owner({ kind, namespace }) {
+/** Returns the place of a declaration. */
+export function owner({ kind, namespace }) {
   if (!namespace) return `${kind === 'user' ? 'spec.auth' : 'spec.topology'} of the MessageQueue`;
   if (kind === 'vhost')
     return `the MessageQueue (limits), or the QueueAccess resources of the namespace ${namespace} (permissions)`;

@@ -74,8 +74,8 @@ export const exchange = {
       get(path('exchanges', vhost, name), {}, signal),
       loadOutbound(end, query, signal),
       loadInbound(end, query, signal),
-      loadOwners('exchange', vhost, signal),
-      loadOwners('binding', vhost, signal),
+      loadOwners('exchange', vhost, signal, name),
+      loadOwners('binding', vhost, signal, name),
     ]);
     const policies = details.policy ? await get(path('policies', vhost), {}, signal) : [];
     const policy = policies.find((known) => known.name === details.policy);

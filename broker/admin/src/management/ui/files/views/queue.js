@@ -23,8 +23,8 @@ export const queue = {
       get(`warren/${target}/history`, {}, signal),
       loadInbound(end, query, signal),
       loadScaling(vhost, signal),
-      loadOwners('queue', vhost, signal),
-      loadOwners('binding', vhost, signal),
+      loadOwners('queue', vhost, signal, name),
+      loadOwners('binding', vhost, signal, name),
     ]);
     const risk =
       details.type === 'stream'

@@ -2,7 +2,7 @@
 
 import { create, get, path } from '../api.js';
 import { argumentsField, QUEUE_KEYS, readArguments } from '../arguments.js';
-import { loadOwners, ownerTag } from '../declared.js';
+import { owner, ownerTag } from '../declared.js';
 import { ask } from '../dialog.js';
 import { element } from '../elements.js';
 import { checkbox, nameField, options, row, selectField, vhostField } from '../fields.js';
@@ -28,6 +28,7 @@ const COLUMNS = [
   'state',
   'policy',
   'diagnosis',
+  'declared',
   'consumers',
   'messages_ready',
   'messages_unacknowledged',
@@ -66,11 +67,8 @@ export const queues = {
 
 /** Loads a page of queues. Each has its diagnosis, and an `owner` if the operator manages it. */
 export async function loadQueues(query, signal) {
-  const [page, ownerOf] = await Promise.all([
-    get('warren/queues', { columns: COLUMNS, page: 1, ...query }, signal),
-    loadOwners('queue', query.vhost, signal),
-  ]);
-  return { ...page, items: page.items.map((queue) => ({ ...queue, owner: ownerOf(queue) })) };
+  const page = await get('warren/queues', { columns: COLUMNS, page: 1, ...query }, signal);
+  return { ...page, items: page.items.map((queue) => ({ ...queue, owner: queue.declared && owner(queue.declared) })) };
 }
 
 export function sortQuery({ sort, reverse }) {
