@@ -94,10 +94,12 @@ fn wrong_arguments_of_lists_are_explained() -> Result<()> {
         result.errors
     );
 
-    let result = queues(&["name", "--user", "guest"])?;
-    ensure!(result.output == "name\norders\n", "{}", result.errors);
-    let result = queues(&["--user", "unknown"])?;
-    ensure!(result.errors.contains("401"), "{}", result.errors);
+    let result = queues(&["--user", "guest"])?;
+    ensure!(
+        result.code == Some(2) && result.errors.contains("--url"),
+        "{}",
+        result.errors
+    );
 
     broker.stop()?;
     // Another node on the default port must not answer for this one.
@@ -105,7 +107,6 @@ fn wrong_arguments_of_lists_are_explained() -> Result<()> {
     std::fs::write(&file, format!("data_dir = '{data_dir}'"))?;
     for result in [
         queues(&[])?,
-        queues(&["--user", "guest"])?,
         run(&["queues"], &[("WARREN_DATA_DIR", &data_dir)])?,
         run(&["queues", "--config", &file], &[])?,
     ] {

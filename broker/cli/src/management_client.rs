@@ -34,11 +34,21 @@ pub struct ManagementClient {
     // A text, because clap prints values that it cannot parse, and this one may contain a password.
     #[arg(long, value_name = "URL", help_heading = "Connection")]
     url: Option<String>,
-    /// User name. Default: guest with --url; the node in the data directory needs none.
-    #[arg(long, value_name = "NAME", help_heading = "Connection")]
+    /// User name for --url. Default: guest.
+    #[arg(
+        long,
+        value_name = "NAME",
+        requires = "url",
+        help_heading = "Connection"
+    )]
     user: Option<String>,
     /// File with the user's password; - is standard input. Default: the password `guest`.
-    #[arg(long, value_name = "FILE", help_heading = "Connection")]
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires = "url",
+        help_heading = "Connection"
+    )]
     password_file: Option<PathBuf>,
     /// Password of `rabbitmqadmin`, or that of the file after the first request. Standard input can be read only once.
     #[arg(skip)]
@@ -168,6 +178,14 @@ impl ManagementClient {
         }
     }
 
+    /// Returns whether the user has the tag `administrator`. `purpose`: the error message if the request fails.
+    pub(crate) fn is_administrator(&self, purpose: &str) -> Result<bool, CommandError> {
+        let user = json(&self.call(&Call::get(purpose, "/api/whoami", MANAGEMENT))?);
+        Ok(user["tags"]
+            .as_array()
+            .is_some_and(|tags| tags.contains(&ADMINISTRATOR.into())))
+    }
+
     /// Makes a request, and returns an error unless it succeeds.
     pub(crate) fn call(&self, call: &Call<'_>) -> Result<Response<Bytes>, CommandError> {
         self.call_accepting(call, StatusCode::OK)
@@ -216,7 +234,7 @@ impl ManagementClient {
         };
         let authorization = match (&self.user, std::env::var(TOKEN_VARIABLE)) {
             (None, Ok(token)) => format!("Bearer {token}"),
-            _ => self.user_authorization(call)?,
+            (user, _) => basic(user.as_deref().unwrap_or("guest"), &self.password(call)?),
         };
         Ok(Server {
             url: parse_url(call, url)?,
@@ -241,21 +259,12 @@ impl ManagementClient {
                         `warren-broker cluster inspect`";
             return Err(call.error(error::NOT_REACHABLE, reason, hint));
         };
-        let authorization = if self.user.is_some() || self.password_file.is_some() {
-            self.user_authorization(call)?
-        } else {
-            format!("Bearer {}", access.token)
-        };
+        // Only the token proves that the port still belongs to this node. So `--user` requires `--url`.
         Ok(Server {
             url: parse_url(call, &access.url)?,
-            authorization,
+            authorization: format!("Bearer {}", access.token),
             local_token: Some(access.token),
         })
-    }
-
-    fn user_authorization(&self, call: &Call<'_>) -> Result<String, CommandError> {
-        let user = self.user.as_deref().unwrap_or("guest");
-        Ok(basic(user, &self.password(call)?))
     }
 
     fn send_to(&self, server: &Server, call: &Call<'_>) -> Result<Response<Bytes>, CommandError> {
@@ -373,6 +382,7 @@ impl Server {
             why.push_str(": ");
             why.push_str(reason);
         }
+        let is_token_refused = self.local_token.is_some() && json["error"] == "not_authorized";
         let has_user_token =
             self.local_token.is_none() && self.authorization.starts_with("Bearer ");
         match status {
@@ -381,6 +391,11 @@ impl Server {
                 error::ACCESS_REFUSED,
                 why,
                 "this command needs a connection. Stop an application for a moment, or raise the limit",
+            ),
+            StatusCode::UNAUTHORIZED if is_token_refused => call.error(
+                error::NOT_REACHABLE,
+                why,
+                "the node in the data directory has restarted, or it has stopped and another broker uses its port; check that it runs",
             ),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if has_user_token => {
                 let hint = format!(

@@ -63,6 +63,11 @@ impl Doctor {
             Format::Text => problems.describe(),
         };
         stdout::print(text.as_bytes())?;
+        if !self.client.is_administrator("the user cannot be read")? {
+            eprintln!(
+                "this user is no administrator, so the report can lack nodes, and virtual hosts in which it has no permissions"
+            );
+        }
         match problems.count() {
             0 => Ok(()),
             count => {

@@ -13,7 +13,7 @@ use warren_contract::names::{REPLACED, set_aside_queue};
 use super::messages::{Amount, QueueName};
 use super::names::ObjectName;
 use crate::error::{self, CommandError};
-use crate::management_client::{Call, MANAGEMENT, ManagementClient, encode, json as response_json};
+use crate::management_client::{Call, ManagementClient, encode, json as response_json};
 use crate::stdout;
 
 pub(super) const EXAMPLES: &str = "\
@@ -100,7 +100,10 @@ impl Move {
                 self.queue.report_rest(&self.client);
                 return Ok(());
             }
-            if !self.may_use_shovels()? || may_drop_for_a_shovel(&queue) || self.is_vhost_full()? {
+            if !self.client.is_administrator(PURPOSE)?
+                || may_drop_for_a_shovel(&queue)
+                || self.is_vhost_full()?
+            {
                 self.move_first(Amount::All)?;
                 return Ok(self.queue.check_empty(&self.client)?);
             }
@@ -135,7 +138,8 @@ impl Move {
         }
         self.move_all(&self.queue.queue, destination)?;
         // Publishers may have added messages, or an administrator may have deleted the shovel.
-        if self.state(&self.queue.queue)?["type"] != "stream" {
+        let is_stream = source["type"] == "stream";
+        if !is_stream {
             self.queue.check_empty(&self.client)?;
         }
         // AMQP does not reveal the limits of a queue, and a broker confirms a message that pushes out another.
@@ -143,6 +147,7 @@ impl Move {
             Some(_) => {
                 "the other broker has confirmed all messages; a length limit or TTL of its queue applies to them\n"
             }
+            None if is_stream => "all messages are copied; the stream keeps them\n",
             None => "all messages are moved\n",
         })?)
     }
@@ -154,14 +159,6 @@ impl Move {
             let answer = self.queue.change(&self.client, "move", &body)?;
             Ok(answer["moved"].as_u64().unwrap_or_default())
         })
-    }
-
-    fn may_use_shovels(&self) -> Result<bool, CommandError> {
-        let call = Call::get(PURPOSE, "/api/whoami", MANAGEMENT);
-        let user = response_json(&self.client.call(&call)?);
-        Ok(user["tags"]
-            .as_array()
-            .is_some_and(|tags| tags.contains(&TAGS.into())))
     }
 
     /// Returns whether the virtual host blocks publishers. A shovel would then hold the messages whose consumption ends that.
