@@ -48,11 +48,11 @@ pub enum MemoryWatermark {
 const MIN_BYTES: u64 = 16 << 20;
 
 impl MemoryWatermark {
-    /// Returns the watermark in bytes for a process with this memory limit.
+    /// Returns the watermark in bytes for a process with this memory limit, at most [`WATERMARK_MAX`] of it.
     pub fn bytes(self, limit: u64) -> u64 {
         match self {
             Self::Thousandths(parts) => limit / 1_000 * u64::from(parts),
-            Self::Bytes(bytes) => bytes,
+            Self::Bytes(bytes) => bytes.min(limit / 1_000 * WATERMARK_MAX),
         }
     }
 }

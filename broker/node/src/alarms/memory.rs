@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
-use warren_config::{MemoryWatermark, WATERMARK_MAX};
+use warren_config::MemoryWatermark;
 use warren_core::queue::DeadLetterReason;
 
 use super::memory_limit::{MemoryLimit, find_memory_limit, process_memory_limit};
@@ -74,18 +74,23 @@ impl MemoryMonitor {
     /// Reads the memory limit and measures for the first time.
     ///
     /// # Errors
-    /// The memory limit or the used memory cannot be read, or the watermark exceeds
-    /// [`WATERMARK_MAX`].
+    /// The memory limit or the used memory cannot be read.
     pub(crate) fn new(alarms: Arc<Alarms>, watermark: MemoryWatermark) -> anyhow::Result<Self> {
         let MemoryLimit {
             bytes: limit,
             origin,
         } = find_memory_limit()?;
         let bytes = watermark.bytes(limit);
-        anyhow::ensure!(
-            bytes <= thousandths(limit, WATERMARK_MAX),
-            "memory.high_watermark is {bytes} bytes, which exceeds 0.8 of this process's memory limit of {limit} bytes"
-        );
+        if let MemoryWatermark::Bytes(configured) = watermark
+            && configured > bytes
+        {
+            warn!(
+                configured,
+                limit,
+                "the memory watermark exceeds 0.8 of the memory limit, and is lowered to that; raise the limit, or lower \
+                 memory.high_watermark or vm_memory_high_watermark.absolute"
+            );
+        }
         let page_bytes = rustix::param::page_size() as u64;
         let statm = File::open("/proc/self/statm")?;
         let monitor = Self {
@@ -159,10 +164,7 @@ impl MemoryMonitor {
         let used = resident + self.alarms.metrics.socket_memory.get().cast_unsigned();
         let in_use = resident.saturating_sub(allocator::free_bytes());
         // A reduced memory limit also reduces the watermark.
-        let watermark = self
-            .watermark
-            .bytes(self.limit)
-            .min(thousandths(self.limit, WATERMARK_MAX));
+        let watermark = self.watermark.bytes(self.limit);
         let level = MemoryLevel {
             resident,
             used,
@@ -615,10 +617,7 @@ mod tests {
             (MIB..1 << 40).contains(&used) && watermark < limit && watermark > limit / 2,
             "{used} {watermark}"
         );
-        let text = MemoryMonitor::new(alarms, MemoryWatermark::Bytes(1 << 60))
-            .err()
-            .expect("too much")
-            .to_string();
-        assert!(text.contains("exceeds 0.8"), "{text}");
+        MemoryMonitor::new(alarms.clone(), MemoryWatermark::Bytes(1 << 60)).expect("it is lowered");
+        assert_eq!(alarms.memory().watermark, limit / 1_000 * 800);
     }
 }
