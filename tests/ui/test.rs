@@ -198,6 +198,24 @@ impl UiSession {
 }
 
 #[test]
+fn dialog_for_an_empty_queue_asks_again_after_messages_have_arrived() -> Result<()> {
+    for action in ["Purge", "Delete"] {
+        let mut ui = UiSession::start()?;
+        ui.client.declare_queue("orders", true, false)?;
+        ui.browser.click("orders")?;
+        ui.browser.wait_for("The queue is empty")?;
+        ui.browser.click(action)?;
+        ui.browser.wait_for("for good")?;
+        ui.publish("orders", &["late"])?;
+        ui.browser
+            .click_at("//dialog//button[starts-with(., 'Delete')]")?;
+        ui.browser.wait_for("Messages have arrived meanwhile")?;
+        ensure!(ui.ready("orders")? == 1);
+    }
+    Ok(())
+}
+
+#[test]
 fn messages_are_read_without_a_change_and_purged_after_a_question() -> Result<()> {
     let mut ui = UiSession::start()?;
     ui.client.declare_queue("orders", true, false)?;

@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 use warren_core::queue::{Contents, KeyStatistics, Overflow, QueueKind, QueueSettings};
+use warren_node::overload::dropped_messages::RECENT_DROP_MINUTES;
 use warren_node::statistics::{QueueReport, Rates};
 
 /// Time without settlements after which consumers are stuck while messages wait, in milliseconds.
@@ -25,7 +26,7 @@ pub(super) enum Severity {
     Fine,
     /// The queue works, and has a backlog.
     Notice,
-    /// Messages wait longer than they should.
+    /// Messages wait longer than they should, or are dropped.
     Warning,
     /// Messages wait until an operator or a client acts.
     Critical,
@@ -67,12 +68,16 @@ pub(super) struct QueueCondition {
     /// Messages per second that left the queue by acknowledgement, rejection or automatic
     /// acknowledgement.
     pub(super) settled: f64,
+    /// The part of `settled` that consumers have rejected.
+    pub(super) rejected: f64,
     /// Messages per second that were delivered again.
     pub(super) redelivered: f64,
     /// The keys that hold up messages. `None`: the queue has no ordering key.
     pub(super) keys: Option<KeyStatistics>,
     /// True if the dead letters of other queues are routed to this queue.
     pub(super) collects_dead_letters: bool,
+    /// True if the node has recently dropped dead letters of this queue.
+    pub(super) has_dropped_dead_letters: bool,
     /// True if `warren-broker move` has given the name of this queue to a new one.
     pub(super) is_replaced: bool,
 }
@@ -91,6 +96,8 @@ pub(super) enum Diagnosis {
     AwaitsClaims,
     Retries,
     UndeliverableDeadLetters,
+    DropsDeadLetters,
+    ConsumersReject,
     RejectsPublishes,
     DropsOldest,
     DeadLetters,
@@ -130,9 +137,11 @@ impl QueueCondition {
             since_redelivery_ms: of.redelivered_at_ms.map(|at| now_ms.saturating_sub(at)),
             published: rates.per_second(recent.published),
             settled: rates.per_second(settled),
+            rejected: rates.per_second(recent.rejected),
             redelivered: rates.per_second(recent.redelivered),
             keys: of.keys.clone(),
             collects_dead_letters: false,
+            has_dropped_dead_letters: false,
             is_replaced: report.record.is_replaced(),
         }
     }
@@ -165,6 +174,10 @@ impl QueueCondition {
             Diagnosis::DropsOldest
         } else if self.has_only_drained_consumers && self.messages.ready > 0 {
             Diagnosis::ConsumersDrained
+        } else if self.has_dropped_dead_letters {
+            Diagnosis::DropsDeadLetters
+        } else if self.consumers_reject_most() {
+            Diagnosis::ConsumersReject
         } else if self.messages.ready > 0 {
             self.backlog()
         } else if self.messages.delayed + self.messages.dead_letters > 0 {
@@ -187,6 +200,10 @@ impl QueueCondition {
         } else {
             STUCK_ALONE_MS
         }
+    }
+
+    fn consumers_reject_most(&self) -> bool {
+        self.consumers > 0 && self.rejected > 1.0 && self.rejected > self.settled / 2.0
     }
 
     fn requeues_quickly(&self) -> bool {
@@ -273,6 +290,13 @@ impl QueueCondition {
                 )
             }
             Diagnosis::UndeliverableDeadLetters => self.explain_undeliverable_dead_letters(),
+            Diagnosis::DropsDeadLetters => format!(
+                "The broker has dropped dead letters of this queue in the last {RECENT_DROP_MINUTES} minutes."
+            ),
+            Diagnosis::ConsumersReject => format!(
+                "Consumers reject {} messages a second, which is more than they acknowledge.",
+                rate(self.rejected)
+            ),
             Diagnosis::RejectsPublishes => format!(
                 "The queue is at its length limit with {} and rejects new ones.",
                 messages(self.length)
@@ -365,6 +389,8 @@ impl Diagnosis {
             | Self::Grows
             | Self::BusyKeys
             | Self::DropsOldest
+            | Self::DropsDeadLetters
+            | Self::ConsumersReject
             | Self::DeadLetters
             | Self::Replaced
             | Self::ConsumersDrained
@@ -387,6 +413,12 @@ impl Diagnosis {
             }
             Self::UndeliverableDeadLetters => {
                 "Bind a queue to the dead-letter exchange, or make room in its queues. A purge deletes the dead letters."
+            }
+            Self::DropsDeadLetters => {
+                "Check that the dead-letter exchange routes them to a queue with room. Without that exchange, a quorum queue drops messages at its delivery limit."
+            }
+            Self::ConsumersReject => {
+                "Check the log of the application. Without a dead-letter exchange, rejected messages are lost."
             }
             Self::ConsumersDrained => {
                 "Start another consumer, or end the drain with `warren-broker drain ADDRESS --end`."
@@ -620,6 +652,16 @@ mod tests {
         assert_eq!(queue.diagnosis(), Diagnosis::Requeues);
         queue.settled = 50.0;
         assert_eq!(queue.diagnosis(), Diagnosis::KeepsUp);
+    }
+
+    #[test]
+    fn consumers_that_reject_most_messages_do_not_keep_up() {
+        let mut queue = condition(0, 0, 1);
+        queue.rejected = 5.0;
+        queue.settled = 100.0;
+        assert_eq!(queue.diagnosis(), Diagnosis::KeepsUp);
+        queue.settled = 5.0;
+        assert_eq!(queue.diagnosis(), Diagnosis::ConsumersReject);
     }
 
     #[test]

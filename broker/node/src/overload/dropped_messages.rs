@@ -82,6 +82,14 @@ impl DroppedMessages {
         self.by_vhost.lock().get(vhost).cloned().unwrap_or_default()
     }
 
+    /// Returns whether the node has dropped dead letters of this queue within [`RECENT_DROP_MINUTES`].
+    pub fn has_recent_dead_letters(&self, vhost: &str, queue: &str) -> bool {
+        let all = self.by_vhost.lock();
+        all.get(vhost)
+            .and_then(|drops| drops.dead_letters_by_queue.get(queue))
+            .is_some_and(Drops::is_recent)
+    }
+
     /// Counts copies that a subscriber did not get.
     pub(crate) fn record_copies(&self, vhost: &Arc<str>, count: u64) {
         let mut all = self.by_vhost.lock();

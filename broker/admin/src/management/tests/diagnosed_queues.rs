@@ -103,3 +103,24 @@ async fn user_sees_only_queues_of_own_virtual_hosts() {
     assert_eq!(answer.body["total_count"], 1);
     world.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_queue_that_has_dropped_a_dead_letter_needs_attention() {
+    let world = World::start().await;
+    let arguments = json!({"x-message-ttl": 0, "x-dead-letter-exchange": "amq.direct"});
+    let queue = json!({ "arguments": arguments });
+    world.put("/queues/%2F/jobs", queue).await;
+    world.publish("jobs", "x").await;
+    let end = tokio::time::Instant::now() + HANG;
+    loop {
+        let answer = world.get("/warren/queues").await;
+        if answer["items"][0]["diagnosis"]["condition"] == "drops_dead_letters"
+            && answer["severities"]["warning"] == 1
+        {
+            break;
+        }
+        assert!(tokio::time::Instant::now() < end, "{answer}");
+        tokio::task::yield_now().await;
+    }
+    world.stop().await;
+}

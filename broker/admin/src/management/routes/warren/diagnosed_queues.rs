@@ -66,8 +66,14 @@ pub(crate) fn condition(
     let now_ms = request.handles.clock.unix_millis();
     QueueCondition {
         collects_dead_letters: collectors.contains(&report.record.id),
+        has_dropped_dead_letters: has_dropped_dead_letters(request, &report.record),
         ..QueueCondition::new(report, settings, rates, now_ms)
     }
+}
+
+fn has_dropped_dead_letters(request: &ApiRequest, queue: &QueueRecord) -> bool {
+    let dropped = &request.handles.quotas.dropped;
+    dropped.has_recent_dead_letters(&queue.vhost, &queue.name)
 }
 
 async fn list(request: ApiRequest) -> ApiResult {
@@ -222,11 +228,15 @@ fn list_all<'a>(
         });
     let listed = records.map(|record| {
         let report = reports.get(&record.id).copied();
-        let diagnosis = report.map(|of| condition(request, of, &rates, collectors).diagnosis());
+        let diagnosis = match report {
+            Some(report) => condition(request, report, &rates, collectors).diagnosis(),
+            None if has_dropped_dead_letters(request, record) => Diagnosis::DropsDeadLetters,
+            None => Diagnosis::Idle,
+        };
         ListedQueue {
             record,
             name: &record.name,
-            severity: diagnosis.map_or(Severity::Fine, Diagnosis::severity),
+            severity: diagnosis.severity(),
             value: order.value(record.id, report, &rates),
         }
     });

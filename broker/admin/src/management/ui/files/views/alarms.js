@@ -71,7 +71,7 @@ export function alarmList(alarms) {
         'div',
         { class: 'causes' },
         causes(
-          'Largest queues',
+          field === 'memory' ? 'Queues with the most memory' : 'Largest queues',
           queues.map((queue) => [objectLink('queue', queue), queue[field]]),
         ),
         causes(

@@ -77,6 +77,7 @@ function statistics({ message_stats: stats, queue_totals: depth, object_totals: 
     ['Published', rate(stats.publish_details?.rate), '/s'],
     ['Delivered', rate(stats.deliver_get_details?.rate), '/s'],
     ['Acknowledged', rate(stats.ack_details?.rate), '/s'],
+    stats.drop_unroutable > 0 && ['Dropped as unroutable', rate(stats.drop_unroutable_details?.rate), '/s'],
     history.commit_ms?.at(-1) > 0 && ['Commit latency', history.commit_ms.at(-1).toFixed(1), ' ms'],
     ['Ready', count(depth.messages_ready)],
     ['Unacknowledged', count(depth.messages_unacknowledged)],

@@ -1,6 +1,6 @@
 // Changes of one queue. Each dialog says what will happen.
 
-import { find, path, send } from '../api.js';
+import { find, get, path, send } from '../api.js';
 import { ask, explain, PartialFailure, requireConsent } from '../dialog.js';
 import { numberField, objectField, selectField } from '../fields.js';
 import { counted } from '../format.js';
@@ -51,7 +51,8 @@ async function inBatches(total, verb, progress, request) {
     }
   } catch (error) {
     if (!done && !error.isOutcomeUnknown) throw error;
-    const amount = `${counted(done, 'message')}${error.isOutcomeUnknown ? ' or more' : ''}`;
+    // The last request may have had its effect, and a crash can undo the one before it.
+    const amount = `${error.isOutcomeUnknown ? 'About ' : ''}${counted(done, 'message')}`;
     throw new PartialFailure(`${amount} ${verb} before an error: ${explain(error)}`);
   }
   return `${counted(done, 'message')} ${verb}.`;
@@ -160,6 +161,13 @@ function resume({ name, target, owner, messages_ready: ready, consumers }) {
   };
 }
 
+/** Asks again if a dialog has shown no messages, and the queue has some by now. `field`: the number in the API. */
+async function confirmLateMessages(form, target, field, shown) {
+  if (shown > 0) return;
+  const current = await get(target, { columns: field });
+  if (current[field] > 0) requireConsent(form, 'Messages have arrived meanwhile, which this deletes, too.');
+}
+
 function purge({
   name,
   target,
@@ -175,10 +183,14 @@ function purge({
   const kept = held ? ` Clients keep ${counted(held, 'unacknowledged message')}.` : '';
   return {
     title: `Purge ${name}?`,
-    consequence: `This deletes ${counted(ready, 'ready message')} for good, and those that arrive until you confirm.${others}${kept}`,
+    consequence: `This deletes ${counted(ready, 'ready message')} for good, and all that have arrived since they were counted.${others}${kept}`,
     action: 'Delete the messages',
     isDangerous: true,
-    run: () => send('DELETE', `${target}/contents`).then(() => 'The queue is purged. Unacknowledged messages stay.'),
+    async run(_, form) {
+      await confirmLateMessages(form, target, 'messages_ready', ready);
+      await send('DELETE', `${target}/contents`);
+      return 'The queue is purged. Unacknowledged messages stay.';
+    },
   };
 }
 
@@ -187,10 +199,11 @@ function remove({ name, target, owner, messages, consumers }) {
   return {
     title: `Delete the queue ${name}?`,
     owner,
-    consequence: `This deletes the queue with its bindings and ${counted(messages, 'message')} for good, and those that arrive until you confirm.${rest}`,
+    consequence: `This deletes the queue with its bindings and ${counted(messages, 'message')} for good, and all that have arrived since they were counted.${rest}`,
     action: 'Delete the queue',
     isDangerous: true,
-    async run() {
+    async run(_, form) {
+      await confirmLateMessages(form, target, 'messages', messages);
       await send('DELETE', target);
       open('queues');
       return `${name} is deleted.`;

@@ -168,7 +168,7 @@ function remove({ name, owner, isSelf }) {
   ask({
     title: `Delete the user ${name}?`,
     owner,
-    consequence: `The user loses its permissions, connections and shovels in all virtual hosts.${isSelf ? ' This is your own user.' : ''}`,
+    consequence: `The user loses its permissions and connections in all virtual hosts. Its shovels are deleted, except those that it has added as an administrator.${isSelf ? ' This is your own user.' : ''}`,
     action: 'Delete the user',
     isDangerous: true,
     async run() {
