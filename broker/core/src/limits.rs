@@ -218,6 +218,10 @@ pub const OUTPUT_BYTES: usize = 1 << 20;
 /// beyond the limit, as in RabbitMQ.
 pub const ANNOUNCED_BODY_BYTES: u64 = 512 << 20;
 
+/// Queues that a shard remembers after their deletion with the condition `no_messages`, so that it can refuse late publishes.
+/// A publish to a queue that it has forgotten is confirmed, as after any other deletion.
+pub const REMEMBERED_DELETIONS: usize = 64;
+
 /// Delay in milliseconds before an undeliverable at-least-once dead letter is retried.
 pub const DEAD_LETTER_RETRY_MILLIS: u64 = 5_000;
 

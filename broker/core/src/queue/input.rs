@@ -37,7 +37,8 @@ pub struct DeleteConditions {
     /// The queue has no messages that are ready, are in a retry delay, or wait as dead letters. Like in RabbitMQ,
     /// unacknowledged messages of classic queues do not count.
     pub empty: bool,
-    /// The queue has no messages at all, including unacknowledged ones and dead letters.
+    /// The queue has no messages at all, including unacknowledged ones and dead letters. It then refuses the publishes that
+    /// are still on their way to it.
     pub no_messages: bool,
     /// The queue has not been used since [`ShardOutput::unused`] reported it.
     pub still_unused: bool,

@@ -239,7 +239,7 @@ impl Shard {
             } => {
                 let deleted = match self.refusal(queue, conditions) {
                     Some(refusal) => Err(refusal),
-                    None => Ok(self.delete(queue, shard_context.out)),
+                    None => Ok(self.delete(queue, conditions, shard_context.out)),
                 };
                 shard_context.out.deleted.push((request, deleted));
                 self.resume_dead_lettering(shard_context);

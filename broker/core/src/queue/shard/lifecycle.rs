@@ -5,6 +5,7 @@ use alloc::boxed::Box;
 use super::{Shard, ShardContext};
 use crate::command::{self};
 use crate::identity::QueueId;
+use crate::limits::REMEMBERED_DELETIONS;
 use crate::queue::event::{DeleteError, Event, Flushed, ShardOutput};
 use crate::queue::input::DeleteConditions;
 use crate::queue::memory_use::MemoryUse;
@@ -88,10 +89,21 @@ impl Shard {
     }
 
     /// Deletes a queue and returns the number of its ready and assigned messages.
-    pub(super) fn delete(&mut self, id: QueueId, out: &mut ShardOutput) -> u64 {
+    pub(super) fn delete(
+        &mut self,
+        id: QueueId,
+        conditions: DeleteConditions,
+        out: &mut ShardOutput,
+    ) -> u64 {
         let Some(queue) = self.queues.remove(&id) else {
             return 0;
         };
+        if conditions.no_messages {
+            if self.deleted_without_messages.len() == REMEMBERED_DELETIONS {
+                self.deleted_without_messages.pop_front();
+            }
+            self.deleted_without_messages.push_back(id);
+        }
         for key in queue.consumers.consumer_keys() {
             out.send(key.connection, Event::ConsumerCancelled(key));
         }

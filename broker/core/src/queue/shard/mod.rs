@@ -20,7 +20,7 @@ pub(super) mod publish;
 mod restore;
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -81,6 +81,8 @@ pub struct Shard {
     pub(super) head_timestamps: BTreeMap<QueueId, Box<[HeadTimestamp]>>,
     /// Counters of deleted queues, by queue type.
     pub(super) deleted_counters: [QueueCounters; QueueKind::ALL.len()],
+    /// The last queues that were deleted on the condition `no_messages`, oldest first. They refuse publishes.
+    deleted_without_messages: VecDeque<QueueId>,
     /// The drains of each connection that has some, see [`Self::drain`].
     drained: BTreeMap<ConnectionId, Vec<Arc<dyn DrainScope>>>,
     /// See [`Self::set_delivery_room`].

@@ -87,8 +87,11 @@ impl Shard {
             }
             for id in next.publish.queues() {
                 let Some(queue) = self.queues.get_mut(&id) else {
-                    // A queue is deleted before its routes. A confirm would remove a dead letter or a moved message from its source.
-                    if batch.needs_queue(next.index) {
+                    // A queue is deleted before its routes. A confirm would remove a dead letter or a moved message from its source,
+                    // or lose a message in a deletion that has promised to lose none.
+                    let must_refuse = batch.needs_queue(next.index)
+                        || self.deleted_without_messages.contains(&id);
+                    if must_refuse && !batch.is_copy(id) {
                         self.outcome.refused.push(next.index);
                     }
                     continue;

@@ -59,6 +59,30 @@ fn delete_checks_if_unused_and_if_empty_and_cancels_consumers() {
 }
 
 #[test]
+fn queue_that_is_deleted_without_messages_refuses_a_late_publish() {
+    for (no_messages, is_copy, expected) in [
+        (true, false, true),
+        (true, true, false),
+        (false, false, false),
+    ] {
+        let mut world = logged_queue_with(QueueSettings::default());
+        let conditions = DeleteConditions {
+            no_messages,
+            ..DeleteConditions::default()
+        };
+        world.handle(delete_queue(conditions, 1));
+        let mut batch = publish(&["late"], true);
+        if is_copy {
+            batch.copies = [QUEUE].into();
+        }
+        world.handle(ShardInput::Publish(batch));
+        world.commit();
+        let is_refused = matches!(world.events[..], [(_, Event::Refused { .. })]);
+        assert_eq!(is_refused, expected, "{:?}", world.events);
+    }
+}
+
+#[test]
 fn delete_if_no_messages_counts_unacknowledged_messages() {
     let mut world = World::with_queue(false, false);
     world.subscribe(consumer(1), false, 1);
