@@ -578,7 +578,8 @@ impl Session {
         let batches = if let Some(transaction) = &mut channel.transaction {
             // Shards receive the message after `tx.commit`, so there is no batch to confirm yet.
             let priority = content.attributes_for(routes).priority;
-            transaction.reserve(&published, priority, routes, &mut self.uncommitted_bytes)?;
+            let uncommitted = &mut self.uncommitted_bytes;
+            transaction.reserve(&published, priority, routes, context.topology, uncommitted)?;
             transaction.publish(published, content, routes, receipt, publish_context);
             0
         } else {

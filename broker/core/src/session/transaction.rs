@@ -3,9 +3,13 @@
 //! Messages are routed at `basic.publish` and sent to their queues at `tx.commit`. As in RabbitMQ,
 //! a commit is not atomic across queues. `tx.commit-ok` means that the published messages are
 //! durable. Acknowledgements may reach the log later, as they do outside transactions.
+//!
+//! If another queue has taken the name of a queue on these routes, the commit fails and has no effect.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::format;
+use alloc::sync::Arc;
 
 use warren_amqp::{ReplyCode, ToClient, tx};
 
@@ -18,10 +22,13 @@ use crate::identity::QueueId;
 use crate::limits::TRANSACTION_BYTES;
 use crate::queue::Receipt;
 use crate::shard_inputs::{bytes_per_queue, is_shared};
-use crate::topology::Routes;
+use crate::topology::{Routes, Topology};
 
 /// Estimated memory of a publish in each shard besides its message, for a batch of its own.
 const BATCH_OVERHEAD: u64 = 256;
+
+/// Estimated memory of a queue's entry in [`Transaction::queues`], without its name.
+const QUEUE_ENTRY_BYTES: u64 = 64;
 
 /// Publishes since the last commit or rollback. [`super::unacked::Unacked`] keeps the uncommitted
 /// acknowledgements.
@@ -29,6 +36,8 @@ const BATCH_OVERHEAD: u64 = 256;
 pub(super) struct Transaction {
     /// Output of the publishes.
     output: SessionOutput,
+    /// The durable queues of the publishes, with their names at that time.
+    queues: BTreeMap<QueueId, Arc<str>>,
     /// Publishes without an answer from their shards.
     pub(super) answers: Confirms,
     /// Size of `output` in bytes.
@@ -45,6 +54,7 @@ impl Transaction {
     fn new(answers: Confirms) -> Self {
         Self {
             output: SessionOutput::default(),
+            queues: BTreeMap::new(),
             answers,
             bytes: 0,
             needed_space: 0,
@@ -85,14 +95,17 @@ impl Transaction {
         published: &PublishedMessage<'_>,
         priority: Option<u8>,
         routes: &Routes,
+        topology: &Topology,
         uncommitted: &mut u64,
     ) -> Result<(), Exception> {
         let shards = routes.by_shard().count().max(1) as u64;
         let is_shared = is_shared(published.len() as usize, routes.len());
         let copies = if is_shared { 1 } else { shards };
         let per_queue = size_of::<QueueId>() + bytes_per_queue(priority, routes.len());
-        let bytes =
-            copies * published.len() + shards * BATCH_OVERHEAD + (routes.len() * per_queue) as u64;
+        let bytes = copies * published.len()
+            + shards * BATCH_OVERHEAD
+            + (routes.len() * per_queue) as u64
+            + self.remember_queues(routes, topology);
         // One message of the maximum size must be possible.
         if *uncommitted > 0 && *uncommitted + bytes > TRANSACTION_BYTES {
             let text = format!(
@@ -110,9 +123,40 @@ impl Transaction {
         Ok(())
     }
 
+    /// Records the names of the durable queues in `routes`, and returns the memory of the new entries in bytes.
+    fn remember_queues(&mut self, routes: &Routes, topology: &Topology) -> u64 {
+        let mut bytes = 0;
+        for route in routes.as_slice() {
+            // A subscriber in another virtual host must not be able to fail the commit.
+            if !route.is_copy
+                && !self.queues.contains_key(&route.queue)
+                && let Some(queue) = topology.queue_by_id(route.queue)
+                && queue.is_logged()
+            {
+                bytes += QUEUE_ENTRY_BYTES + queue.name.len() as u64;
+                self.queues.insert(route.queue, Arc::clone(&queue.name));
+            }
+        }
+        bytes
+    }
+
+    /// Checks that no queue of the publishes has a successor. The messages would miss it, and could end with the old queue.
+    fn check_queues(&self, vhost: &str, topology: &Topology) -> Result<(), Exception> {
+        for (id, name) in &self.queues {
+            if topology.queue(vhost, name).is_some_and(|it| it.id != *id) {
+                let text = format!(
+                    "queue '{name}' was replaced after a publish of this transaction, so nothing is committed; repeat the transaction"
+                );
+                return Err(Exception::channel(ReplyCode::PreconditionFailed, text));
+            }
+        }
+        Ok(())
+    }
+
     /// Discards the publishes.
     fn roll_back(&mut self) {
         self.output = SessionOutput::default();
+        self.queues.clear();
         self.answers.clear();
         self.bytes = 0;
         self.needed_space = 0;
@@ -148,7 +192,9 @@ impl Session {
         origin: Origin,
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
+        let vhost = Arc::clone(&self.vhost);
         let transaction = self.transaction(origin)?;
+        transaction.check_queues(&vhost, context.topology)?;
         let bytes = transaction.needed_space;
         let is_admitted = transaction.admitted_space == bytes;
         let settles = self.open_channel(origin)?.unacked.uncommitted() > 0;
@@ -184,6 +230,7 @@ impl Session {
 
     fn commit(&mut self, origin: Origin, out: &mut SessionOutput) -> Result<(), Exception> {
         let transaction = self.transaction(origin)?;
+        transaction.queues.clear();
         transaction.needed_space = 0;
         transaction.admitted_space = 0;
         let bytes = core::mem::take(&mut transaction.bytes);

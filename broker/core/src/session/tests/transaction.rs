@@ -357,8 +357,8 @@ fn uncommitted_publishes_are_limited_per_connection() {
     broker.open_channel(ME, 2);
     broker.call(ME, 2, SELECT);
     // The size includes the exchange, routing key, header (15 bytes), queue id (4 bytes) and batch
-    // overhead (256 bytes).
-    let overhead = "q".len() as u64 + 15 + 4 + 256;
+    // overhead (256 bytes). The first publish of a channel also stores the name of its queue (65 bytes).
+    let overhead = "q".len() as u64 + 15 + 4 + 256 + 65;
     let body = "x".repeat((MESSAGE_BYTES - overhead) as usize);
     for number in [1, 2, 1, 2] {
         broker.publish_on(ME, number, "q", &body);
@@ -388,4 +388,33 @@ fn uncommitted_publishes_are_limited_per_connection() {
         [],
         "committed and rolled back publishes do not count"
     );
+}
+
+#[test]
+fn commit_has_no_effect_if_its_queue_has_a_successor() {
+    let mut broker = with_transaction();
+    broker.queue(OTHER, "jobs");
+    broker.publish(OTHER, "jobs", "job");
+    broker.send(ME, 1, get("jobs", false));
+    broker.received(ME);
+    ack(&mut broker, 1, false);
+    broker.publish(ME, "q", "result");
+    broker.replace_queue("q");
+    broker.call(ME, 1, COMMIT).closes_channel(
+        406,
+        "PRECONDITION_FAILED - queue 'q' was replaced after a publish of this transaction, so nothing is committed; repeat the transaction",
+        tx::Commit::ID,
+    );
+    assert_eq!(broker.count(OTHER, "jobs"), (1, 0), "the job returns");
+}
+
+#[test]
+fn replacement_between_two_transactions_concerns_neither() {
+    let mut broker = with_transaction();
+    broker.publish(ME, "q", "old");
+    commit(&mut broker);
+    broker.replace_queue("q");
+    broker.publish(ME, "q", "new");
+    commit(&mut broker);
+    assert_eq!(broker.count(OTHER, "q"), (1, 0));
 }

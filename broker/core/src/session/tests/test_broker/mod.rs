@@ -542,8 +542,25 @@ impl TestBroker {
 
     /// Executes an administrative request for a virtual host.
     pub(super) fn administer_in(&mut self, vhost: &str, administration: Administration) {
+        self.execute(vhost, Action::Administer(administration));
+    }
+
+    /// Lets a new durable queue take the name of this one.
+    pub(super) fn replace_queue(&mut self, name: &str) {
+        let declaration = crate::topology::QueueDeclaration {
+            name: name.into(),
+            generated_name: Default::default(),
+            passive: false,
+            durable: true,
+            exclusive: false,
+            auto_delete: false,
+            arguments: Default::default(),
+        };
+        self.execute("/", Action::ReplaceQueue(declaration));
+    }
+
+    fn execute(&mut self, vhost: &str, action: Action) {
         let identity = Identity::Node(Arc::from("guest"));
-        let action = Action::Administer(administration);
         let request = Request {
             connection: ConnectionId(0),
             identity,
