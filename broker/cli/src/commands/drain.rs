@@ -56,12 +56,13 @@ impl Drain {
             return Ok(());
         }
         self.check_queues()?;
-        let started = self.begin_all()?;
         let deadline = Instant::now() + Duration::from_secs(self.seconds);
+        let started = self.begin_all()?;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            let seconds = left.as_secs().max(1);
-            let held = self.renew(seconds, &started)?;
+            // Rounded up, so that the drains do not expire before the deadline.
+            let seconds = (left.as_secs() + 1).min(self.seconds);
+            let held = self.renew(seconds, deadline, &started)?;
             if held == 0 {
                 return Ok(stdout::print(self.summary(seconds).as_bytes())?);
             }
@@ -96,7 +97,7 @@ impl Drain {
     /// Describes the end of a drain.
     fn summary(&self, seconds: u64) -> String {
         let result = if self.queues.is_empty() {
-            "the consumers hold no messages, and their applications can stop".to_owned()
+            "the consumers hold no messages, and their applications can stop if they acknowledge after their work".to_owned()
         } else {
             format!(
                 "the consumers hold no messages of {} in virtual host '{}'",
@@ -138,7 +139,7 @@ impl Drain {
     }
 
     /// Renews the drains in the node that has `started` at this time, and returns the number of messages that the clients hold.
-    fn renew(&self, seconds: u64, started: &Value) -> Result<u64, CommandError> {
+    fn renew(&self, seconds: u64, deadline: Instant, started: &Value) -> Result<u64, CommandError> {
         let mut held = 0;
         for name in self.names() {
             let answer = self.begin(name, seconds)?;
@@ -150,6 +151,12 @@ impl Drain {
                     reason,
                     "repeat the command when the clients have reconnected",
                 ));
+            }
+            if answer["renewed"] == false && Instant::now() < deadline {
+                // The request has begun the drain again.
+                self.end(name)?;
+                let reason = format!("another command has ended the drain of {name}");
+                return Err(CommandError::new(PURPOSE, 1, reason, "repeat the command"));
             }
             held += answer["unacked"].as_u64().unwrap_or_default();
         }

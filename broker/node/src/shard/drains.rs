@@ -154,6 +154,11 @@ impl Drains {
         }))
     }
 
+    /// Returns whether a client has a drain.
+    pub fn contains(&self, client: &ClientId) -> bool {
+        self.by_client.lock().contains_key(client)
+    }
+
     /// Ends all drains of a client. Returns false if it was not drained.
     pub fn end(&self, client: &ClientId) -> bool {
         self.end_if(client, |_| true)

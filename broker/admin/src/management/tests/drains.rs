@@ -19,7 +19,7 @@ async fn drain_is_listed_until_it_is_deleted() {
     assert_eq!(answered.status, StatusCode::OK, "{answered:?}");
     assert_eq!(
         answered.body,
-        json!({"client": "10.0.0.7", "seconds": 60, "unacked": 0, "connections": 0, "node_started_ms": world.node.handles().clock.started_ms()})
+        json!({"client": "10.0.0.7", "seconds": 60, "renewed": false, "unacked": 0, "connections": 0, "node_started_ms": world.node.handles().clock.started_ms()})
     );
     assert_eq!(world.get("/warren/drains").await[0]["client"], "10.0.0.7");
     assert_eq!(world.delete(DRAIN).await, StatusCode::NO_CONTENT);

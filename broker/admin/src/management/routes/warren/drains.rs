@@ -27,7 +27,7 @@ pub(crate) const ROUTES: &[Route] = &[
     put(
         "/api/warren/drains/{client}",
         Access::Administrator,
-        "Stop deliveries to the consumers of a client, which is a pod's UID or an IP address, for a number of `seconds`. `queues` selects the queues; by default, exclusive and auto-delete queues continue. The response has the number of messages that the client holds from the drained queues (`unacked`), and the number of its `connections`. `node_started_ms` changes with a restart or a new leader.",
+        "Stop deliveries to the consumers of a client, which is a pod's UID or an IP address, for a number of `seconds`. `queues` selects the queues; by default, exclusive and auto-delete queues continue. The response has the number of messages that the client holds from the drained queues (`unacked`), and the number of its `connections`. `renewed` is true if the client was drained already. `node_started_ms` changes with a restart or a new leader.",
         Async(|request| Box::pin(begin(request))),
     ),
     delete(
@@ -114,6 +114,7 @@ async fn begin(request: ApiRequest) -> ApiResult {
             "seconds must be from {least} to {most}"
         )));
     }
+    let is_renewed = request.handles.drains.contains(&client);
     let unacked = request
         .handles
         .drains
@@ -130,6 +131,7 @@ async fn begin(request: ApiRequest) -> ApiResult {
     Ok(ApiResponse::Json(json!({
         "client": client.to_string(),
         "seconds": seconds,
+        "renewed": is_renewed,
         "unacked": unacked,
         "connections": connections,
         "node_started_ms": request.handles.clock.started_ms(),
