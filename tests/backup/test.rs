@@ -244,7 +244,8 @@ fn shovels_of_a_restored_broker_wait_for_an_administrator() -> Result<()> {
     let mut publisher = Publisher::connect(copy.broker.address)?;
     publisher.publish("rescued", 0..5, 100)?;
     publisher.publish("target", 5..6, 100)?;
-    let mut command = Broker::command(&["move", "rescued", "target", "--all", "--data-dir"])?;
+    let to = format!("--to=amqp://{}", copy.broker.address);
+    let mut command = Broker::command(&["move", "rescued", "target", &to, "--data-dir"])?;
     let moved = command.arg(copy.directory.path()).output()?;
     assert!(moved.status.success(), "{moved:?}");
     let shovels = copy.broker.api("/api/shovels")?.to_string();

@@ -1,5 +1,8 @@
 //! Commands of the broker's binary.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+
 use anyhow::{Result, ensure};
 use warren_testkit::machine::reserved_port::ReservedPort;
 use warren_testkit::{Broker, Connection, DataDirectory};
@@ -403,4 +406,38 @@ fn start_prints_the_version_and_the_address_of_the_ui() -> Result<()> {
     );
     let url = format!("http://{}/", broker.management);
     broker.wait_for_line(|line| line["url"] == url).map(drop)
+}
+
+#[test]
+fn page_of_another_application_is_no_answer_of_a_broker() -> Result<()> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let url = format!("--url=http://{}", listener.local_addr()?);
+    let commands = [
+        "health",
+        "doctor",
+        "purge orders --yes",
+        "definitions export",
+    ];
+    let server = std::thread::spawn(move || -> Result<()> {
+        for stream in listener.incoming().take(commands.len()) {
+            let mut stream = stream?;
+            for line in BufReader::new(&stream).lines() {
+                if line?.is_empty() {
+                    break;
+                }
+            }
+            stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 12\r\n\r\n<p>login</p>")?;
+        }
+        Ok(())
+    });
+    for line in commands {
+        let arguments: Vec<_> = line.split(' ').chain([url.as_str()]).collect();
+        let result = run(&arguments, &[])?;
+        ensure!(
+            result.code == Some(6) && result.errors.contains("is not JSON"),
+            "{line}: {}",
+            result.errors
+        );
+    }
+    server.join().expect("the server does not panic")
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use warren_amqp::{Table, ToServer, basic, queue};
+use warren_amqp::{Table, ToClient, ToServer, basic, queue, tx};
 use warren_testkit::{Broker, Connection, DataDirectory, HANG, request_as, to_queue, wait_until};
 
 use super::cli::{CommandOutput, run};
@@ -150,6 +150,23 @@ fn drain_ends_when_the_consumers_hold_no_messages() -> Result<()> {
     ensure!(orders.output_of(&end)?.is_empty());
     orders.client.receive_message()?;
     ensure!(orders.run(&end)?.code == Some(3), "the drain has ended");
+    Ok(())
+}
+
+#[test]
+fn waiting_drain_fails_when_another_command_ends_it() -> Result<()> {
+    let mut orders = OrdersBroker::start()?;
+    orders.publish("orders")?;
+    orders.client.get_to_acknowledge("orders")?;
+    let url = format!("--url=http://{}", orders.broker.management);
+    let mut waiting = Broker::command(&["drain", "127.0.0.1", "--seconds=3600", &url])?.spawn()?;
+    let end = ["drain", "127.0.0.1", "--end"];
+    let ended = wait_until(HANG, || Ok(orders.run(&end)?.code == Some(0)))
+        .and_then(|()| wait_until(HANG, || Ok(waiting.try_wait()?.is_some())));
+    waiting.kill()?;
+    ended?;
+    assert_eq!(waiting.wait()?.code(), Some(1));
+    assert_eq!(orders.broker.api("/api/warren/drains")?, json!([]));
     Ok(())
 }
 
@@ -349,10 +366,14 @@ fn move_refuses_to_lose_or_reorder_messages() -> Result<()> {
     orders.broker.put("/api/queues/%2F/events", &stream)?;
     orders.broker.put("/api/vhosts/other", &json!({}))?;
     orders.broker.put("/api/queues/other/events", &stream)?;
+    let unique = json!({"durable": true, "arguments": {"x-message-deduplication": true}});
+    orders.broker.put("/api/queues/other/unique", &unique)?;
     ensure!(orders.publish("dead")?.code == Some(0));
     for (arguments, reason) in [
         ("orders --to amqp://", "same virtual host"),
         ("orders events --to amqp:///other", "could drop messages"),
+        ("orders --to amqp:///other", "has no queue 'orders'"),
+        ("orders unique --to amqp:///other", "its deduplication"),
         ("orders events --all", "at max-length-bytes"),
         ("orders events --count 3", "at max-length-bytes"),
         (
@@ -373,8 +394,13 @@ fn move_refuses_to_lose_or_reorder_messages() -> Result<()> {
             "--publishers-are-stopped",
         ),
         ("ordered --type quorum", "--publishers-are-stopped"),
+        (
+            "orders --type quorum --argument x-queue-type=classic",
+            "remove one",
+        ),
         ("orders orders --all", "already are in"),
-        ("once orders --all", "auto-delete"),
+        ("once orders --to amqp://127.0.0.1:1", "auto-delete"),
+        ("orders --to amqps://app:secret@/other", "has no host"),
         ("once --argument x-max-length=2", "auto-delete"),
     ] {
         let arguments: Vec<_> = ["move"].into_iter().chain(arguments.split(' ')).collect();
@@ -424,7 +450,7 @@ fn no_command_overlooks_the_messages_of_an_interrupted_change() -> Result<()> {
     let repeated = ["move", "dead", "--argument", "x-max-length=1"];
     let result = orders.run(&repeated)?;
     ensure!(
-        result.code == Some(1) && result.errors.contains("would drop messages"),
+        result.code == Some(1) && result.errors.contains("is full"),
         "{}",
         result.errors
     );
@@ -446,7 +472,7 @@ fn move_does_not_take_over_the_source_of_another_one() -> Result<()> {
         Ok(orders.broker.api("/api/shovels")?[0]["state"] == "running")
     })?;
     for arguments in [
-        ["move", "orders", "dead", "--all"],
+        ["move", "orders", "--to", "amqp://127.0.0.1:1"],
         ["move", "orders", "--type", "quorum"],
     ] {
         let result = orders.run(&arguments)?;
@@ -507,7 +533,7 @@ fn concurrent_moves_do_not_overfill_their_destination() -> Result<()> {
 }
 
 #[test]
-fn user_without_shovels_moves_all_messages_that_fit_and_purges_the_rest() -> Result<()> {
+fn team_moves_all_messages_that_fit_and_purges_the_rest() -> Result<()> {
     let mut orders = OrdersBroker::start()?;
     let broker = &orders.broker;
     broker.put(
@@ -732,7 +758,7 @@ fn move_does_not_wait_behind_a_single_active_consumer() -> Result<()> {
         arguments.put("x-single-active-consumer", true);
     })?;
     orders.client.consume("single", false, 1)?;
-    let moved = orders.run(&["move", "single", "dead", "--all"])?;
+    let moved = orders.run(&["move", "single", "--to", "amqp://127.0.0.1:1"])?;
     ensure!(
         moved.code == Some(1) && moved.errors.contains("single active consumer"),
         "{}",
@@ -776,6 +802,210 @@ fn unfinished_replacement_is_a_problem_and_its_dead_letters_return_to_the_new_qu
     })?;
     orders.output_of(&["replay", "dead"])?;
     assert_eq!(orders.client.declare_queue("orders", true, true)?.0, 1);
+    Ok(())
+}
+
+#[test]
+fn backlog_moves_in_order_and_to_the_limit_of_its_destination() -> Result<()> {
+    const MESSAGES: u64 = 2_500;
+    let mut orders = OrdersBroker::start()?;
+    orders.client.declare_queue_with("short", |arguments| {
+        arguments.put("x-max-length", 1_300);
+    })?;
+    orders.client.confirm_select()?;
+    let bodies = (0..MESSAGES).map(|number| number.to_string().into_bytes());
+    orders
+        .client
+        .publish_all(bodies.map(|body| (to_queue("orders"), true, body)))?;
+    orders.client.wait_for_confirms(MESSAGES)?;
+
+    let moved = orders.run(&["move", "orders", "short", "--all"])?;
+    assert_eq!(moved.output, "moved messages: 1300\n");
+    assert_eq!(moved.code, Some(1));
+    assert_eq!(
+        orders.output_of(&["move", "short", "dead", "--all"])?,
+        "moved messages: 1300\n"
+    );
+    orders.output_of(&["move", "orders", "dead", "--all"])?;
+    orders.output_of(&["move", "dead", "--type", "quorum"])?;
+    orders.client.consume("dead", true, 0)?;
+    for number in 0..MESSAGES {
+        let message = orders.client.receive_message()?;
+        assert_eq!(message.body, number.to_string().as_bytes());
+    }
+    assert_eq!(orders.client.declare_queue("dead", true, true)?.0, 0);
+    Ok(())
+}
+
+#[test]
+fn interrupted_move_repeats_no_message() -> Result<()> {
+    const MESSAGES: u64 = 20_000;
+    let mut orders = OrdersBroker::start()?;
+    orders.client.confirm_select()?;
+    let messages = (0..MESSAGES).map(|_| (to_queue("orders"), true, b"job".to_vec()));
+    orders.client.publish_all(messages)?;
+    orders.client.wait_for_confirms(MESSAGES)?;
+    let url = format!("--url=http://{}", orders.broker.management);
+    for _ in 0..5 {
+        let before = orders.client.declare_queue("dead", true, true)?.0;
+        let mut command = Broker::command(&["move", "orders", "dead", "--all", &url])?.spawn()?;
+        let begun = wait_until(HANG, || {
+            let has_moved = orders.client.declare_queue("dead", true, true)?.0 > before;
+            Ok(has_moved || command.try_wait()?.is_some())
+        });
+        command.kill()?;
+        command.wait()?;
+        begun?;
+    }
+    orders.output_of(&["move", "orders", "dead", "--all"])?;
+    assert_eq!(
+        orders.broker.api("/api/queues/%2F/dead")?["messages"],
+        MESSAGES
+    );
+    Ok(())
+}
+
+#[test]
+fn move_empties_a_queue_whose_messages_have_one_ordering_key() -> Result<()> {
+    let mut orders = OrdersBroker::start()?;
+    orders.client.declare_queue_with("ordered", |arguments| {
+        arguments.put("x-ordering-key", "routing-key");
+    })?;
+    orders.client.confirm_select()?;
+    orders
+        .client
+        .publish_all((0..50).map(|_| (to_queue("ordered"), true, b"job".to_vec())))?;
+    orders.client.wait_for_confirms(50)?;
+    assert_eq!(
+        orders.output_of(&["move", "ordered", "dead", "--all"])?,
+        "moved messages: 50\n"
+    );
+    Ok(())
+}
+
+#[test]
+fn move_repeats_no_message_before_one_that_the_broker_no_longer_accepts() -> Result<()> {
+    let mut orders = OrdersBroker::start()?;
+    orders.client.confirm_select()?;
+    let messages = [1, 1, 2_000, 1].map(|size| (to_queue("orders"), true, vec![b'x'; size]));
+    orders.client.publish_all(messages)?;
+    orders.client.wait_for_confirms(4)?;
+    orders.broker.stop()?;
+    orders.broker = Broker::start_with_config(&orders.directory, "max_message_bytes = 1000")?;
+    for moved in [2, 0] {
+        let result = orders.run(&["move", "orders", "dead", "--all"])?;
+        assert_eq!(result.output, format!("moved messages: {moved}\n"));
+        ensure!(result.errors.contains("max size 1000"), "{}", result.errors);
+    }
+    assert_eq!(orders.broker.api("/api/queues/%2F/dead")?["messages"], 2);
+    assert_eq!(orders.broker.api("/api/queues/%2F/orders")?["messages"], 2);
+    Ok(())
+}
+
+#[test]
+fn move_leaves_room_for_messages_that_return_to_its_destination() -> Result<()> {
+    let mut orders = OrdersBroker::start()?;
+    orders.client.declare_queue_with("short", |arguments| {
+        arguments.put("x-max-length", 1);
+    })?;
+    orders.publish("short")?;
+    orders.client.get_to_acknowledge("short")?;
+    orders.publish("orders")?;
+    let result = orders.run(&["move", "orders", "short"])?;
+    ensure!(result.errors.contains("is full"), "{}", result.errors);
+    Ok(())
+}
+
+#[test]
+fn move_of_a_number_fails_if_consumers_hold_these_messages() -> Result<()> {
+    let mut orders = OrdersBroker::start()?;
+    orders.publish("orders")?;
+    orders.client.get_to_acknowledge("orders")?;
+    let result = orders.run(&["move", "orders", "dead", "--count", "5"])?;
+    ensure!(
+        result.code == Some(1) && result.errors.contains("1 unacknowledged"),
+        "{}",
+        result.errors
+    );
+    Ok(())
+}
+
+#[test]
+fn change_of_a_type_leaves_a_queue_with_a_similar_name_alone() -> Result<()> {
+    let mut orders = OrdersBroker::start()?;
+    let similar = "orders.replaced-2024";
+    orders.client.declare_queue(similar, true, false)?;
+    orders.publish(similar)?;
+    orders.output_of(&["move", "orders", "--type", "quorum"])?;
+    orders.output_of(&["purge", "orders", "--yes"])?;
+    assert_eq!(orders.client.declare_queue(similar, true, true)?.0, 1);
+    Ok(())
+}
+
+#[test]
+fn transaction_that_outlasts_a_change_of_its_queue_is_not_committed() -> Result<()> {
+    let mut orders = OrdersBroker::start()?;
+    orders.client.call(1, ToServer::TxSelect(tx::Select))?;
+    orders.client.publish(to_queue("orders"), true, b"job")?;
+    // The answer proves that the broker has routed the message.
+    orders.client.declare_queue("orders", true, true)?;
+    orders.output_of(&["move", "orders", "--type", "quorum"])?;
+    orders.client.send(1, ToServer::TxCommit(tx::Commit))?;
+    orders.client.expect(1, |method| {
+        matches!(method, ToClient::ChannelClose(close) if close.reply_text.contains("was replaced"))
+    })
+}
+
+#[test]
+fn administrator_without_permissions_moves_nothing() -> Result<()> {
+    let orders = OrdersBroker::start()?;
+    orders.publish("orders")?;
+    let user = json!({"password": "guest", "tags": "administrator"});
+    orders.broker.put("/api/users/boss", &user)?;
+    let url = format!("--url=http://{}", orders.broker.management);
+    for line in [
+        "move orders dead --all",
+        "move orders --type quorum",
+        "move orders --to amqp://127.0.0.1:1",
+    ] {
+        let mut arguments: Vec<_> = line.split(' ').collect();
+        arguments.extend([url.as_str(), "--user=boss"]);
+        let result = run(&arguments, &[])?;
+        ensure!(result.code == Some(5), "{line}: {}", result.errors);
+    }
+    ensure!(orders.output_of(&["peek", "orders"])?.contains("hello"));
+    Ok(())
+}
+
+#[test]
+fn change_of_a_type_ends_without_a_reader_of_its_notices() -> Result<()> {
+    let orders = OrdersBroker::start()?;
+    orders.publish("orders")?;
+    let (reader, writer) = std::io::pipe()?;
+    drop(reader);
+    let url = format!("--url=http://{}", orders.broker.management);
+    let mut command = Broker::command(&["move", "orders", "--type=quorum", &url])?;
+    ensure!(command.stderr(writer).output()?.status.success());
+    ensure!(orders.output_of(&["peek", "orders"])?.contains("hello"));
+    Ok(())
+}
+
+#[test]
+fn export_does_not_repeat_a_running_move() -> Result<()> {
+    let orders = OrdersBroker::start()?;
+    let shovel = json!({"value": {
+        "src-uri": "amqp://", "src-queue": "orders", "src-delete-after": "queue-length",
+        "dest-uri": "amqp://127.0.0.1:1", "dest-queue": "orders",
+    }});
+    for name in ["move%20orders", "archive"] {
+        let path = format!("/api/parameters/shovel/%2F/{name}");
+        orders.broker.put(&path, &shovel)?;
+    }
+    let export = orders.output_of(&["definitions", "export"])?;
+    ensure!(
+        export.contains("archive") && !export.contains("move orders"),
+        "{export}"
+    );
     Ok(())
 }
 

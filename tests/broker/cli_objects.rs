@@ -168,3 +168,15 @@ fn import_refuses_a_file_without_definitions() -> Result<()> {
         "has no list",
     )
 }
+
+#[test]
+fn broker_without_users_is_healthy_only_with_a_token_issuer() -> Result<()> {
+    let issuer = "[[authentication.issuers]]\nissuer = 'https://127.0.0.1:1'\naudience = 'warren'";
+    for (config, code, report) in [("", 1, "has no user"), (issuer, 0, "no problem found")] {
+        let directory = DataDirectory::new()?;
+        let _broker = Broker::start_with_config(&directory, config)?;
+        expect(&directory, "delete user guest --yes", 0, "")?;
+        expect(&directory, "doctor", code, report)?;
+    }
+    Ok(())
+}

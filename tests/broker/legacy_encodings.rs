@@ -157,6 +157,20 @@ fn moved_message_keeps_binary_properties() -> Result<()> {
 }
 
 #[test]
+fn moved_message_keeps_its_routing_key() -> Result<()> {
+    let (_directory, broker) = broker()?;
+    let mut connection = Connection::with_channel(broker.address)?;
+    connection.declare_queues(["from", "to"])?;
+    bind(&mut connection, "from", "amq.topic", "#")?;
+    connection.confirm_select()?;
+    publish_to(&mut connection, "amq.topic")?;
+    confirmed(&mut connection)?;
+    let body = r#"{"count": 1, "destination": "to"}"#;
+    administer(&broker, "POST /api/warren/queues/%2F/from/move", body)?;
+    check_unchanged(&connection.get("to")?.context("the moved message")?)
+}
+
+#[test]
 fn hash_exchange_distributes_binary_identifiers() -> Result<()> {
     let (_directory, broker) = broker()?;
     let arguments = json!({"hash-property": "correlation_id"});

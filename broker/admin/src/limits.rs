@@ -93,6 +93,19 @@ pub(crate) const MIGRATION_ENTRY_BYTES: u64 = 4 << 10;
 /// Messages that one request to the management API may get. A request for more gets status 400.
 pub(crate) const GET_MESSAGES: usize = 1_000;
 
+/// Messages that a move or replay publishes before it waits for their confirms. A crash can leave them in both queues.
+pub(crate) const MOVE_BATCH_MESSAGES: usize = 256;
+
+/// Bytes of these messages. The last one may exceed it.
+pub(crate) const MOVE_BATCH_BYTES: u64 = 1 << 20;
+
+/// Number of such batches for which a queue with a length limit needs room. With less room, messages move one at a time.
+pub(crate) const MOVE_BATCH_ROOM: u64 = 32;
+
+/// In a virtual host with `max-stored-bytes`, the messages of a batch may use that limit divided by this number. They count in both
+/// queues, and have to fit into the reserve.
+pub(crate) const MOVE_BATCH_SHARE: u64 = 32;
+
 /// Bytes of messages and their headers in one response of the management API. The last message may
 /// exceed it.
 pub(crate) const GET_BYTES: usize = 16 << 20;

@@ -16,7 +16,7 @@
 //! | `rabbitmq`, `kubectl` | `rabbitmqctl`, `rabbitmqadmin` and their kin; the plugin of `kubectl` |
 //! | `commands` | the commands of `warren-broker`, with a file for each subject; `list` has all that list objects |
 //! | `management_client`, `manual` | requests with their logins; completions and the manual page |
-//! | `data_directory`, `output`, `stdout` | the flags that name a data directory; tables and JSON; standard output |
+//! | `data_directory`, `output`, `stdout`, `stderr` | the flags that name a data directory; tables and JSON; standard output and error |
 //! | `error` | errors and exit codes |
 
 pub mod commands;
@@ -27,4 +27,5 @@ pub mod management_client;
 pub mod manual;
 pub mod output;
 pub mod rabbitmq;
+pub mod stderr;
 pub mod stdout;

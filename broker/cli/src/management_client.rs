@@ -215,6 +215,23 @@ impl ManagementClient {
         }
     }
 
+    /// Reads a list. `None`: the user lacks the tag for it.
+    pub(crate) fn list_if_permitted(
+        &self,
+        call: &Call<'_>,
+    ) -> Result<Option<Vec<Value>>, CommandError> {
+        let response = self.call_accepting(call, StatusCode::UNAUTHORIZED)?;
+        match json(&response) {
+            Value::Array(items) => Ok(Some(items)),
+            _ if response.status() == StatusCode::UNAUTHORIZED => Ok(None),
+            _ => Err(call.error(
+                1,
+                "the answer is no list",
+                "check that --url is the management API",
+            )),
+        }
+    }
+
     /// Makes a request and returns the response with any status.
     pub(crate) fn send(&self, call: &Call<'_>) -> Result<Response<Bytes>, CommandError> {
         Ok(self.send_with_current_token(call)?.1)
@@ -298,9 +315,15 @@ impl ManagementClient {
             .enable_all()
             .build()
             .map_err(|error| call.error(1, error, "check the limits of this process"))?;
-        runtime
+        let response = runtime
             .block_on(client.send(&url, request))
-            .map_err(|error| self.explain(server, call, error))
+            .map_err(|error| self.explain(server, call, error))?;
+        if response.status().is_success() && !is_api_response(call, &response) {
+            let reason = format!("the answer of {} is not JSON", server.url);
+            let hint = "check that --url is the management API, and not a login page or another application";
+            return Err(call.error(error::NOT_REACHABLE, reason, hint));
+        }
+        Ok(response)
     }
 
     fn https_client(&self, server: &Server, call: &Call<'_>) -> Result<HttpsClient, CommandError> {
@@ -404,8 +427,8 @@ impl Server {
             ),
             StatusCode::UNAUTHORIZED if is_token_refused => call.error(
                 error::NOT_REACHABLE,
-                why,
-                "the node in the data directory has restarted, or it has stopped and another broker uses its port; check that it runs",
+                format!("the node at {} no longer accepts the token of the data directory, as after a restart or a change of the leader", self.url),
+                "repeat the command. If the node has stopped, another broker may use its port",
             ),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if has_user_token => {
                 let hint = format!(
@@ -440,6 +463,15 @@ impl Server {
             _ => call.error(1, why, "check that --url is the management API"),
         }
     }
+}
+
+/// Returns whether a successful response can be from the management API. A proxy may answer each request with a page of its own.
+fn is_api_response(call: &Call<'_>, response: &Response<Bytes>) -> bool {
+    if response.body().is_empty() {
+        return call.method != Method::GET;
+    }
+    let content_type = response.headers().get(CONTENT_TYPE);
+    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/json"))
 }
 
 /// Returns the header `Authorization` for a password.

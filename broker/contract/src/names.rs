@@ -18,9 +18,6 @@ pub const BACKUP_LOSS: &str = "warren_backup_loss";
 /// The global parameter with the times of the last dropped messages of teams. Its prefix hides it from them.
 pub const RECENT_DROPS: &str = "warren_recent_drops";
 
-/// The text between the name and the id of a queue that another one has replaced.
-pub const REPLACED: &str = ".replaced-";
-
 /// The end of the name of a queue with messages that the destination of a shovel has refused.
 const SET_ASIDE: &str = ".set-aside";
 
@@ -31,6 +28,11 @@ pub const VHOST_LIMITS: [&str; 4] = [
     "max-stored-bytes",
     "max-published-bytes-per-second",
 ];
+
+/// Returns the name of the temporary shovel with which `warren-broker move` empties a queue.
+pub fn move_shovel(queue: &str) -> String {
+    format!("move {queue}")
+}
 
 /// Returns the name of the queue for the refused messages of a shovel's source. It has at most 255 bytes.
 pub fn set_aside_queue(source: &str) -> String {
@@ -49,7 +51,6 @@ mod tests {
 
     #[test]
     fn names_are_those_of_the_topology() {
-        assert_eq!(REPLACED, topology::REPLACED);
         assert_eq!(VHOST_LIMITS, topology::VhostLimits::NAMES);
     }
 }

@@ -1,7 +1,7 @@
 //! `warren-broker config`: prints and checks the settings without starting a node.
 
 use clap::{Args, Subcommand};
-use warren_cli::stdout;
+use warren_cli::{stderr, stdout};
 
 use super::config_files::check_files;
 use super::settings::SettingsFlags;
@@ -38,10 +38,12 @@ impl ConfigCommand {
                 let settings = flags.load()?;
                 settings.check_with(check_files)?;
                 for variable in &settings.ignored_variables {
-                    eprintln!("warning: {variable}: unknown setting; the variable is ignored");
+                    stderr::print_line(&format!(
+                        "warning: {variable}: unknown setting; the variable is ignored"
+                    ));
                 }
                 for line in &settings.unsupported {
-                    eprintln!("warning: {line}");
+                    stderr::print_line(&format!("warning: {line}"));
                 }
                 "the settings are valid\n".to_owned()
             }

@@ -17,6 +17,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use warren_cli::commands::{RemoteCommand, migration, token};
 use warren_cli::error::{self, with_causes};
+use warren_cli::stderr;
 use warren_cli::{kubectl, manual, rabbitmq};
 use warren_config::ConfigError;
 
@@ -97,7 +98,7 @@ pub(crate) fn run() -> ExitCode {
         cli.run().map(|()| ExitCode::SUCCESS)
     };
     result.unwrap_or_else(|error| {
-        eprintln!("{}", format_error(&error));
+        stderr::print_line(&format_error(&error));
         let error: Option<&error::CommandError> = error.downcast_ref();
         error.map_or(ExitCode::FAILURE, |error| ExitCode::from(error.code))
     })

@@ -3,9 +3,8 @@
 //! The management API publishes and fetches messages with it, so AMQP's rules apply. Shovels and migrations prepare their
 //! connections with it, and then move the messages themselves.
 
+mod confirms;
 mod properties;
-
-use std::collections::BTreeSet;
 
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
@@ -14,6 +13,7 @@ use warren_amqp::{
     channel, confirm, content, decode_frame, queue,
 };
 
+use confirms::{Confirms, Refusals};
 pub(crate) use properties::JsonProperties;
 
 /// The maximum frame size in bytes, as RabbitMQ and Warren propose it.
@@ -38,8 +38,7 @@ pub(crate) struct AmqpClient<S = DuplexStream> {
     received: BytesMut,
     /// The negotiated frame size in bytes.
     frame_max: u32,
-    /// Number of messages that [`Self::receive_confirms`] has waited for.
-    confirmed: u64,
+    confirms: Confirms,
     /// Free bytes in `received` before each read.
     read_bytes: usize,
     /// The broker has introduced itself as [`PRODUCT`].
@@ -152,7 +151,7 @@ pub(crate) struct FetchedMessage {
     pub(crate) tag: u64,
     pub(crate) redelivered: bool,
     pub(crate) exchange: String,
-    pub(crate) routing_key: String,
+    pub(crate) routing_key: Vec<u8>,
     /// Messages left in the queue.
     pub(crate) message_count: u32,
     /// The payload of the header frame.
@@ -186,7 +185,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
             stream,
             received: BytesMut::new(),
             frame_max: login.frame_max,
-            confirmed: 0,
+            confirms: Confirms::default(),
             read_bytes: 0,
             is_warren: false,
         };
@@ -404,21 +403,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
         self.confirm_publishes().await?;
         self.send_message(exchange, routing_key.as_bytes(), header, body)
             .await;
-        let mut routed = true;
-        loop {
-            let ReceivedFrame::Method(payload) = self.receive().await? else {
-                continue;
-            };
-            match decode(&payload)? {
-                ToClient::BasicReturn(_) => routed = false,
-                ToClient::BasicAck(_) => return Ok(routed),
-                ToClient::BasicNack(_) => return Err(ClientError::Refused),
-                _ => {}
-            }
+        let refusals = self.receive_confirms().await?;
+        if !refusals.rejected.is_empty() {
+            return Err(ClientError::Refused);
         }
+        Ok(refusals.returned == 0)
     }
 
     /// Sends a mandatory message with a header frame for [`CHANNEL`]. Does not wait for its confirm.
+    ///
+    /// Call [`Self::confirm_publishes`] before the first message.
     pub(crate) async fn send_message(
         &mut self,
         exchange: &str,
@@ -432,6 +426,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
             mandatory: true,
             immediate: false,
         };
+        self.confirms.record_publish();
         let mut octets = Vec::new();
         ToServer::BasicPublish(publish).encode(CHANNEL, &mut octets);
         octets.extend_from_slice(header);
@@ -444,36 +439,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
         }
     }
 
-    /// Waits for the confirms of the last `count` sent messages. Returns the number of those that no queue has accepted.
+    /// Waits for the answers to all messages since the last call, and returns those that no queue has accepted.
     ///
-    /// All messages of the client must be confirmed with this function.
-    pub(crate) async fn receive_confirms(&mut self, count: u64) -> Result<u64, ClientError> {
-        let mut open: BTreeSet<u64> = (self.confirmed + 1..=self.confirmed + count).collect();
-        self.confirmed += count;
-        let mut refused = 0;
-        while !open.is_empty() {
-            let ReceivedFrame::Method(payload) = self.receive().await? else {
-                continue;
-            };
-            let (tag, multiple, is_refused) = match decode(&payload)? {
-                ToClient::BasicAck(ack) => (ack.delivery_tag, ack.multiple, false),
-                ToClient::BasicNack(nack) => (nack.delivery_tag, nack.multiple, true),
-                ToClient::BasicReturn(_) => {
-                    refused += 1;
-                    continue;
-                }
-                _ => continue,
-            };
-            let before = open.len();
-            if multiple {
-                open = open.split_off(&tag);
+    /// Make no other request between a publish and this call, because it would skip the answers.
+    pub(crate) async fn receive_confirms(&mut self) -> Result<Refusals, ClientError> {
+        loop {
+            if let Some(refusals) = self.confirms.finish() {
+                return Ok(refusals);
             }
-            open.remove(&tag);
-            if is_refused {
-                refused += (before - open.len()) as u64;
+            if let ReceivedFrame::Method(payload) = self.receive().await? {
+                self.confirms.record_method(&decode(&payload)?);
             }
         }
-        Ok(refused)
     }
 
     /// Fetches the next message of a queue without its body. `None`: the queue is empty.
@@ -487,7 +464,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
             queue,
             no_ack: false,
         });
-        let payload = self.request(CHANNEL, get, |_| true).await?;
+        let is_answer = |answer: &ToClient<'_>| {
+            matches!(answer, ToClient::BasicGetOk(_) | ToClient::BasicGetEmpty(_))
+        };
+        let payload = self.request(CHANNEL, get, is_answer).await?;
         let ToClient::BasicGetOk(got) = decode(&payload)? else {
             return Ok(None);
         };
@@ -498,7 +478,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
             tag: got.delivery_tag,
             redelivered: got.redelivered,
             exchange: got.exchange.to_owned(),
-            routing_key: String::from_utf8_lossy(got.routing_key).into_owned(),
+            routing_key: got.routing_key.to_vec(),
             message_count: got.message_count,
             header,
             body: Vec::new(),
@@ -537,6 +517,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
         self.request(CHANNEL, ToServer::BasicConsume(consume), is_ok)
             .await
             .map(drop)
+    }
+
+    /// Acknowledges the messages with these delivery tags, and no others.
+    pub(crate) async fn acknowledge(&mut self, delivery_tags: &[u64]) {
+        let mut octets = Vec::new();
+        for &delivery_tag in delivery_tags {
+            let ack = basic::Ack {
+                delivery_tag,
+                multiple: false,
+            };
+            ToServer::BasicAck(ack).encode(CHANNEL, &mut octets);
+        }
+        self.send(&octets).await;
     }
 
     /// Settles all messages up to this delivery tag.

@@ -60,7 +60,7 @@ pub(crate) struct ApiHandles {
     /// The consumers that the operator of Kubernetes scales.
     pub(crate) scaling: ScalingReport,
     pub(crate) sessions: Sessions,
-    /// One permit for each queue, with which a move checks the room for a message and publishes it.
+    /// One permit for each queue, with which a move checks the room for a batch of messages and publishes them.
     pub(crate) move_destinations: KeyedPermits<QueueId>,
     /// Locked between the check and the change of a parameter with `no-replace`.
     pub(crate) parameter_creation: tokio::sync::Mutex<()>,

@@ -146,7 +146,11 @@ impl From<ClientError> for ApiError {
         match error {
             ClientError::Closed { code, text } => Exception::channel(code, text).into(),
             ClientError::Refused => Self::bad_request(error.to_string()),
-            ClientError::Lost => Self::not_authenticated(),
+            ClientError::Lost => Self::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "unavailable",
+                "the broker has closed the AMQP connection of this request, for example because its memory is low; its log has the reason",
+            ),
             ClientError::Malformed | ClientError::Tls(_) => Self::new(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "internal_error",

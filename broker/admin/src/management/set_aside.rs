@@ -85,7 +85,7 @@ fn to_json(message: &Message) -> Value {
         tag: 0,
         redelivered: false,
         exchange: message.exchange().to_owned(),
-        routing_key: String::from_utf8_lossy(message.routing_key()).into_owned(),
+        routing_key: message.routing_key().to_vec(),
         message_count: 0,
         header: Bytes::copy_from_slice(message.header()),
         body: message.body().to_vec(),

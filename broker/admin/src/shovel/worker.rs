@@ -79,7 +79,7 @@ impl Worker {
         let result = self.run_link(&mut link, &running, progress).await;
         progress.record(&link);
         if result.is_err() && link.transfer.has_redelivered() && !self.is_closed_by_migration() {
-            self.empty_link(&mut link, &running, progress).await?;
+            self.flush_link(&mut link, &running, progress).await?;
         }
         let refusal = result?;
         self.close(&mut link).await?;
@@ -133,7 +133,7 @@ impl Worker {
     ///
     /// Each connection that ends counts towards the source's delivery limit. Messages that have come back before therefore
     /// reach the destination before the shovel takes them again.
-    async fn empty_link(
+    async fn flush_link(
         &self,
         link: &mut Link,
         running: &Running,

@@ -56,6 +56,7 @@ pub(super) async fn create(
     if matches!(config.default_variables.first_user, FirstUser::Absent)
         && topology.users().next().is_none()
         && !importer.authentication.configures_node_user()
+        && importer.authentication.issuers().is_empty()
     {
         warn!(
             "the broker has no user; add one to the definitions, or set WARREN_DEFAULT_USER and WARREN_DEFAULT_PASS"

@@ -13,7 +13,7 @@ use crate::management_client::{
     ADMINISTRATOR, Call, MANAGEMENT, ManagementClient, json as response_json,
 };
 use crate::output::{Format, OutputFlags, bytes, escape_control_characters};
-use crate::stdout;
+use crate::{stderr, stdout};
 
 const PATH: &str = "/api/warren/backup";
 const DEMOTION: &str = "/api/warren/backup/demotion";
@@ -132,8 +132,8 @@ impl QueueRestore {
         }
         let queues = report["queues"].as_array().map_or(&[][..], Vec::as_slice);
         if queues.is_empty() {
-            eprintln!(
-                "no message was restored; the backup of a single broker has no transient ones"
+            stderr::print_line(
+                "no message was restored; the backup of a single broker has no transient ones",
             );
         }
         if !self.accept_loss && queues.iter().any(|queue| queue["damaged"] != 0) {
@@ -193,8 +193,8 @@ pub fn status(output: &OutputFlags, client: &ManagementClient) -> anyhow::Result
     let answer = response_json(&client.call(&Call::get(purpose, PATH, MANAGEMENT))?);
     let backup = &answer["backup"];
     if answer["demoted"] == true {
-        eprintln!(
-            "the node is demoted and refuses clients; `warren-broker backup demote --end` ends that"
+        stderr::print_line(
+            "the node is demoted and refuses clients; `warren-broker backup demote --end` ends that",
         );
     }
     if let Some(reason) = answer["restore_problem"].as_str() {
@@ -333,7 +333,7 @@ impl Demote {
         }
         check_records(backup, purpose)?;
         if let Some(damage) = backup["damage"].as_str() {
-            eprintln!("warning: {}", escape_control_characters(damage));
+            stderr::print_line(&format!("warning: {}", escape_control_characters(damage)));
         }
         // The demotion restarts the node, which then loses the deleted files.
         match problem(&self.client, &[UNVERIFIED, "files_missing"])? {

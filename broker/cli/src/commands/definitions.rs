@@ -37,9 +37,7 @@ impl TransferCommand {
         match self {
             Self::Export(client) => Ok(stdout::print(&export(client, None)?)?),
             Self::Import { client, file } => {
-                let body = read(IMPORT, file)?;
-                check_has_lists(IMPORT, &body)?;
-                if upload(client, body, None)? == Import::Partial {
+                if import(client, file, None)? == Import::Partial {
                     let reason = "the broker has applied all entries except those above";
                     let hint = "correct or remove these entries, and import the file again";
                     return Err(
@@ -86,7 +84,9 @@ pub(crate) fn import(
     file: &Path,
     vhost: Option<&str>,
 ) -> Result<Import, CommandError> {
-    upload(client, read(IMPORT, file)?, vhost)
+    let body = read(IMPORT, file)?;
+    check_has_lists(IMPORT, &body)?;
+    upload(client, body, vhost)
 }
 
 /// Refuses policies that would go to `/` only by default. RabbitMQ 3 exports one virtual host without its name.

@@ -51,7 +51,7 @@ pub enum Delete {
         #[command(flatten)]
         deletion: Deletion,
     },
-    /// Delete a user with its permissions and shovels, and close its connections.
+    /// Delete a user with its permissions, and close its connections. Shovels that it has added as an administrator keep running.
     User {
         /// Name of the user.
         #[arg(value_parser = NonEmptyStringValueParser::new())]

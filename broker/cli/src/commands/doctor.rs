@@ -5,9 +5,11 @@ use serde_json::{Value, json};
 
 use super::status::{self, MONITORING};
 use crate::error::CommandError;
-use crate::management_client::{Call, MANAGEMENT, ManagementClient, json as response_json};
+use crate::management_client::{
+    ADMINISTRATOR, Call, MANAGEMENT, ManagementClient, json as response_json,
+};
 use crate::output::{Format, OutputFlags, escape_control_characters};
-use crate::stdout;
+use crate::{stderr, stdout};
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
@@ -64,8 +66,8 @@ impl Doctor {
         };
         stdout::print(text.as_bytes())?;
         if !self.client.is_administrator("the user cannot be read")? {
-            eprintln!(
-                "this user is no administrator, so the report can lack nodes, and virtual hosts in which it has no permissions"
+            stderr::print_line(
+                "this user is no administrator, so the report can lack nodes, and virtual hosts in which it has no permissions",
             );
         }
         match problems.count() {
@@ -92,7 +94,7 @@ impl Doctor {
         let has_resource_alarm = !alarms.is_empty();
         alarms.extend(self.vhost_warnings()?);
         if self.lacks_users()? {
-            alarms.push("the broker has no user and no connection. Unless all clients log in with tokens, add one with `warren-broker create user`".to_owned());
+            alarms.push("the broker has no user and no token issuer, so no client can log in; add a user with `warren-broker create user`".to_owned());
         }
         let mut nodes = status::read_problems(&self.client)?;
         nodes.extend(self.missing_voters()?);
@@ -119,23 +121,22 @@ impl Doctor {
         })
     }
 
-    /// Returns whether the broker has no user, and no client has logged in otherwise. False if the caller may not list users.
+    /// Returns whether the broker has neither a user nor a token issuer. False if the caller may not list users.
     fn lacks_users(&self) -> Result<bool, CommandError> {
-        for path in ["/api/users?columns=name", "/api/connections?columns=name"] {
-            let call = Call::get("the logins cannot be checked", path, MANAGEMENT);
-            if response_json(&self.client.send(&call)?) != json!([]) {
-                return Ok(false);
-            }
+        let purpose = "the logins cannot be checked";
+        let call = Call::get(purpose, "/api/users?columns=name", ADMINISTRATOR);
+        let users = self.client.list_if_permitted(&call)?;
+        if users.is_none_or(|users| !users.is_empty()) {
+            return Ok(false);
         }
-        Ok(true)
+        let call = Call::get(purpose, "/api/auth", MANAGEMENT);
+        Ok(response_json(&self.client.call(&call)?)["oauth_enabled"] != true)
     }
 
     /// Returns the problems of a cluster that its nodes do not report themselves. Empty if the user may not list the members.
     fn missing_voters(&self) -> Result<Vec<Value>, CommandError> {
         let call = Call::get("the members cannot be read", MEMBERS, MONITORING);
-        let Value::Array(members) = response_json(&self.client.send(&call)?) else {
-            return Ok(Vec::new());
-        };
+        let members = self.client.list_if_permitted(&call)?.unwrap_or_default();
         let voters = members.iter().filter(|it| it["role"] != "learner").count() as u64;
         let mut problems = Vec::new();
         for member in &members {

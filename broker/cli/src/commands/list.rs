@@ -7,7 +7,7 @@ use super::names::ObjectName;
 use crate::error::CommandError;
 use crate::management_client::{ADMINISTRATOR, Call, MANAGEMENT, ManagementClient, encode, json};
 use crate::output::{Format, OutputFlags, table, unknown_columns};
-use crate::stdout;
+use crate::{stderr, stdout};
 
 pub(super) const QUEUES_EXAMPLES: &str = "\
 Examples:
@@ -191,7 +191,9 @@ impl Columns {
             && !items.is_empty()
         {
             for column in unknown_columns(&chosen, items) {
-                eprintln!("hint: no object has the field '{column}'; --json prints all fields");
+                stderr::print_line(&format!(
+                    "hint: no object has the field '{column}'; --json prints all fields"
+                ));
             }
         }
         Ok(())

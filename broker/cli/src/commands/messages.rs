@@ -9,13 +9,12 @@ use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
-use warren_contract::names::REPLACED;
 
 use super::names::ObjectName;
 use crate::error::{self, CommandError, NOT_FOUND};
 use crate::management_client::{Call, MANAGEMENT, ManagementClient, encode, json as response_json};
 use crate::output::{Format, OutputFlags, table};
-use crate::stdout;
+use crate::{stderr, stdout};
 
 pub(super) const PEEK_EXAMPLES: &str = "\
 Examples:
@@ -42,7 +41,7 @@ Examples:
 const SHOWN_BYTES: u32 = 100;
 
 /// Maximum number of messages in one request to the management API.
-const REQUEST_MESSAGES: u64 = 1_000;
+pub(super) const REQUEST_MESSAGES: u64 = 1_000;
 
 /// Time for the last acknowledgement of a move. A busy queue reports its length before it handles that.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
@@ -90,7 +89,7 @@ pub struct Publish {
 pub struct Replay {
     #[command(flatten)]
     queue: QueueName,
-    /// Number of dead letters.
+    /// Number of dead letters. A shorter queue is emptied.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
     /// Replay as many dead letters as the queue has now.
@@ -119,6 +118,12 @@ pub(super) enum Amount {
     AtMost(u64),
 }
 
+impl Amount {
+    pub(super) fn of_flags(all: bool, count: u64) -> Self {
+        if all { Self::All } else { Self::AtMost(count) }
+    }
+}
+
 impl QueueName {
     /// Returns the path of the queue's `resource`.
     fn path(&self, resource: &str) -> String {
@@ -139,41 +144,55 @@ impl QueueName {
         }
     }
 
+    /// Returns the queue with the numbers of its messages.
+    pub(super) fn read_with_counts(
+        &self,
+        client: &ManagementClient,
+    ) -> Result<Value, CommandError> {
+        let purpose = "the queue cannot be read";
+        let queue = self.name().read(client, purpose)?;
+        if !queue["messages"].is_u64() {
+            let reason =
+                "the broker has not reported its length, for example because it is being deleted";
+            return Err(CommandError::new(purpose, 1, reason, "try again"));
+        }
+        Ok(queue)
+    }
+
     /// Returns the number of messages in the queue, also of those that consumers hold.
     fn length(&self, client: &ManagementClient) -> Result<u64, CommandError> {
-        let queue = self.name().read(client, "the queue cannot be read")?;
+        let queue = self.read_with_counts(client)?;
         Ok(queue["messages"].as_u64().unwrap_or_default())
     }
 
-    /// Returns the queues that keep older messages until a change of this queue's arguments has ended.
-    pub(super) fn replaced_queues(
+    /// Fails unless the user may read the messages of the queue.
+    pub(super) fn check_readable(
         &self,
         client: &ManagementClient,
         purpose: &str,
-    ) -> Result<Vec<String>, CommandError> {
-        let path = format!("/api/queues/{}?columns=name", encode(&self.vhost));
-        let queues = self.call(client, &Call::get(purpose, &path, MANAGEMENT))?;
-        let prefix = format!("{}{REPLACED}", self.queue);
-        let mut replaced = Vec::new();
-        for queue in queues.as_array().into_iter().flatten() {
-            if let Some(name) = queue["name"].as_str()
-                && name
-                    .strip_prefix(&prefix)
-                    .is_some_and(|id| id.parse::<u64>().is_ok())
-            {
-                replaced.push(name.to_owned());
-            }
-        }
-        Ok(replaced)
+    ) -> Result<(), CommandError> {
+        let path = self.path("messages") + "?count=1&truncate=0";
+        self.call(client, &Call::get(purpose, &path, MANAGEMENT))
+            .map(drop)
     }
 
-    /// Fails if a command would overlook the messages of [`Self::replaced_queues`].
+    /// Returns the queue that keeps older messages until a change of this queue's arguments has ended.
+    fn replaced_queue(
+        &self,
+        client: &ManagementClient,
+        purpose: &str,
+    ) -> Result<Option<String>, CommandError> {
+        let queue = self.name().read(client, purpose)?;
+        Ok(queue["replaces"].as_str().map(str::to_owned))
+    }
+
+    /// Fails if a command would overlook the messages of [`Self::replaced_queue`].
     pub(super) fn check_no_older_messages(
         &self,
         client: &ManagementClient,
         purpose: &str,
     ) -> Result<(), CommandError> {
-        let Some(old) = self.replaced_queues(client, purpose)?.pop() else {
+        let Some(old) = self.replaced_queue(client, purpose)? else {
             return Ok(());
         };
         let reason =
@@ -185,7 +204,7 @@ impl QueueName {
     /// Prints the number of messages that a command has left in the queue. An error must not make a script repeat that command.
     pub(super) fn report_rest(&self, client: &ManagementClient) {
         if let Ok(rest @ 1..) = self.length(client) {
-            eprintln!("messages left in '{}': {rest}", self.queue);
+            stderr::print_line(&format!("messages left in '{}': {rest}", self.queue));
         }
     }
 
@@ -215,12 +234,12 @@ impl QueueName {
             .as_ref()
             .is_err_and(|error| [error::NOT_REACHABLE, error::TIMEOUT].contains(&error.code))
         {
-            eprintln!(
+            stderr::print_line(&format!(
                 "the last request has no answer, so up to {REQUEST_MESSAGES} further messages may have moved"
-            );
+            ));
         }
         result?;
-        if amount == Amount::All && done < total {
+        if done < total {
             self.check_empty(client)?;
         }
         Ok(())
@@ -229,22 +248,29 @@ impl QueueName {
     /// Fails if the queue has messages. A script may delete the queue after a success.
     pub(super) fn check_empty(&self, client: &ManagementClient) -> Result<(), CommandError> {
         let begin = Instant::now();
-        let mut rest = self.length(client)?;
-        while rest > 0 && begin.elapsed() < SETTLE_TIME {
+        let mut queue = self.read_with_counts(client)?;
+        while queue["messages"] != 0 && begin.elapsed() < SETTLE_TIME {
             sleep(SETTLE_TIME / 20);
-            rest = self.length(client)?;
+            queue = self.read_with_counts(client)?;
         }
-        if rest == 0 {
-            return self.check_no_older_messages(client, "not all messages are moved");
+        let purpose = "not all messages are moved";
+        if queue["messages"] == 0 {
+            return self.check_no_older_messages(client, purpose);
         }
-        let reason = format!("messages left in '{}': {rest}", self.queue);
-        let hint = "clients, retry delays, a pause, a deleted shovel or a destination that leads back here cause this; remove the cause, and repeat the command";
-        Err(CommandError::new(
-            "not all messages are moved",
-            1,
-            reason,
-            hint,
-        ))
+        let hint = "stop the publishers and consumers of the queue, or wait for its retries, and repeat the command";
+        Err(CommandError::new(purpose, 1, describe_rest(&queue), hint))
+    }
+
+    /// Moves at most `count` messages to another queue of the virtual host with one request, and returns their number.
+    pub(super) fn move_to(
+        &self,
+        client: &ManagementClient,
+        destination: &str,
+        count: u64,
+    ) -> Result<u64, CommandError> {
+        let body = json!({ "count": count, "destination": destination });
+        let answer = self.change(client, "move", &body)?;
+        Ok(answer["moved"].as_u64().unwrap_or_default())
     }
 
     /// Changes the messages of the queue, and returns the answer.
@@ -260,14 +286,31 @@ impl QueueName {
     }
 }
 
+/// Describes the messages that a queue of the management API still has.
+pub(super) fn describe_rest(queue: &Value) -> String {
+    let mut states = Vec::new();
+    for (field, state) in [
+        ("messages_ready", "ready"),
+        ("messages_unacknowledged", "unacknowledged"),
+        ("messages_delayed", "in a retry delay"),
+        ("messages_dlx", "waiting for a dead-letter queue"),
+    ] {
+        if let Some(count @ 1..) = queue[field].as_u64() {
+            states.push(format!("{count} {state}"));
+        }
+    }
+    let name = queue["name"].as_str().unwrap_or_default();
+    format!("messages left in '{name}': {}", states.join(", "))
+}
+
 impl Peek {
     /// Prints ready messages, which stay in the queue unchanged.
     pub(super) fn run(&self) -> anyhow::Result<()> {
-        for old in self
-            .queue
-            .replaced_queues(&self.client, "the messages cannot be read")?
-        {
-            eprintln!("older messages are in '{old}' until the change of this queue has ended");
+        let purpose = "the messages cannot be read";
+        if let Some(old) = self.queue.replaced_queue(&self.client, purpose)? {
+            stderr::print_line(&format!(
+                "older messages are in '{old}' until the change of this queue has ended"
+            ));
         }
         let mut messages = Vec::new();
         // One answer has a limited number of bytes.
@@ -355,11 +398,7 @@ impl Replay {
     pub(super) fn run(&self) -> anyhow::Result<()> {
         self.queue
             .check_no_older_messages(&self.client, "the messages cannot be replayed")?;
-        let amount = if self.all {
-            Amount::All
-        } else {
-            Amount::AtMost(self.count)
-        };
+        let amount = Amount::of_flags(self.all, self.count);
         self.queue.move_messages(&self.client, amount, |count| {
             let body = json!({ "count": count });
             let answer = self.queue.change(&self.client, "replay", &body)?;

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::error::{self, CommandError};
 use crate::management_client::{ADMINISTRATOR, Call, ManagementClient, json as response_json};
 use crate::output::{Format, OutputFlags, table};
-use crate::stdout;
+use crate::{stderr, stdout};
 
 /// The end of the command's help.
 pub const EXAMPLES: &str = "\
@@ -191,7 +191,7 @@ impl Handover {
         while status["complete"] != true && active_at.elapsed() < PATIENCE {
             let line = failure(&status).unwrap_or_else(|| phase_text(&status).to_owned());
             if line != shown {
-                eprintln!("{line}");
+                stderr::print_line(&line);
                 shown = line;
             }
             let is_moving = status["problem"].is_null()

@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::stderr;
 use anyhow::Context;
 use clap::Args;
 use tokio::io::copy_bidirectional;
@@ -56,7 +57,7 @@ impl Relay {
                 }
                 Some(ended) = connections.join_next() => {
                     if let Err(error) = ended? {
-                        eprintln!("{error:#}");
+                        stderr::print_line(&format!("{error:#}"));
                     }
                 }
                 () = sleep(IDLE_TIME), if connections.is_empty() => return Ok(()),

@@ -110,7 +110,11 @@ pub(super) fn read_alarms(client: &ManagementClient) -> Result<Vec<String>, Comm
         let call = Call::get("the node's health cannot be read", &path, MANAGEMENT);
         let response = client.send(&call)?;
         match response.status() {
-            StatusCode::OK => {}
+            StatusCode::OK if response_json(&response)["status"] == "ok" => {}
+            StatusCode::OK => {
+                let hint = "check that --url is the management API";
+                return Err(call.error(1, "the answer has no status", hint));
+            }
             StatusCode::SERVICE_UNAVAILABLE => reasons.push(reason(&response_json(&response))),
             // The error explains the status.
             _ => drop(client.call(&call)?),
@@ -122,11 +126,8 @@ pub(super) fn read_alarms(client: &ManagementClient) -> Result<Vec<String>, Comm
 /// Returns the problems of all nodes that an administrator has to solve. Empty if the user may not read them.
 pub(super) fn read_problems(client: &ManagementClient) -> Result<Vec<Value>, CommandError> {
     let what = "the problems cannot be read";
-    let response = client.send(&Call::get(what, "/api/warren/problems", MONITORING))?;
-    Ok(match response_json(&response) {
-        Value::Array(problems) if response.status() == StatusCode::OK => problems,
-        _ => Vec::new(),
-    })
+    let call = Call::get(what, "/api/warren/problems", MONITORING);
+    Ok(client.list_if_permitted(&call)?.unwrap_or_default())
 }
 
 /// Returns the node and the message of a problem.

@@ -17,6 +17,7 @@ use anyhow::Context;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use serde_json::Value;
 
+use crate::stderr;
 use crate::{manual, stdout};
 use recover::Recover;
 use team::SharedBroker;
@@ -198,11 +199,19 @@ impl Plugin {
         if let Some(shared) = SharedBroker::named(&self.kubectl, &in_pod.name) {
             return shared.run(command, &in_pod.arguments);
         }
-        let reads_input = matches!(self.command, Command::Publish(_));
+        let reads_input =
+            matches!(self.command, Command::Publish(_)) || names_standard_input(&in_pod.arguments);
         let mut process = self.kubectl.exec(&in_pod.name, reads_input);
         let status = process.args(command).args(&in_pod.arguments).status();
         Ok(exit_code(status.context(MISSING)?))
     }
+}
+
+/// Returns whether an argument or the value of a flag is `-`.
+fn names_standard_input(arguments: &[String]) -> bool {
+    arguments
+        .iter()
+        .any(|argument| argument == "-" || argument.ends_with("=-"))
 }
 
 const MISSING: &str = "cannot start kubectl; install it, or add its directory to PATH";
@@ -317,7 +326,7 @@ impl Kubectl {
         if ui.print || !open_browser(&url) {
             stdout::print(format!("{url}\n").as_bytes())?;
         }
-        eprintln!("the management UI is available until you end this command");
+        stderr::print_line("the management UI is available until you end this command");
         Ok(exit_code(forward.process.wait()?))
     }
 

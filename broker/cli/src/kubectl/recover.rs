@@ -17,7 +17,7 @@ use warren_contract::survey::{Diagnosis, ListedNode, LogState, Survey};
 use super::{Kubectl, MISSING, exit_code};
 use crate::error::{CONFLICT, CommandError, NOT_REACHABLE};
 use crate::output::table;
-use crate::stdout;
+use crate::{stderr, stdout};
 
 /// Time for the answer of a pod. `kubectl exec` can wait much longer for a lost node.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -74,7 +74,7 @@ impl Recover {
         for answer in answers {
             match answer {
                 Ok(survey) => surveys.push(survey),
-                Err(error) => eprintln!("cannot ask pod {error:#}"),
+                Err(error) => stderr::print_line(&format!("cannot ask pod {error:#}")),
             }
         }
         if surveys.is_empty() {

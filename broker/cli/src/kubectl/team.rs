@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::{Forward, Kubectl, MISSING, exit_code};
 use crate::commands::relay::RELAY_PORT;
 use crate::management_client::TOKEN_VARIABLE;
+use crate::stderr;
 
 /// The commands that concern one virtual host, and whether they name a queue in it.
 const COMMANDS: [(&str, bool); 7] = [
@@ -114,7 +115,9 @@ impl<'a> SharedBroker<'a> {
         if !is_usable {
             let config_map = self.get(&[&format!("configmap/{qualified}-ca")])?;
             let image = text(&config_map["metadata"]["annotations"][IMAGE_ANNOTATION]);
-            eprintln!("starting {pod}, which ends after ten idle minutes");
+            stderr::print_line(&format!(
+                "starting {pod}, which ends after ten idle minutes"
+            ));
             self.output(&["delete", &pod, "--ignore-not-found"])?;
             self.create(&self.relay_pod(image, access))?;
         }

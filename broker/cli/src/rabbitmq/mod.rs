@@ -28,6 +28,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use warren_contract::node::RABBITMQ_VERSION;
 
 use crate::error::CommandError;
+use crate::stderr;
 use node::{Flags, Node};
 
 /// The names of the links that run the commands of [`Control`].
@@ -121,7 +122,7 @@ pub fn run(arguments: &[OsString]) -> Option<ExitCode> {
         Ok(()) => 0,
         Err(Failure::Usage(error)) => explain_usage(&error),
         Err(Failure::Command(error)) => {
-            eprintln!("Error: {error}");
+            stderr::print_line(&format!("Error: {error}"));
             exit_code::of_command(error.code)
         }
     };

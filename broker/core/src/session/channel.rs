@@ -226,7 +226,7 @@ impl Session {
             .open_channel(self.channels.len(), &mut |open| {
                 topology.may_open_channel(identity, open)
             })?;
-        let kept_addresses = if self.keeps_addresses {
+        let kept_addresses = if self.is_mover {
             Some(KeptAddresses::default())
         } else {
             KeptAddresses::parse(open.out_of_band, &self.vhost, identity, topology)?

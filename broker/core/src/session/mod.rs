@@ -77,6 +77,7 @@ pub use output::{
     SessionOutput,
 };
 pub(crate) use properties::attributes_for;
+pub use properties::check_content_header;
 pub use sasl::PasswordMechanisms;
 pub use statistics::{
     ChannelCounters, ChannelStatistics, ConnectionState, ExchangeCounts, SessionStatistics,
@@ -232,8 +233,8 @@ pub struct Session {
     owns_queues: bool,
     /// Set if a channel has had a publisher with `PublishOptions`.
     has_publish_options: bool,
-    /// See [`Self::with_kept_addresses`].
-    keeps_addresses: bool,
+    /// See [`Self::with_mover`].
+    is_mover: bool,
     /// See [`Self::with_internal_client`].
     is_internal: bool,
     /// Number of channels that have published.
@@ -287,7 +288,7 @@ impl Session {
             claim_bytes: 0,
             owns_queues: false,
             has_publish_options: false,
-            keeps_addresses: false,
+            is_mover: false,
             is_internal: false,
             publishers: 0,
             confirm_watch: ConfirmWatch::Off,
@@ -315,14 +316,11 @@ impl Session {
         }
     }
 
-    /// Gives all channels the option [`KEEP_ADDRESSES`], whatever tags the user has. Only for the node's own clients, which take
-    /// the addresses from stored messages.
+    /// Gives all channels the option [`KEEP_ADDRESSES`], and accepts any `user-id`, whatever tags the user has. Only for the node's
+    /// own clients, which take both from stored messages.
     #[must_use]
-    pub fn with_kept_addresses(self, keeps_addresses: bool) -> Self {
-        Self {
-            keeps_addresses,
-            ..self
-        }
+    pub fn with_mover(self, is_mover: bool) -> Self {
+        Self { is_mover, ..self }
     }
 
     /// Marks the client as a part of the node, such as a shovel. The end of its channel or connection is no failed delivery,

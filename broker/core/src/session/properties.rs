@@ -44,12 +44,12 @@ enum Copies {
 
 impl<'a> CheckedProperties<'a> {
     /// Validates the properties that affect the broker, in RabbitMQ's order. `limits` are the
-    /// maximum sizes.
+    /// maximum sizes. Without a `publisher`, any `user-id` is valid.
     #[inline]
     pub(super) fn of(
         payload: &'a [u8],
         limits: MessageLimits,
-        publisher: &Identity,
+        publisher: Option<&Identity>,
         topology: &Topology,
     ) -> Result<Self, Exception> {
         let header = Header::decode(payload).map_err(malformed)?;
@@ -62,7 +62,9 @@ impl<'a> CheckedProperties<'a> {
             .map_err(malformed)?;
         let expiration = properties.expiration.map(parse_expiration).transpose()?;
         let copies = properties.headers.map_or(Ok(Copies::None), copies)?;
-        if let Some(claimed) = properties.user_id {
+        if let Some(claimed) = properties.user_id
+            && let Some(publisher) = publisher
+        {
             check_user(claimed, publisher, topology)?;
         }
         let routing_properties = RoutingProperties {
@@ -148,6 +150,18 @@ impl<'a> CheckedProperties<'a> {
     fn has_bcc(&self) -> bool {
         self.copies == Copies::Bcc
     }
+}
+
+/// Checks the payload of a content header as a session does, except for `user-id`.
+///
+/// # Errors
+/// The exception with which a session would answer the publish.
+pub fn check_content_header(
+    payload: &[u8],
+    limits: MessageLimits,
+    topology: &Topology,
+) -> Result<(), Exception> {
+    CheckedProperties::of(payload, limits, None, topology).map(drop)
 }
 
 /// Returns whether the header `x-death` records that a consumer has rejected the message.

@@ -23,7 +23,7 @@ use crate::error::Exception;
 use crate::limits::{BODY_GROWTH, UNFINISHED_BYTES};
 use crate::queue::{BatchKind, Receipt};
 use crate::shard_inputs::{Parts, Payload};
-use crate::topology::{Route, Routes};
+use crate::topology::{Identity, Route, Routes};
 
 /// A message that is being received. A body in a single frame needs no buffer.
 #[derive(Debug, Default)]
@@ -124,6 +124,15 @@ impl Session {
         Ok(())
     }
 
+    /// Returns the user whom the property `user-id` has to name. `None`: the client moves the messages of others.
+    #[inline]
+    fn expected_user(&self) -> Option<&Identity> {
+        if self.is_mover {
+            return None;
+        }
+        Some(&self.identity)
+    }
+
     /// Returns the publish of a content frame, for errors.
     pub(super) fn content_origin(&mut self, number: u16) -> Origin {
         let publishing = self
@@ -160,7 +169,7 @@ impl Session {
         let Ok(content) = CheckedProperties::of(
             publish.header_payload,
             self.message_limits,
-            &self.identity,
+            self.expected_user(),
             context.topology,
         ) else {
             return false;
@@ -243,7 +252,7 @@ impl Session {
         let content = CheckedProperties::of(
             header,
             self.message_limits,
-            &self.identity,
+            self.expected_user(),
             context.topology,
         );
         let routes = match content {
@@ -387,7 +396,7 @@ impl Session {
         match CheckedProperties::of(
             published.header,
             self.message_limits,
-            &self.identity,
+            self.expected_user(),
             context.topology,
         ) {
             Ok(content) => self.published(published, &content, context, out),

@@ -45,6 +45,14 @@ impl QueueRecord {
     }
 }
 
+impl Vhost {
+    /// Returns the queue that has had this name before a replacement, until it is deleted.
+    pub fn replaced_queue(&self, name: &str) -> Option<&Arc<QueueRecord>> {
+        self.queues()
+            .find(|queue| queue.is_replaced() && queue.original_name() == name)
+    }
+}
+
 impl Topology {
     pub(super) fn replace_queue(
         &self,
@@ -63,6 +71,15 @@ impl Topology {
         reject_delayed_queue(Entity::Queue, &name, vhost)?;
         let named = arguments::queue_named(&name, vhost.name());
         let renamed = old.replaced_name();
+        // Without these permissions, the caller would leave the messages and the consumers in the old queue.
+        self.require(request, Verb::Get, Resource::Queue, &renamed)?;
+        self.require(request, Verb::Delete, Resource::Queue, &renamed)?;
+        self.require(request, Verb::Publish, Resource::Exchange, "")?;
+        if self.is_paused(old.id) {
+            return Err(precondition(format!(
+                "cannot replace {named}: it is paused, and the new queue would deliver messages; resume it first"
+            )));
+        }
         if old.auto_delete {
             return Err(precondition(format!(
                 "cannot replace {named}: an auto-delete queue would end with its last consumer, before its messages have moved"
@@ -79,10 +96,7 @@ impl Topology {
             )));
         }
         // The caller compares the new limits with the messages of one queue, and can keep the order of only one.
-        if let Some(earlier) = vhost
-            .queues()
-            .find(|it| it.is_replaced() && it.original_name() == &*old.name)
-        {
+        if let Some(earlier) = vhost.replaced_queue(&old.name) {
             return Err(precondition(format!(
                 "cannot replace {named}: an earlier change has left the queue '{}'; repeat that change, or move its messages \
                  and delete it",

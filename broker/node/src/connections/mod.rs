@@ -152,6 +152,11 @@ impl Connections {
         }
     }
 
+    /// Returns whether the bytes that each user may send are limited.
+    pub fn has_user_rate(&self) -> bool {
+        self.user_bytes_per_second.is_some()
+    }
+
     /// Registers a connection. `facts`: `None` for a task of the node itself.
     pub(crate) fn insert(
         &self,

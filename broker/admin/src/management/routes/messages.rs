@@ -57,23 +57,23 @@ pub(super) const ROUTES: &[Route] = &[
     ),
 ];
 
-/// Runs `deed` with an AMQP client in the virtual host of the path, for at most [`INTERNAL_CLIENT_TIMEOUT`].
+/// Runs `work` with an AMQP client in the virtual host of the path, for at most [`INTERNAL_CLIENT_TIMEOUT`].
 ///
 /// A semaphore limits the clients, and so the memory for their messages.
 pub(super) async fn with_client<T>(
     request: &ApiRequest,
-    deed: impl AsyncFnOnce(&mut AmqpClient) -> Result<T, ApiError>,
+    work: impl AsyncFnOnce(&mut AmqpClient) -> Result<T, ApiError>,
 ) -> Result<T, ApiError> {
-    run_client(request, ClientRole::Application, deed).await
+    run_client(request, ClientRole::Application, work).await
 }
 
 /// Like [`with_client`], to move messages between queues. That also works in a full virtual host.
 pub(super) async fn with_mover<T>(
     request: &ApiRequest,
-    deed: impl AsyncFnOnce(&mut AmqpClient) -> Result<T, ApiError>,
+    work: impl AsyncFnOnce(&mut AmqpClient) -> Result<T, ApiError>,
 ) -> Result<T, ApiError> {
     refuse_move_during_alarm(request)?;
-    run_client(request, ClientRole::Mover, deed).await
+    run_client(request, ClientRole::Mover, work).await
 }
 
 /// The rules by which a client gets space in a full virtual host.
@@ -86,23 +86,25 @@ enum ClientRole {
 async fn run_client<T>(
     request: &ApiRequest,
     role: ClientRole,
-    deed: impl AsyncFnOnce(&mut AmqpClient) -> Result<T, ApiError>,
+    work: impl AsyncFnOnce(&mut AmqpClient) -> Result<T, ApiError>,
 ) -> Result<T, ApiError> {
-    let work = async {
+    let session = async {
         let _permit = request.amqp_clients.acquire(request.caller.tenant()).await;
         let mut client = connect(request, role).await?;
-        let result = deed(&mut client).await;
+        let result = work(&mut client).await;
         // Also after an error, so that fetched messages are back in their queue before the next request.
         let closed = client.close().await;
         let result = result?;
         closed?;
         Ok(result)
     };
-    timeout(INTERNAL_CLIENT_TIMEOUT, work).await.map_err(|_| {
-        ApiError::timeout(
-            "the broker did not respond in time; check whether a resource alarm is in effect",
-        )
-    })?
+    timeout(INTERNAL_CLIENT_TIMEOUT, session)
+        .await
+        .map_err(|_| {
+            ApiError::timeout(
+                "the broker did not respond in time; check whether a resource alarm is in effect",
+            )
+        })?
 }
 
 /// Connects to the virtual host of the path as the caller.
@@ -364,7 +366,8 @@ pub(super) async fn charge_json(
 /// Estimates the bytes of a message in the response without its payload.
 fn cost(got: &FetchedMessage) -> usize {
     let header = Header::decode(&got.header).and_then(|header| header.properties.headers());
-    let names = [got.exchange.as_bytes(), got.routing_key.as_bytes()].map(shown_length);
+    let routing_key = String::from_utf8_lossy(&got.routing_key);
+    let names = [got.exchange.as_bytes(), routing_key.as_bytes()].map(shown_length);
     // The properties beside the headers are few and short.
     names.iter().sum::<usize>() + header.ok().flatten().map_or(0, cost_of_table)
 }
@@ -385,7 +388,7 @@ pub(super) fn to_json_with_body(got: &FetchedMessage, body: &[u8], format: Paylo
         "payload_bytes": body.len(),
         "redelivered": got.redelivered,
         "exchange": got.exchange,
-        "routing_key": got.routing_key,
+        "routing_key": String::from_utf8_lossy(&got.routing_key),
         "message_count": got.message_count,
         "payload_encoding": encoding,
     });

@@ -47,6 +47,13 @@ pub(super) const ROUTES: &[Route] = &[
         Async(|request| Box::pin(contacted(request))),
     ),
     get(
+        "/api/auth",
+        Access::Management,
+        ResponseSize::Fixed,
+        "Whether the broker has a token issuer, in `oauth_enabled`.",
+        Sync(oauth),
+    ),
+    get(
         "/api/auth/attempts/{node}",
         Access::Monitoring,
         ResponseSize::Fixed,
@@ -60,6 +67,11 @@ pub(super) const ROUTES: &[Route] = &[
         Sync(|_| Ok(ApiResponse::Done)),
     ),
 ];
+
+fn oauth(request: &ApiRequest) -> ApiResult {
+    let has_issuer = !request.handles.authentication.issuers().is_empty();
+    Ok(ApiResponse::Json(json!({ "oauth_enabled": has_issuer })))
+}
 
 async fn list(request: ApiRequest) -> ApiResult {
     // Tools that expect one node read the first one.

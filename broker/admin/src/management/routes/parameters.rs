@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
+use warren_contract::names::move_shovel;
 use warren_core::topology::{Administration, Shovel, Vhost, VhostLimits};
 
 use super::{policies, user_and_vhost_limits};
@@ -131,11 +132,21 @@ fn to_json(vhost: &str, component: &str, name: &str, value: Json) -> Json {
     })
 }
 
+/// Returns whether a parameter is the temporary shovel of `warren-broker move`. An import would repeat that move.
+fn is_shovel_of_move(parameter: &Json) -> bool {
+    let definition = &parameter["value"];
+    let Some(queue) = definition["src-queue"].as_str() else {
+        return false;
+    };
+    parameter["name"] == move_shovel(queue) && definition["src-delete-after"] == "queue-length"
+}
+
 /// Returns the parameters of a virtual host for an export.
 pub(super) fn exported(vhost: &Vhost) -> Vec<Json> {
     LISTED
         .into_iter()
         .flat_map(|component| parameters(vhost, component, Passwords::Shown))
+        .filter(|parameter| !is_shovel_of_move(parameter))
         .map(|mut parameter| {
             if let Some(fields) = parameter.as_object_mut() {
                 fields.remove("vhost");

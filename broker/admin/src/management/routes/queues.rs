@@ -55,7 +55,7 @@ pub(super) const ROUTES: &[Route] = &[
         "/api/queues/{vhost}/{queue}",
         Access::Management,
         ResponseSize::Object,
-        "One queue.",
+        "One queue. During a change of its type or arguments, `replaces` names the queue with its older messages.",
         Async(|request| Box::pin(one(request))),
     ),
     put(
@@ -301,6 +301,9 @@ async fn one(request: ApiRequest) -> ApiResult {
     let vhost = request.vhost()?;
     let record = named(&request)?;
     let mut out = to_json(&request, vhost, record);
+    if let Some(old) = vhost.replaced_queue(&record.name) {
+        out.insert("replaces".to_owned(), (*old.name).into());
+    }
     let statistics = &request.handles.statistics;
     let filter = QueueFilter {
         queues: Some([record.id].into()),

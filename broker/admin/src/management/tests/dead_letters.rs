@@ -207,3 +207,38 @@ async fn x_death_of_a_client_does_not_choose_the_address_of_a_replay() {
     assert_eq!(messages[0]["routing_key"], "jobs");
     world.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn moved_message_keeps_its_flag_and_for_an_administrator_its_user() {
+    let world = World::start().await;
+    reject(&world, &[]).await;
+    for (user, tag) in [("app", "management"), ("boss", "administrator")] {
+        world.add_user(user, tag).await;
+        let everything = json!({"configure": ".*", "write": ".*", "read": ".*"});
+        world
+            .put(&format!("/permissions/%2F/{user}"), everything)
+            .await;
+    }
+    let message = json!({"routing_key": "jobs", "payload": "", "payload_encoding": "string", "properties": {"user_id": "app"}});
+    let path = "/exchanges/%2F/amq.default/publish";
+    world
+        .ask_as(("app", "secret"), Method::Post, path, message)
+        .await;
+    let look = json!({"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"});
+    world.post("/queues/%2F/jobs/get", look).await;
+
+    for (login, source, destination, user_id) in [
+        (("boss", "secret"), "jobs", "dead", json!("app")),
+        (("app", "secret"), "dead", "jobs", Json::Null),
+    ] {
+        let path = format!("/warren/queues/%2F/{source}/move");
+        let body = json!({"count": 1, "destination": destination});
+        let answer = world.ask_as(login, Method::Post, &path, body).await;
+        assert_eq!(answer.body, json!({"moved": 1}));
+        let path = format!("/warren/queues/%2F/{destination}/messages");
+        let moved = &world.get(&path).await[0];
+        assert_eq!(moved["redelivered"], true);
+        assert_eq!(moved["properties"]["user_id"], user_id);
+    }
+    world.stop().await;
+}

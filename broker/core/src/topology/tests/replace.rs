@@ -101,7 +101,7 @@ fn only_an_existing_durable_queue_can_be_replaced() {
 fn dead_letters_of_the_new_queue_need_a_permission_for_their_exchange() {
     let mut fixture = Fixture::new();
     let user = fixture.put_user("tenant", &[]);
-    fixture.permit("tenant", "^mine$", "^mine$", "^mine$");
+    fixture.permit("tenant", "^mine", "^(mine|amq.default)$", "^mine");
     fixture.queue_with("mine", |declaration| declaration.durable = true);
     let with_exchange = |exchange| QueueDeclaration {
         arguments: TableBuilder::build(|table| {
@@ -116,4 +116,18 @@ fn dead_letters_of_the_new_queue_need_a_permission_for_their_exchange() {
     assert!(text.contains("payments"), "{text}");
     let action = Action::ReplaceQueue(with_exchange("mine"));
     fixture.prepare_in(&user, "/", action).expect("it may");
+}
+
+#[test]
+fn replacement_needs_the_permissions_to_move_the_messages() {
+    for (configure, write, read) in [("^q$", ".*", ".*"), (".*", "^q", ".*"), (".*", ".*", "^q$")] {
+        let mut fixture = Fixture::new();
+        let user = fixture.put_user("tenant", &[]);
+        fixture.permit("tenant", configure, write, read);
+        fixture.queue_with("q", |declaration| declaration.durable = true);
+        let action = Action::ReplaceQueue(declaration("q", "quorum"));
+        let refused = fixture.prepare_in(&user, "/", action).unwrap_err();
+        let text = alloc::format!("{refused:?}");
+        assert!(text.contains("AccessRefused"), "{text}");
+    }
 }

@@ -209,7 +209,7 @@ impl<S: ClientStream> Connection<S> {
                 .with_message_limits(server.message_limits)
                 .with_heartbeat(server.heartbeat_secs)
                 .with_passwords(passwords)
-                .with_kept_addresses(facts.is_mover)
+                .with_mover(facts.is_mover)
                 .with_internal_client(facts.inside.is_some())
                 .with_tracing(server.traces.as_ref().map(|traces| traces.one_in))
                 .with_certified_user(
@@ -340,7 +340,9 @@ impl<S: ClientStream> Connection<S> {
     /// Passes the alarms to the session. A memory alarm does not concern users with few publishes.
     fn apply_alarms(&mut self) {
         let alarms = *self.alarms.borrow_and_update();
-        let is_spared = alarms.spares_light_users() && self.accounting.is_light_user();
+        // A mover checks the alarms before each batch. If it were blocked, it could not acknowledge the messages that have moved.
+        let is_spared =
+            self.facts.is_mover || (alarms.spares_light_users() && self.accounting.is_light_user());
         let quota = self.accounting.quota.as_deref();
         let reason = match alarms.reason() {
             Some(reason) if !is_spared => Some(reason),

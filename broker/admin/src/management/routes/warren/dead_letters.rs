@@ -9,7 +9,7 @@ use warren_amqp::{Header, Table};
 use warren_core::topology::{Destination, REPLACED, Topology, Vhost};
 use warren_core::{Message, QueueId};
 
-use super::mover::{Address, COPIES, message_count, move_first};
+use super::mover::{Address, PropertyRules, message_count, move_first, uninterrupted};
 use super::peek::{read_messages, readable_queue};
 use crate::amqp_client::FetchedMessage;
 use crate::json::fields;
@@ -23,7 +23,7 @@ pub(crate) const ROUTES: &[Route] = &[post(
     Access::Management,
     "Move the first `count` dead letters back to the queues that they came from. The response has the number of \
      `replayed` messages.",
-    Async(|request| Box::pin(replay(request))),
+    Async(|request| Box::pin(uninterrupted(replay(request)))),
 )];
 
 /// Headers that a replayed message does not keep.
@@ -35,7 +35,7 @@ const REMOVED_HEADERS: [&str; 8] = [
     "x-last-death-exchange",
     "x-last-death-queue",
     "x-last-death-reason",
-    COPIES,
+    "CC",
 ];
 
 /// Returns the queues in a virtual host that the dead letters of its queues are routed to.
@@ -115,7 +115,11 @@ async fn replay(request: ApiRequest) -> ApiResult {
         }
         Some(expected.origin.address.clone())
     };
-    let replayed = move_first(&request, &sources, &REMOVED_HEADERS, address).await?;
+    let rules = PropertyRules {
+        removed_headers: &REMOVED_HEADERS,
+        keeps_user_id: false,
+    };
+    let replayed = move_first(&request, &sources, rules, address).await?;
     Ok(ApiResponse::Json(json!({"replayed": replayed})))
 }
 
@@ -187,6 +191,6 @@ fn address_in(death: Table<'_>) -> Option<Address> {
     let keys = death.get("routing-keys").ok()??.as_array()?;
     Some(Address {
         exchange: death.get("exchange").ok()??.as_str()?.to_owned(),
-        routing_key: keys.iter().next()?.ok()?.as_str()?.to_owned(),
+        routing_key: keys.iter().next()?.ok()?.as_str()?.into(),
     })
 }

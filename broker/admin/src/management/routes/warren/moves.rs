@@ -10,14 +10,16 @@ use warren_core::ConnectionId;
 use warren_core::queue::{DeadLettering, QueueFilter, QueueKind, QueueSettings, QueueStatistics};
 use warren_core::topology::{Action, QueueDeclaration, QueueRecord, Request, Topology};
 
-use super::mover::{Address, COPIES, drops_head, is_limited_stream, message_count, move_first};
+use super::mover::{
+    Address, PropertyRules, drops_head, is_limited_stream, message_count, move_first, uninterrupted,
+};
 use crate::amqp_client::FetchedMessage;
 use crate::json::{arguments, fields};
 use crate::management::request::ApiRequest;
 use crate::management::response::{ApiError, ApiResponse, ApiResult};
 use crate::management::route_types::Handler::Async;
 use crate::management::route_types::{Access, Route, post};
-use crate::management::routes::messages::refuse_during_alarm;
+use crate::management::routes::messages::refuse_move_during_alarm;
 use crate::management::routes::queues;
 
 pub(crate) const ROUTES: &[Route] = &[
@@ -32,7 +34,7 @@ pub(crate) const ROUTES: &[Route] = &[
         "/api/warren/queues/{vhost}/{queue}/move",
         Access::Management,
         "Move the first `count` messages to the end of the queue `destination`. The response has the number of `moved` messages.",
-        Async(|request| Box::pin(move_messages(request))),
+        Async(|request| Box::pin(uninterrupted(move_messages(request)))),
     ),
 ];
 
@@ -60,7 +62,7 @@ async fn replace(request: ApiRequest) -> ApiResult {
     let is_old = |key: &str| old_arguments.get(key).is_ok_and(|value| value.is_some());
     queues::refuse_unknown_arguments(replacement.arguments.keys().filter(|key| !is_old(key)))?;
     // The messages of the old queue could not move.
-    refuse_during_alarm(&request)?;
+    refuse_move_during_alarm(&request)?;
     let declaration = QueueDeclaration {
         name: old.name.to_string(),
         generated_name: String::new(),
@@ -199,6 +201,11 @@ async fn move_messages(request: ApiRequest) -> ApiResult {
         })
     };
     let destinations = vec![destination.as_str(); count];
-    let moved = move_first(&request, &destinations, &[COPIES], address).await?;
+    let rules = PropertyRules {
+        removed_headers: &[],
+        // Other users could put a message with a foreign name before a consumer that trusts this name.
+        keeps_user_id: request.caller.is_administrator(),
+    };
+    let moved = move_first(&request, &destinations, rules, address).await?;
     Ok(ApiResponse::Json(json!({"moved": moved})))
 }

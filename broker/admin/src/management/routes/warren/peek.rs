@@ -163,7 +163,7 @@ fn without_body(delivery: &Delivery) -> FetchedMessage {
         tag: 0,
         redelivered: delivery.is_redelivered(),
         exchange: message.exchange().to_owned(),
-        routing_key: String::from_utf8_lossy(message.routing_key()).into_owned(),
+        routing_key: message.routing_key().to_vec(),
         message_count: 0,
         header: message.header().to_vec().into(),
         body: Vec::new(),

@@ -472,11 +472,11 @@ impl Restore {
                 sent += 1;
                 bytes += message.size();
             }
-            let refused = match self.unless_memory_stays_full(client.receive_confirms(sent))? {
+            let refused = match self.unless_memory_stays_full(client.receive_confirms())? {
                 Err(ClientError::Lost) => {
                     bail!("the broker has closed the connection of the restore")
                 }
-                refused => refused?,
+                refusals => refusals?.count(),
             };
             ensure!(
                 self.running_id(queue) == id,

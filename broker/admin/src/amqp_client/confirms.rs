@@ -1,0 +1,107 @@
+//! The answers of a broker to the publishes of a client.
+
+use std::collections::BTreeSet;
+
+use warren_amqp::ToClient;
+
+/// The state of a series of publishes on a channel in confirm mode.
+#[derive(Debug, Default)]
+pub(super) struct Confirms {
+    /// Number of all publishes of the channel.
+    published: u64,
+    /// Number of publishes before this series.
+    earlier: u64,
+    /// Numbers of the publishes without an answer. The first one of a channel has the number 1.
+    unanswered: BTreeSet<u64>,
+    refusals: Refusals,
+}
+
+/// The messages of a series that no queue has accepted.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Refusals {
+    /// Positions of the messages with `basic.nack`. The first message of the series has the position 0.
+    pub(crate) rejected: BTreeSet<u64>,
+    /// Number of messages without a queue. `basic.return` does not identify them.
+    pub(crate) returned: u64,
+}
+
+impl Refusals {
+    pub(crate) fn count(&self) -> u64 {
+        self.rejected.len() as u64 + self.returned
+    }
+}
+
+impl Confirms {
+    pub(super) fn record_publish(&mut self) {
+        self.published += 1;
+        self.unanswered.insert(self.published);
+    }
+
+    /// Records a method if it answers a publish.
+    pub(super) fn record_method(&mut self, method: &ToClient<'_>) {
+        match method {
+            ToClient::BasicAck(ack) => {
+                self.answer(ack.delivery_tag, ack.multiple);
+            }
+            ToClient::BasicNack(nack) => {
+                for number in self.answer(nack.delivery_tag, nack.multiple) {
+                    self.refusals.rejected.insert(number - self.earlier - 1);
+                }
+            }
+            ToClient::BasicReturn(_) => self.refusals.returned += 1,
+            _ => {}
+        }
+    }
+
+    /// Ends the series if all its publishes have an answer.
+    pub(super) fn finish(&mut self) -> Option<Refusals> {
+        if !self.unanswered.is_empty() {
+            return None;
+        }
+        self.earlier = self.published;
+        Some(std::mem::take(&mut self.refusals))
+    }
+
+    /// Returns the numbers of the publishes that get their first answer.
+    fn answer(&mut self, number: u64, multiple: bool) -> Vec<u64> {
+        let first = if multiple { 0 } else { number };
+        self.unanswered
+            .extract_if(first..=number, |_| true)
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_amqp::basic;
+
+    use super::*;
+
+    fn ack(delivery_tag: u64, multiple: bool) -> ToClient<'static> {
+        ToClient::BasicAck(basic::Ack {
+            delivery_tag,
+            multiple,
+        })
+    }
+
+    #[test]
+    fn rejected_messages_have_their_positions_in_the_series() {
+        let mut confirms = Confirms::default();
+        confirms.record_publish();
+        confirms.record_method(&ack(1, false));
+        assert_eq!(confirms.finish(), Some(Refusals::default()));
+
+        for _ in 0..4 {
+            confirms.record_publish();
+        }
+        confirms.record_method(&ack(3, false));
+        confirms.record_method(&ToClient::BasicNack(basic::Nack {
+            delivery_tag: 4,
+            multiple: true,
+            requeue: false,
+        }));
+        assert_eq!(confirms.finish(), None);
+        confirms.record_method(&ack(5, true));
+        assert_eq!(confirms.finish().unwrap().rejected, [0, 2].into());
+    }
+}

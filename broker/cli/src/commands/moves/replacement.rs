@@ -1,0 +1,120 @@
+//! `move --type` and `--argument`: a new queue takes the name of the old one, and then its messages.
+
+use std::thread::sleep;
+
+use hyper::{Method, StatusCode};
+use serde_json::{Map, Value, json};
+
+use super::{INTERVAL, Move, PURPOSE, print, shovel};
+use crate::commands::messages::{QueueName, REQUEST_MESSAGES, describe_rest};
+use crate::error::CommandError;
+use crate::management_client::{Call, MANAGEMENT, ManagementClient};
+use crate::stderr;
+
+const QUEUE_TYPE: &str = "x-queue-type";
+
+/// Replaces the queue `current`, or continues an interrupted replacement.
+pub(super) fn run(command: &Move, current: &Value) -> Result<(), CommandError> {
+    let Move { queue, client, .. } = command;
+    if shovel::find(queue, client)?.is_some() {
+        return Err(shovel::other_move(queue));
+    }
+    let arguments = changed_arguments(command, &current["arguments"])?;
+    if current["arguments"].as_object() != Some(&arguments) {
+        let body = json!({ "arguments": arguments, "publishers_are_stopped": command.publishers_are_stopped });
+        queue.change(client, "replace", &body)?;
+        stderr::print_line(
+            "applications that declare this queue now need its new arguments and type. Otherwise the broker refuses them with 406",
+        );
+    }
+    let hint = "the queue has its new arguments; remove the cause, and repeat the command to move the other messages";
+    finish(queue, client, current).map_err(|error| error.with_hint(hint))?;
+    print(&format!("queue '{}' has its new arguments\n", queue.queue))
+}
+
+fn changed_arguments(command: &Move, current: &Value) -> Result<Map<String, Value>, CommandError> {
+    let mut arguments = current.as_object().cloned().unwrap_or_default();
+    if let Some(queue_type) = &command.queue_type {
+        arguments.insert(QUEUE_TYPE.to_owned(), queue_type.as_str().into());
+    }
+    for argument in &command.arguments {
+        let (name, value) = argument.split_once('=').ok_or_else(|| {
+            let reason = format!("'{argument}' has no value");
+            CommandError::new(PURPOSE, 2, reason, "write --argument NAME=VALUE")
+        })?;
+        if name == QUEUE_TYPE && command.queue_type.is_some() {
+            let reason = format!("both --type and {QUEUE_TYPE} name the type");
+            return Err(CommandError::new(PURPOSE, 2, reason, "remove one of them"));
+        }
+        let value = serde_json::from_str(value).unwrap_or_else(|_| value.into());
+        arguments.insert(name.to_owned(), value);
+    }
+    arguments.retain(|_, value| !value.is_null());
+    Ok(arguments)
+}
+
+/// Ends the replacement of a queue. `before`: its state at the start of the command.
+fn finish(
+    queue: &QueueName,
+    client: &ManagementClient,
+    before: &Value,
+) -> Result<(), CommandError> {
+    let new = queue.name().read(client, PURPOSE)?;
+    if let Some(policy) = before["policy"].as_str()
+        && new["policy"] != policy
+    {
+        stderr::print_line(&format!(
+            "the policy {policy:?} does not apply to the new queue"
+        ));
+    }
+    let Some(name) = new["replaces"].as_str() else {
+        return Ok(());
+    };
+    stderr::print_line(&format!(
+        "new messages go to the new queue; the others wait in '{name}' until they are consumed or moved"
+    ));
+    let old = QueueName {
+        queue: name.to_owned(),
+        vhost: queue.vhost.clone(),
+    };
+    move_and_delete(&old, &queue.queue, client)
+}
+
+/// Moves the messages of the old queue whenever it has no consumers, until it can be deleted.
+fn move_and_delete(
+    old: &QueueName,
+    destination: &str,
+    client: &ManagementClient,
+) -> Result<(), CommandError> {
+    let mut has_explained_wait = false;
+    while !delete_if_empty(old, client)? {
+        let state = old.name().read(client, PURPOSE)?;
+        let has_consumers = state["consumers"] != 0;
+        if !has_consumers && old.move_to(client, destination, REQUEST_MESSAGES)? > 0 {
+            continue;
+        }
+        if !has_explained_wait && state["messages"] != 0 {
+            stderr::print_line(&format!("the command waits; {}", describe_rest(&state)));
+            if has_consumers {
+                stderr::print_line(
+                    "the consumers of this queue get no new messages until it is empty. If they return the same messages again \
+                     and again, close their connections",
+                );
+            }
+            has_explained_wait = true;
+        }
+        sleep(INTERVAL);
+    }
+    Ok(())
+}
+
+/// Deletes a queue without messages, and returns whether it is gone.
+fn delete_if_empty(queue: &QueueName, client: &ManagementClient) -> Result<bool, CommandError> {
+    let path = queue.name().path() + "?if-no-messages=true";
+    let call = Call {
+        method: Method::DELETE,
+        ..Call::get(PURPOSE, &path, MANAGEMENT)
+    };
+    let response = client.call_accepting(&call, StatusCode::BAD_REQUEST)?;
+    Ok(response.status().is_success())
+}

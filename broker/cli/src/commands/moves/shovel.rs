@@ -1,0 +1,290 @@
+//! `move --to`: a temporary shovel moves the messages to another broker or virtual host.
+
+use std::path::Path;
+use std::thread::sleep;
+
+use hyper::{Method, StatusCode};
+use serde_json::{Value, json};
+use warren_contract::names::{move_shovel, set_aside_queue};
+
+use super::{INTERVAL, Move, PURPOSE, print};
+use crate::commands::messages::QueueName;
+use crate::commands::names::ObjectName;
+use crate::error::{self, CommandError};
+use crate::management_client::{
+    ADMINISTRATOR, Call, ManagementClient, encode, json as response_json,
+};
+use crate::stderr;
+
+/// Moves all messages of the queue `source` to the broker at `uri`.
+pub(super) fn run(command: &Move, uri: &str, source: &Value) -> Result<(), CommandError> {
+    let Move { queue, client, .. } = command;
+    check_source(queue, client, source)?;
+    let uri = match uri {
+        "-" => read_text(Path::new(uri), "only the URI")?,
+        uri => uri.to_owned(),
+    };
+    let destination = command.destination.as_deref().unwrap_or(&queue.queue);
+    let local_vhost = local_vhost(&uri)?;
+    if let Some(vhost) = local_vhost {
+        check_local_destination(queue, client, vhost, destination)?;
+    }
+    let ca = match &command.to_ca {
+        Some(file) => Some(read_text(file, "certificates in PEM")?),
+        None => None,
+    };
+    let definition = json!({
+        "src-uri": format!("amqp:///{}", encode(&queue.vhost)),
+        "src-queue": queue.queue,
+        "src-predeclared": true,
+        "src-delete-after": "queue-length",
+        "reconnect-delay": 0,
+        "dest-uri": uri,
+        "dest-queue": destination,
+        "dest-predeclared": local_vhost.is_some(),
+        "dest-ca-certificates": ca,
+    });
+    run_shovel(queue, client, &definition)?;
+    check_none_set_aside(queue, client)?;
+    // Publishers may have added messages, or an administrator may have deleted the shovel.
+    queue.check_empty(client)?;
+    // AMQP does not reveal the limits of a queue, and a broker confirms a message that pushes out another.
+    print(
+        "the queue is empty; its messages have moved, unless they expired or others consumed or purged them meanwhile\n\
+         a length limit, TTL or deduplication of the destination applies to them\n",
+    )
+}
+
+/// Refuses a source whose messages a shovel would wait for, or could lose.
+fn check_source(
+    queue: &QueueName,
+    client: &ManagementClient,
+    source: &Value,
+) -> Result<(), CommandError> {
+    // A user without permissions in the virtual host could start the shovel, and would not see its state.
+    queue.check_readable(client, PURPOSE)?;
+    if source["auto_delete"] == true {
+        let reason = "the broker would delete this auto-delete queue with its messages if the move is interrupted";
+        let hint = "first move them to a durable queue of this virtual host";
+        return Err(CommandError::new(PURPOSE, 1, reason, hint));
+    }
+    // The shovel of an interrupted move is a consumer, too.
+    if let Some(tag) = source["single_active_consumer_tag"].as_str()
+        && find(queue, client)?.is_none()
+    {
+        let reason = format!("only the single active consumer {tag:?} gets messages of this queue");
+        let hint = "stop the consumers first";
+        return Err(CommandError::new(PURPOSE, 1, reason, hint));
+    }
+    Ok(())
+}
+
+/// Returns the percent-encoded virtual host of a URI without a host, which names this broker.
+///
+/// # Errors
+/// The URI has a login or TLS, and no host. A shovel would accept it, but the usual cause is an empty variable.
+fn local_vhost(uri: &str) -> Result<Option<&str>, CommandError> {
+    let without_query = uri.split('?').next().unwrap_or_default();
+    let Some((scheme, rest)) = without_query.split_once("://") else {
+        return Ok(None);
+    };
+    let (authority, vhost) = rest.split_once('/').unwrap_or((rest, ""));
+    if !authority.is_empty() && !authority.ends_with('@') {
+        return Ok(None);
+    }
+    if scheme != "amqp" || !authority.is_empty() {
+        let hint = "add the host, or write amqp:///VHOST for a virtual host of this broker";
+        return Err(CommandError::new(PURPOSE, 2, "--to has no host", hint));
+    }
+    Ok(Some(if vhost.is_empty() { "%2F" } else { vhost }))
+}
+
+/// Checks a destination in this broker. `vhost` is percent-encoded.
+fn check_local_destination(
+    source: &QueueName,
+    client: &ManagementClient,
+    vhost: &str,
+    name: &str,
+) -> Result<(), CommandError> {
+    let path = format!("/api/queues/{vhost}/{}", encode(name));
+    let call = Call::get(PURPOSE, &path, ADMINISTRATOR);
+    let response = client.call_accepting(&call, StatusCode::NOT_FOUND)?;
+    // A policy could give a new queue a limit.
+    if response.status() == StatusCode::NOT_FOUND {
+        let reason = format!("the virtual host of --to has no queue '{name}'");
+        let hint = "create it with `warren-broker create queue`";
+        return Err(call.error(error::NOT_FOUND, reason, hint));
+    }
+    let queue = response_json(&response);
+    if queue["vhost"] == source.vhost {
+        let reason = "the destination is in the same virtual host";
+        return Err(call.error(1, reason, "use --all instead of --to"));
+    }
+    if may_drop_messages(&queue) {
+        let reason = format!(
+            "the queue '{name}' could drop messages by its length limit, its deduplication or its TTL of 0"
+        );
+        let hint =
+            "choose a queue without these, or set overflow to reject-publish for a length limit";
+        return Err(call.error(1, reason, hint));
+    }
+    Ok(())
+}
+
+/// Returns whether a queue has the TTL 0, deduplication, or a length limit at which it may drop messages instead of refusing them.
+fn may_drop_messages(queue: &Value) -> bool {
+    let values = |key| values_of(queue, key);
+    let has_limit = !values("max-length").is_empty() || !values("max-length-bytes").is_empty();
+    let overflow = values("overflow");
+    let rejects = !overflow.is_empty() && overflow.iter().all(|it| *it == "reject-publish");
+    let expires_at_once = values("message-ttl").iter().any(|it| **it == 0);
+    let deduplicates = values("message-deduplication")
+        .iter()
+        .any(|it| **it != false);
+    expires_at_once || deduplicates || (has_limit && (!rejects || queue["type"] == "stream"))
+}
+
+/// Returns the values of a setting in the arguments and the policy of a queue. Its type decides between them, so both count here.
+fn values_of<'a>(queue: &'a Value, key: &str) -> Vec<&'a Value> {
+    let argument = queue["arguments"].get(format!("x-{key}"));
+    let of_policy = queue["effective_policy_definition"].get(key);
+    argument.into_iter().chain(of_policy).collect()
+}
+
+/// Starts the shovel of a queue, waits for its end, and deletes it.
+fn run_shovel(
+    queue: &QueueName,
+    client: &ManagementClient,
+    definition: &Value,
+) -> Result<(), CommandError> {
+    let name = move_shovel(&queue.queue);
+    let path = format!(
+        "/api/parameters/shovel/{}/{}",
+        encode(&queue.vhost),
+        encode(&name)
+    );
+    let path_of_new_shovel = format!("{path}?no-replace=true");
+    let put = Call {
+        method: Method::PUT,
+        body: json!({ "value": definition }).to_string().into(),
+        ..Call::get(PURPOSE, &path_of_new_shovel, ADMINISTRATOR)
+    };
+    let delete = Call {
+        method: Method::DELETE,
+        ..Call::get(PURPOSE, &path, ADMINISTRATOR)
+    };
+    if let Some(earlier) = find(queue, client)? {
+        if earlier["state"] == "terminated" {
+            // The same definition would not restart a failed shovel.
+            client.call_accepting(&delete, StatusCode::NOT_FOUND)?;
+        }
+        stderr::print_line(&format!(
+            "an earlier move of '{}' has not ended; its destination keeps the messages that it has got",
+            queue.queue
+        ));
+    }
+    if client.call_accepting(&put, StatusCode::CONFLICT)?.status() == StatusCode::CONFLICT {
+        return Err(other_move(queue));
+    }
+    stderr::print_line(&format!(
+        "the shovel '{name}' moves the messages. If you interrupt this command, repeat it or delete the shovel"
+    ));
+    let hint = "the move has begun, and its shovel continues after a restart, which can repeat messages; repeat the command";
+    let failure = wait(queue, client).map_err(|error| error.with_hint(hint))?;
+    client.call_accepting(&delete, StatusCode::NOT_FOUND)?;
+    let hint = "solve the problem and repeat the command; the source keeps each message that the destination has not confirmed";
+    match failure {
+        Some(reason) => Err(put.error(1, reason, hint)),
+        None => Ok(()),
+    }
+}
+
+/// Waits until the shovel of a queue has ended or the queue is empty. Returns the reason if the shovel has failed.
+fn wait(queue: &QueueName, client: &ManagementClient) -> Result<Option<String>, CommandError> {
+    let mut was_blocked = false;
+    while let Some(shovel) = find(queue, client)? {
+        let reason = shovel["reason"].as_str().unwrap_or_default();
+        match shovel["state"].as_str().unwrap_or_default() {
+            "terminated" => return Ok(Some(reason.to_owned())),
+            // Messages that have expired or that a consumer has taken do not reach the shovel.
+            "running" if !has_deliverable_messages(queue, client)? => break,
+            "blocked" if !was_blocked => {
+                stderr::print_line(&format!("the move waits: {reason}"));
+                was_blocked = true;
+            }
+            _ => {}
+        }
+        sleep(INTERVAL);
+    }
+    Ok(None)
+}
+
+/// Returns whether a queue has a message that is no dead letter on its way to another queue.
+fn has_deliverable_messages(
+    queue: &QueueName,
+    client: &ManagementClient,
+) -> Result<bool, CommandError> {
+    let state = queue.read_with_counts(client)?;
+    Ok(state["messages"] != state["messages_dlx"])
+}
+
+/// Fails if the destination has refused messages of a queue.
+fn check_none_set_aside(queue: &QueueName, client: &ManagementClient) -> Result<(), CommandError> {
+    let name = set_aside_queue(&queue.queue);
+    let path = ObjectName::queue(&queue.vhost, &name).path();
+    let call = Call::get("some messages have not moved", &path, ADMINISTRATOR);
+    let state = response_json(&client.call_accepting(&call, StatusCode::NOT_FOUND)?);
+    let Some(messages @ 1..) = state["messages"].as_u64() else {
+        return Ok(());
+    };
+    let reason = format!("the queue '{name}' has {messages} that a destination has refused");
+    let hint = "their header x-set-aside has the reason; move or delete them";
+    Err(call.error(1, reason, hint))
+}
+
+/// Returns the status of the shovel that moves a queue.
+pub(super) fn find(
+    queue: &QueueName,
+    client: &ManagementClient,
+) -> Result<Option<Value>, CommandError> {
+    let vhost = encode(&queue.vhost);
+    let path = format!("/api/shovels/{vhost}?columns=name,state,reason");
+    let answer = response_json(&client.call(&Call::get(PURPOSE, &path, ADMINISTRATOR))?);
+    let name = move_shovel(&queue.queue);
+    let mut shovels = answer.as_array().into_iter().flatten();
+    Ok(shovels.find(|shovel| shovel["name"] == name).cloned())
+}
+
+/// Returns the error for a queue whose messages are on their way to another destination.
+pub(super) fn other_move(queue: &QueueName) -> CommandError {
+    let reason = format!("another move of '{}' has not ended", queue.queue);
+    let hint = format!(
+        "wait for it, or run `rabbitmqctl delete_shovel '{}'` in its virtual host",
+        move_shovel(&queue.queue)
+    );
+    CommandError::new(PURPOSE, error::CONFLICT, reason, &hint)
+}
+
+fn read_text(file: &Path, content: &str) -> Result<String, CommandError> {
+    let bytes = error::read(PURPOSE, file, content)?;
+    Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_plain_uri_without_a_host_names_this_broker() {
+        for (uri, vhost) in [
+            ("amqp://", Some("%2F")),
+            ("amqp:///shop?heartbeat=5", Some("shop")),
+            ("amqps://app:secret@other/shop", None),
+        ] {
+            assert_eq!(local_vhost(uri).unwrap(), vhost);
+        }
+        for uri in ["amqp://app:secret@/shop", "amqps:///shop", "amqp://app@"] {
+            assert_eq!(local_vhost(uri).unwrap_err().code, 2, "{uri}");
+        }
+    }
+}
