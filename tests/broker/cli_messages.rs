@@ -917,6 +917,27 @@ fn move_leaves_room_for_messages_that_return_to_its_destination() -> Result<()> 
 }
 
 #[test]
+fn move_to_a_virtual_host_fails_if_its_destination_gets_a_limit_meanwhile() -> Result<()> {
+    let orders = OrdersBroker::start()?;
+    let broker = &orders.broker;
+    orders.publish("orders")?;
+    broker.put("/api/vhosts/other", &json!({}))?;
+    broker.put("/api/queues/other/orders", &json!({"durable": true}))?;
+    let rate = "/api/vhost-limits/other/max-published-bytes-per-second";
+    broker.put(rate, &json!({"value": 0}))?;
+    let url = format!("--url=http://{}", broker.management);
+    let mut command = Broker::command(&["move", "orders", "--to=amqp:///other", &url])?.spawn()?;
+    wait_until(HANG, || {
+        Ok(broker.api("/api/shovels")?[0]["state"] == "blocked")
+    })?;
+    let policy = json!({"pattern": "", "definition": {"max-length": 1}});
+    broker.put("/api/policies/other/short", &policy)?;
+    request_as("guest:guest", broker.management, "DELETE", rate, None)?;
+    assert_eq!(command.wait()?.code(), Some(1));
+    Ok(())
+}
+
+#[test]
 fn move_of_a_number_fails_if_consumers_hold_these_messages() -> Result<()> {
     let mut orders = OrdersBroker::start()?;
     orders.publish("orders")?;

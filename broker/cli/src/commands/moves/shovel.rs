@@ -19,6 +19,16 @@ use crate::stderr;
 /// Moves all messages of the queue `source` to the broker at `uri`.
 pub(super) fn run(command: &Move, uri: &str, source: &Value) -> Result<(), CommandError> {
     let Move { queue, client, .. } = command;
+    if !client.is_administrator(PURPOSE)? {
+        let reason = "--to needs the tag administrator";
+        let hint = "set --user and --password-file of an administrator";
+        return Err(CommandError::new(
+            PURPOSE,
+            error::ACCESS_REFUSED,
+            reason,
+            hint,
+        ));
+    }
     check_source(queue, client, source)?;
     let uri = match uri {
         "-" => read_text(Path::new(uri), "only the URI")?,
@@ -45,6 +55,11 @@ pub(super) fn run(command: &Move, uri: &str, source: &Value) -> Result<(), Comma
         "dest-ca-certificates": ca,
     });
     run_shovel(queue, client, &definition)?;
+    if let Some(vhost) = local_vhost {
+        let hint = "the destination has changed during the move, so messages may be lost; compare the lengths of both queues";
+        check_local_destination(queue, client, vhost, destination)
+            .map_err(|error| error.with_hint(hint))?;
+    }
     check_none_set_aside(queue, client)?;
     // Publishers may have added messages, or an administrator may have deleted the shovel.
     queue.check_empty(client)?;
@@ -187,7 +202,7 @@ fn run_shovel(
         return Err(other_move(queue));
     }
     stderr::print_line(&format!(
-        "the shovel '{name}' moves the messages. If you interrupt this command, repeat it or delete the shovel"
+        "the shovel '{name}' moves the messages; a restart or failover can repeat some. If you interrupt this command, repeat it or delete the shovel"
     ));
     let hint = "the move has begun, and its shovel continues after a restart, which can repeat messages; repeat the command";
     let failure = wait(queue, client).map_err(|error| error.with_hint(hint))?;
