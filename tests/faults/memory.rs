@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use anyhow::{Result, ensure};
-use warren_amqp::ToClient;
-use warren_testkit::{Broker, Connection, DataDirectory, MemoryGroup, Settings, to_queue};
+use warren_amqp::{ToClient, ToServer, tx};
+use warren_testkit::{
+    Broker, Connection, DataDirectory, MemoryGroup, Settings, request_as, to_queue,
+};
 
 use crate::flood::{BODY_BYTES, Flood, QUEUE, start_consumer, stop_consumer};
 use crate::shared_state::{SharedState, wait_until};
@@ -176,5 +178,32 @@ fn largest_messages_fit_into_a_small_node_and_leave_no_alarm() -> Result<()> {
     ensure!(purged < 12);
     wait_until("the alarm ends", || Ok(!has_memory_alarm(&broker)?))?;
     ensure!(group.kills()? == 0);
+    Ok(())
+}
+
+#[test]
+fn small_node_returns_large_buffers_that_threads_free_at_the_same_time() -> Result<()> {
+    let group = MemoryGroup::new(LIMIT)?;
+    let directory = DataDirectory::new()?;
+    let broker = small_broker(&directory, &group)?;
+    let body = vec![b'x'; 8 * MIB as usize];
+    let allowed = broker.anonymous_bytes()? + body.len() as u64;
+    // Two threads free their messages at the same moment only in some rounds.
+    for _ in 0..30 {
+        let mut connections = Vec::new();
+        for _ in 0..2 {
+            let mut connection = Connection::with_channel(broker.address)?;
+            connection.call(1, ToServer::TxSelect(tx::Select))?;
+            connection.publish(to_queue(QUEUE), false, &body)?;
+            connection.declare_queue(QUEUE, true, true)?;
+            connections.push(connection);
+        }
+        let path = "/api/connections/username/guest";
+        let (status, answer) = request_as("guest:guest", broker.management, "DELETE", path, None)?;
+        ensure!(status == 204, "{status} {answer}");
+        wait_until("the memory of both transactions returns", || {
+            Ok(broker.anonymous_bytes()? < allowed)
+        })?;
+    }
     Ok(())
 }

@@ -35,6 +35,12 @@ data in /var/lib/warren. docs/configuration.md describes all settings, and docs/
 /// throughput, but a burst of large messages would otherwise end the node.
 const SMALL_NODE_BYTES: u64 = 192 << 20;
 
+/// The settings of jemalloc in such a node.
+///
+/// With a background thread, jemalloc skips a large buffer that is freed while another thread returns one. Without a decay
+/// time, the background thread never wakes up to return that buffer.
+const SMALL_NODE_ALLOCATOR: &str = "dirty_decay_ms:0,background_thread:false";
+
 /// The variable with settings of jemalloc, which reads it at the start of the process.
 const ALLOCATOR_VARIABLE: &str = "_RJEM_MALLOC_CONF";
 
@@ -69,7 +75,7 @@ pub(super) fn run(flags: &SettingsFlags) -> anyhow::Result<()> {
     }
     let is_small = process_memory_limit().is_ok_and(|limit| limit <= SMALL_NODE_BYTES);
     if is_small && env::var_os(ALLOCATOR_VARIABLE).is_none() {
-        return Err(restart(&[(ALLOCATOR_VARIABLE, "dirty_decay_ms:0")]));
+        return Err(restart(&[(ALLOCATOR_VARIABLE, SMALL_NODE_ALLOCATOR)]));
     }
     let _flush_on_exit = logging::init(
         &settings.config.logging.filter,

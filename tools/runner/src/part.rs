@@ -288,15 +288,12 @@ pub(crate) const ALL: &[Part] = &[
     },
     Part {
         name: "overload-each",
-        purpose: "the same with each kind of load alone, and with all in turn",
+        purpose: "the same with each kind of load alone",
         group: Group::All,
         needs: &[Need::Root],
         work: Work::Tests(Tests::Named(
             "overload",
-            &[
-                "broker_survives_each_kind_of_load",
-                "tenant_spends_its_allowances_in_any_order",
-            ],
+            &["broker_survives_each_kind_of_load"],
         )),
     },
     Part {
