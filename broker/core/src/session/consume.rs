@@ -76,9 +76,13 @@ pub(super) enum Reply {
         queue: Arc<QueueRecord>,
         no_wait: bool,
     },
-    PurgeOk {
+    /// The first step of `queue.purge`.
+    Purge {
+        queue: Arc<QueueRecord>,
         no_wait: bool,
     },
+    /// `queue.purge-ok`, when the shard has committed the purge.
+    PurgeOk { shard: ShardId, count: u64 },
 }
 
 impl Reply {
@@ -89,7 +93,8 @@ impl Reply {
             | (Self::CancelOk { serial, .. }, Event::Unsubscribed(key)) => *serial == key.serial,
             (Self::Get { .. }, Event::Got(_))
             | (Self::DeclareOk { .. }, Event::Counted(_))
-            | (Self::PurgeOk { .. }, Event::Purged(_)) => true,
+            | (Self::Purge { .. }, Event::Purged(_))
+            | (Self::PurgeOk { .. }, Event::Synced) => true,
             _ => false,
         }
     }
@@ -376,16 +381,42 @@ impl Session {
             queue: queue.id,
             connection: self.id,
         };
-        self.request_from_shard(
-            origin,
-            queue,
-            input,
-            Reply::PurgeOk {
-                no_wait: purge.no_wait,
-            },
-            out,
-        );
+        let reply = Reply::Purge {
+            queue: Arc::clone(&queue),
+            no_wait: purge.no_wait,
+        };
+        self.request_from_shard(origin, queue, input, reply, out);
         Ok(())
+    }
+
+    /// Answers a purge after its commit. Until then, a crash or a new leader would bring the messages back.
+    fn confirm_purge(
+        &mut self,
+        origin: Origin,
+        queue: Arc<QueueRecord>,
+        count: u64,
+        out: &mut SessionOutput,
+    ) {
+        if !queue.is_logged() {
+            return send_purge_ok(origin, count, out);
+        }
+        let input = ShardInput::Sync {
+            connection: self.id,
+        };
+        let reply = Reply::PurgeOk {
+            shard: queue.shard,
+            count,
+        };
+        self.request_from_shard(origin, queue, input, reply, out);
+    }
+
+    /// Returns whether the next [`Event::Synced`] of a shard belongs to a purge. The shard has answered an earlier `claim.sync`
+    /// before the purge.
+    pub(super) fn awaits_commit_of_purge(&self, sender: ShardId) -> bool {
+        matches!(
+            self.waiting,
+            Some(Waiting::Shard { reply: Reply::PurgeOk { shard, .. }, .. }) if shard == sender
+        )
     }
 
     /// Requests the numbers for `queue.declare-ok` from the shard.
@@ -526,13 +557,14 @@ impl Session {
                 }
                 Ok(())
             }
-            (Reply::PurgeOk { no_wait }, Event::Purged(count)) => {
+            (Reply::Purge { queue, no_wait }, Event::Purged(count)) => {
                 if !no_wait {
-                    let ok = queue::PurgeOk {
-                        message_count: count_field(count),
-                    };
-                    out.send(origin.channel, &ToClient::QueuePurgeOk(ok));
+                    self.confirm_purge(origin, queue, count, out);
                 }
+                Ok(())
+            }
+            (Reply::PurgeOk { count, .. }, Event::Synced) => {
+                send_purge_ok(origin, count, out);
                 Ok(())
             }
             // [`Reply::expects`] has excluded other events.
@@ -606,4 +638,11 @@ pub(super) fn check_unused(channel: &Channel, tag: &str) -> Result<(), Exception
 /// Converts a count to a 32-bit field. Larger counts become the maximum.
 pub(super) fn count_field(count: u64) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
+}
+
+fn send_purge_ok(origin: Origin, count: u64, out: &mut SessionOutput) {
+    let ok = queue::PurgeOk {
+        message_count: count_field(count),
+    };
+    out.send(origin.channel, &ToClient::QueuePurgeOk(ok));
 }

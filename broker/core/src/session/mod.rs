@@ -464,7 +464,7 @@ impl Session {
             Event::ConsumerPaused(key) => self.consumer_paused(key, out),
             Event::ConsumerResumed(key) => self.resume_deliveries(key.channel, out),
             Event::Claimed(holder, answer) => self.claimed(shard, holder, &answer, out),
-            Event::Synced => self.shard_synced(out),
+            Event::Synced if !self.awaits_commit_of_purge(shard) => self.shard_synced(out),
             Event::DeadLetter(_) => {}
             Event::ConsumerCancelled(key) => self.consumer_cancelled(key.serial, out),
             Event::Unsubscribed(key) if self.awaits_removal(key.serial) => {

@@ -117,6 +117,25 @@ fn empty_name_is_the_last_declared_queue_of_the_channel() {
 }
 
 #[test]
+fn purge_is_answered_after_its_commit() {
+    let mut broker = TestBroker::new();
+    broker.queue(ME, "q");
+    broker.publish_with(ME, to_queue("q"), &persistent(), "a");
+    broker.commits = false;
+    let purge = ToServer::QueuePurge(queue::Purge {
+        queue: "q",
+        no_wait: false,
+    });
+    broker.send(ME, 1, purge);
+    assert!(broker.received(ME).is_empty());
+    broker.commit();
+    assert_eq!(
+        broker.received(ME)[0].method(),
+        ToClient::QueuePurgeOk(queue::PurgeOk { message_count: 1 })
+    );
+}
+
+#[test]
 fn passive_declare_with_an_empty_name_is_404() {
     let mut broker = TestBroker::new();
     broker.queue(ME, "q");
