@@ -17,7 +17,7 @@ use super::names::{self, Entity};
 use super::prepare::{
     check_owner, not_found, reject_delayed_queue, string_argument, typed_arguments,
 };
-use super::records::{BindingRecord, Destination, QueueRecord};
+use super::records::{BindingRecord, Destination, ExchangeKind, QueueRecord};
 use super::request::{Outcome, Prepared, QueueDeclaration, Request};
 use super::vhost::{Vhost, route_to};
 use crate::{Exception, limits};
@@ -103,6 +103,18 @@ impl Topology {
                 earlier.name
             )));
         }
+        let bindings = vhost.bindings_to(&BindingTarget::Queue(route_to(old)));
+        // These exchanges select a queue by its id. Two consumers could then work on one key at the same time.
+        if let Some(binding) = bindings
+            .iter()
+            .find(|binding| is_hash_exchange(vhost, &binding.source))
+        {
+            return Err(precondition(format!(
+                "cannot replace {named}: the hash exchange '{}' would send keys to other queues than before; stop its \
+                 publishers, let its queues become empty, and remove this binding during the change",
+                binding.source
+            )));
+        }
         let arguments = typed_arguments(self, vhost, declaration);
         let new = Arc::new(self.new_queue(vhost, name, None, declaration, arguments)?);
         let mut changes = Vec::from([
@@ -112,7 +124,7 @@ impl Topology {
             },
             Change::CreateQueue(Arc::clone(&new)),
         ]);
-        for binding in vhost.bindings_to(&BindingTarget::Queue(route_to(old))) {
+        for binding in bindings {
             let binding = binding.record(vhost.name());
             changes.push(Change::Bind(BindingRecord {
                 destination: Destination::Queue(new.id),
@@ -141,4 +153,13 @@ impl Topology {
         self.queues.insert(id, Arc::clone(&renamed));
         self.change_vhost(&old.vhost, |vhost| vhost.rename_queue(&old, renamed));
     }
+}
+
+fn is_hash_exchange(vhost: &Vhost, name: &str) -> bool {
+    vhost.exchange(name).is_some_and(|exchange| {
+        matches!(
+            exchange.kind,
+            ExchangeKind::ConsistentHash | ExchangeKind::ModulusHash
+        )
+    })
 }

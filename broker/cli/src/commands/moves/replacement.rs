@@ -46,7 +46,11 @@ fn changed_arguments(command: &Move, current: &Value) -> Result<Map<String, Valu
             let reason = format!("both --type and {QUEUE_TYPE} name the type");
             return Err(CommandError::new(PURPOSE, 2, reason, "remove one of them"));
         }
-        let value = serde_json::from_str(value).unwrap_or_else(|_| value.into());
+        let value: Value = serde_json::from_str(value).unwrap_or_else(|_| value.into());
+        // This is no error, because an interrupted command may have removed it.
+        if value.is_null() && !arguments.contains_key(name) {
+            stderr::print_line(&format!("the queue has no argument {name} to remove"));
+        }
         arguments.insert(name.to_owned(), value);
     }
     arguments.retain(|_, value| !value.is_null());

@@ -131,3 +131,17 @@ fn replacement_needs_the_permissions_to_move_the_messages() {
         assert!(text.contains("AccessRefused"), "{text}");
     }
 }
+
+#[test]
+fn queue_behind_a_hash_exchange_is_not_replaced() {
+    for kind in ["x-consistent-hash", "x-modulus-hash"] {
+        let mut fixture = Fixture::new();
+        fixture.exchange("shards", kind);
+        fixture.queue_with("q", |declaration| declaration.durable = true);
+        fixture.bind("shards", "q", "1");
+        let action = Action::ReplaceQueue(declaration("q", "quorum"));
+        let refused = fixture.prepare_in(&node(), "/", action).unwrap_err();
+        let text = alloc::format!("{refused:?}");
+        assert!(text.contains("the hash exchange 'shards'"), "{text}");
+    }
+}
