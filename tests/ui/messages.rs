@@ -39,6 +39,18 @@ fn numbers_and_headers_are_published_and_shown_exactly() -> Result<()> {
 }
 
 #[test]
+fn download_refuses_another_message_with_the_same_beginning() -> Result<()> {
+    let mut ui = UiSession::start()?;
+    ui.client.declare_queue("orders", true, false)?;
+    let start = "x".repeat(20_000);
+    ui.publish("orders", &[&format!("{start}1"), &format!("{start}2")])?;
+    ui.read_first_message(ORDERS)?;
+    ui.client.get("orders")?;
+    ui.browser.click("Download")?;
+    ui.browser.wait_for("has left its position")
+}
+
+#[test]
 fn long_text_shows_its_invisible_characters_and_is_downloaded_whole() -> Result<()> {
     // The UI cuts this text inside a character.
     let payload = format!("\u{feff}\r\u{3164}{}", "€".repeat(10_000));

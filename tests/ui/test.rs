@@ -316,7 +316,8 @@ fn stop_ends_a_discard_after_the_current_batch() -> Result<()> {
     )?;
     // The field contains 1 already. U+E010 is the key End.
     ui.complete(&[("Messages", "\u{e010}000")])?;
-    ui.browser.wait_for("400 messages discarded.")?;
+    ui.browser
+        .wait_for("Stopped early. 400 messages discarded.")?;
     ensure!(ui.ready("orders")? == 600);
     Ok(())
 }

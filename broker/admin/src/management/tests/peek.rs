@@ -12,10 +12,12 @@ async fn peek_leaves_messages_and_flags_as_they_are() {
     let path = "/warren/queues/%2F/q/messages?skip=1&truncate=2";
     for _ in 0..2 {
         let messages = world.get(path).await;
+        let id = &messages[0]["id"];
+        assert!(id.is_string() && *id != messages[1]["id"]);
         assert_eq!(
             messages[0],
             json!({
-                "place": 1, "payload": "tw", "payload_bytes": 3, "payload_encoding": "string", "exchange": "",
+                "id": id, "place": 1, "payload": "tw", "payload_bytes": 3, "payload_encoding": "string", "exchange": "",
                 "routing_key": "q", "redelivered": false, "delivery_count": 0, "properties": {},
             })
         );

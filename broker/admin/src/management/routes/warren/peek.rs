@@ -25,7 +25,8 @@ pub(crate) const ROUTES: &[Route] = &[get(
     Access::Management,
     ResponseSize::List,
     "Read ready messages and leave the queue as it is: up to `count` messages after the first `skip`, with `truncate` \
-     bytes of each payload. `typed_headers=true` adds the headers as a list of name, type and exact text.",
+     bytes of each payload. `typed_headers=true` adds the headers as a list of name, type and exact text. The `id` of a \
+     message distinguishes it from the others in its queue, until a restart or a change of the leader.",
     Async(|request| Box::pin(peek(request))),
 )];
 
@@ -176,6 +177,8 @@ fn to_json(place: u64, head: &FetchedMessage, delivery: &Delivery, format: Paylo
     if let Some(fields) = object.as_object_mut() {
         fields.remove("message_count");
         fields.insert("place".to_owned(), place.into());
+        // JavaScript would round a number of 64 bits.
+        fields.insert("id".to_owned(), delivery.position.to_string().into());
         fields.insert("delivery_count".to_owned(), delivery.delivery_count.into());
         fields.extend(
             delivery

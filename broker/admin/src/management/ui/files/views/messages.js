@@ -3,7 +3,7 @@
 import { get } from '../api.js';
 import { attempt } from '../dialog.js';
 import { element } from '../elements.js';
-import { bytes, count, time } from '../format.js';
+import { bytes, count, counted, time } from '../format.js';
 import { indent, stringify } from '../json.js';
 import { actions, button, download, exactText, hint, pairs, section, valueText } from '../layout.js';
 
@@ -34,7 +34,8 @@ addEventListener('hashchange', () => {
   peeked = null;
 });
 
-export function messageSection({ target, messages_ready: ready, delayed_exchange: isDelayed }, { refresh }) {
+export function messageSection(queue, { refresh }) {
+  const { target, messages_ready: ready, messages_unacknowledged: held, delayed_exchange: isDelayed } = queue;
   const read = async (skip) => {
     const messages = await get(`warren/${target}/messages`, {
       skip,
@@ -66,6 +67,7 @@ export function messageSection({ target, messages_ready: ready, delayed_exchange
     hint(
       `Messages ${count(skip + 1)} to ${count(end)} in the order of ${isDelayed ? 'arrival' : 'delivery'}, at ${time(at)}`,
     ),
+    held > 0 && hint(`Clients hold ${counted(held, 'unacknowledged message')}, which this list cannot show.`),
     element(
       'div',
       { class: 'messages', id: `messages-${at}` },
@@ -204,8 +206,8 @@ async function save(message, target) {
   download(`message-${message.place + 1}`, decode(whole).octets);
 }
 
-/** The API addresses a message by its position, which another message can have by now. */
+/** The API addresses a message by its place, which another message can have by now. After a restart, that is also true of its id. */
 function fingerprint(message) {
   const start = decode(message).octets.slice(0, TRUNCATED);
-  return stringify([message.routing_key, message.properties, message.payload_bytes, hexadecimal(start)]);
+  return stringify([message.id, message.routing_key, message.properties, message.payload_bytes, hexadecimal(start)]);
 }

@@ -42,12 +42,13 @@ export function queueActions(queue, { user }) {
  */
 async function inBatches(total, verb, progress, request) {
   let done = 0;
+  let isStopped = false;
   try {
-    while (done < total) {
+    while (done < total && !isStopped) {
       const handled = await request(Math.min(BATCH, total - done));
       if (!handled) break;
       done += handled;
-      if (!progress(`${counted(done, 'message')} ${verb} so far. Keep this tab open.`)) break;
+      isStopped = !progress(`${counted(done, 'message')} ${verb} so far. Keep this tab open.`);
     }
   } catch (error) {
     if (!done && !error.isOutcomeUnknown) throw error;
@@ -55,7 +56,7 @@ async function inBatches(total, verb, progress, request) {
     const amount = `${error.isOutcomeUnknown ? 'About ' : ''}${counted(done, 'message')}`;
     throw new PartialFailure(`${amount} ${verb} before an error: ${explain(error)}`);
   }
-  return `${counted(done, 'message')} ${verb}.`;
+  return `${isStopped && done < total ? 'Stopped early. ' : ''}${counted(done, 'message')} ${verb}.`;
 }
 
 function replay({ name, target }, preset) {
@@ -108,11 +109,13 @@ function riskOfLoss(queue) {
   return null;
 }
 
-function discard({ name, target }) {
+function discard({ name, target, consumers }) {
+  const held = consumers
+    ? ' A message that a consumer holds is not ready. To discard one that returns in a loop, stop the consumers first.'
+    : '';
   return {
     title: `Discard the first messages of ${name}?`,
-    consequence:
-      'This removes the ready messages that are first when you confirm. They can differ from those that you have read.',
+    consequence: `This removes the ready messages that are first when you confirm. They can differ from those that you have read.${held}`,
     fields: [
       numberField('Messages', 'total', { min: 1, required: true, value: 1 }),
       selectField(
