@@ -18,6 +18,12 @@ const QUICK_DRAIN_SECS: f64 = 300.0;
 /// Minimum growth of a growing backlog, in messages per second.
 const GROWTH: f64 = 0.5;
 
+/// Time for which the diagnosis names an overflow or an expiry, in milliseconds. A queue with bursts is empty between them.
+const RECENT_LOSS_MS: u64 = 60_000;
+
+/// Unacknowledged messages for each consumer beyond which they are a backlog in the clients, and no running jobs.
+const HELD_BACKLOG: u64 = 100;
+
 /// Urgency of a diagnosis. Lists show the highest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -55,6 +61,10 @@ pub(super) struct QueueCondition {
     pub(super) is_full: bool,
     /// True if no other queue accepts the dead letters of this one.
     pub(super) has_undeliverable_dead_letters: bool,
+    /// True if a length limit has dropped or rejected a message within [`RECENT_LOSS_MS`].
+    pub(super) has_overflowed: bool,
+    /// True if a message has expired within [`RECENT_LOSS_MS`].
+    pub(super) has_expired_messages: bool,
     pub(super) consumers: u64,
     pub(super) has_only_drained_consumers: bool,
     /// Consumers behind sidecars for whose return the queue waits.
@@ -100,12 +110,15 @@ pub(super) enum Diagnosis {
     ConsumersReject,
     RejectsPublishes,
     DropsOldest,
+    Overflows,
+    MessagesExpire,
     DeadLetters,
     NoConsumers,
     NoAcknowledgements,
     Requeues,
     BusyKeys,
     Grows,
+    UnacknowledgedGrow,
     Drains { seconds: f64 },
     PrefetchLimit,
 }
@@ -122,12 +135,16 @@ impl QueueCondition {
         let recent = &report.sample.counters;
         let settled =
             recent.acknowledged + recent.rejected + recent.delivered_no_ack + recent.got_no_ack;
+        let is_recent =
+            |at_ms: Option<u64>| at_ms.is_some_and(|at| now_ms.saturating_sub(at) < RECENT_LOSS_MS);
         Self {
             settings,
             messages: of.messages,
             length: of.length.messages,
             is_full: of.is_full,
             has_undeliverable_dead_letters: of.has_undeliverable_dead_letters,
+            has_overflowed: is_recent(of.overflowed_at_ms),
+            has_expired_messages: is_recent(of.expired_at_ms),
             consumers: of.consumer_count,
             has_only_drained_consumers: of.has_only_drained_consumers,
             absent_claimants: of.absent_claimants,
@@ -178,8 +195,14 @@ impl QueueCondition {
             Diagnosis::DropsDeadLetters
         } else if self.consumers_reject_most() {
             Diagnosis::ConsumersReject
+        } else if self.consumers > 0 && self.has_overflowed {
+            Diagnosis::Overflows
+        } else if self.consumers > 0 && self.has_expired_messages {
+            Diagnosis::MessagesExpire
         } else if self.messages.ready > 0 {
             self.backlog()
+        } else if self.backlog_grows_in_clients() {
+            Diagnosis::UnacknowledgedGrow
         } else if self.messages.delayed + self.messages.dead_letters > 0 {
             Diagnosis::Retries
         } else if self.consumers > 0 {
@@ -204,6 +227,17 @@ impl QueueCondition {
 
     fn consumers_reject_most(&self) -> bool {
         self.consumers > 0 && self.rejected > 1.0 && self.rejected > self.settled / 2.0
+    }
+
+    /// Returns whether consumers without a prefetch limit fall behind. Their backlog is unacknowledged instead of ready.
+    fn backlog_grows_in_clients(&self) -> bool {
+        let held = self.messages.unacked;
+        // Fast consumers hold many messages, too, but only for a moment.
+        let is_long = held as f64 > self.settled * STUCK_MS as f64 / 1_000.0;
+        self.consumers > 0
+            && held > HELD_BACKLOG * self.active_consumers()
+            && is_long
+            && self.published - self.settled > GROWTH
     }
 
     fn requeues_quickly(&self) -> bool {
@@ -237,14 +271,28 @@ impl QueueCondition {
         }
     }
 
+    /// Returns the number of consumers that can get messages.
+    fn active_consumers(&self) -> u64 {
+        if self.settings.single_active_consumer {
+            self.consumers.min(1)
+        } else {
+            self.consumers
+        }
+    }
+
     /// Returns the sentence for people, which names the numbers.
     pub(super) fn explanation(&self) -> String {
         let ready = messages(self.messages.ready);
         let unacked = messages(self.messages.unacked);
         let wait = verb(self.messages.ready, "wait");
-        let consumers = counted(self.consumers, "consumer");
+        let active = self.active_consumers();
+        let consumers = if active < self.consumers {
+            String::from("1 active consumer")
+        } else {
+            counted(active, "consumer")
+        };
         // A client can hold messages of `basic.get`, or those of a cancelled consumer.
-        let hold = match self.consumers {
+        let hold = match active {
             0 => format!("Clients without a consumer hold {unacked}"),
             count => format!("{consumers} {} {unacked}", verb(count, "hold")),
         };
@@ -265,10 +313,9 @@ impl QueueCondition {
                 format!("No message waits. {hold}.")
             }
             Diagnosis::Idle => String::from("The queue is empty and has no consumers."),
-            Diagnosis::KeepsUp => format!(
-                "{consumers} {} up with the messages.",
-                verb(self.consumers, "keep")
-            ),
+            Diagnosis::KeepsUp => {
+                format!("{consumers} {} up with the messages.", verb(active, "keep"))
+            }
             Diagnosis::Paused => format!("Deliveries are paused, and {ready} {wait}."),
             Diagnosis::ConsumersDrained => {
                 format!("All consumers are drained, and {ready} {wait}.")
@@ -303,6 +350,16 @@ impl QueueCondition {
             ),
             Diagnosis::DropsOldest => format!(
                 "The queue is at its length limit with {ready}: each new message removes the oldest one."
+            ),
+            Diagnosis::Overflows => format!(
+                "The length limit has dropped or rejected messages in the last minute. {ready} {wait}."
+            ),
+            Diagnosis::MessagesExpire => {
+                format!("Messages have expired in the last minute. {ready} {wait}.")
+            }
+            Diagnosis::UnacknowledgedGrow => format!(
+                "{hold}, and {} more each second. No message waits in the queue.",
+                rate(growth)
             ),
             Diagnosis::DeadLetters => {
                 format!(
@@ -349,7 +406,7 @@ impl QueueCondition {
             }
             Diagnosis::PrefetchLimit => format!(
                 "{ready} {wait}, because {consumers} {} at the prefetch limit with {unacked}.",
-                if self.consumers == 1 { "is" } else { "are" }
+                if active == 1 { "is" } else { "are" }
             ),
         }
     }
@@ -374,7 +431,7 @@ impl QueueCondition {
             diagnosis,
             severity: diagnosis.severity(),
             explanation: self.explanation(),
-            remedy: diagnosis.remedy(),
+            remedy: diagnosis.remedy(&self.settings),
         }
     }
 }
@@ -387,6 +444,9 @@ impl Diagnosis {
             Self::PrefetchLimit | Self::AwaitsClaims | Self::Retries => Severity::Notice,
             Self::Drains { .. }
             | Self::Grows
+            | Self::UnacknowledgedGrow
+            | Self::Overflows
+            | Self::MessagesExpire
             | Self::BusyKeys
             | Self::DropsOldest
             | Self::DropsDeadLetters
@@ -404,8 +464,13 @@ impl Diagnosis {
     }
 
     /// Returns the next step for an operator, or an empty text.
-    const fn remedy(self) -> &'static str {
+    const fn remedy(self, settings: &QueueSettings) -> &'static str {
         match self {
+            Self::Grows | Self::UnacknowledgedGrow | Self::PrefetchLimit
+                if settings.single_active_consumer =>
+            {
+                "Make the single active consumer faster, or raise its prefetch limit if it is idle. More consumers do not help."
+            }
             Self::Stream | Self::Delayed | Self::Idle | Self::KeepsUp | Self::Drains { .. } => "",
             Self::AwaitsClaims => "Other consumers get the messages after the claim timeout.",
             Self::Retries => {
@@ -427,8 +492,8 @@ impl Diagnosis {
             Self::Replaced => {
                 "If `warren-broker move` was interrupted, repeat it. If consumers return the same messages again and again, close their connections."
             }
-            Self::RejectsPublishes | Self::DropsOldest => {
-                "Add consumers, or raise the limit. If both an argument and a policy set it, the smaller limit applies. `warren-broker move --argument` changes an argument."
+            Self::RejectsPublishes | Self::DropsOldest | Self::Overflows => {
+                "Consume faster, or raise the limit. If both an argument and a policy set it, the smaller limit applies. `warren-broker move --argument` changes an argument."
             }
             Self::DeadLetters => {
                 "Start a consumer if the queue needs one. If it has failed messages that wait for no retry, read and replay them."
@@ -444,10 +509,17 @@ impl Diagnosis {
                  Closing its connection returns the messages to the queue."
             }
             Self::Requeues => {
-                "After a lost connection, this ends by itself. Otherwise read the first message and check why consumers return it. \
+                "After a lost connection, this ends by itself. Otherwise check the log of the application. To see the message, stop the \
+                 consumers: while they hold it, the first ready message is another one. \
                  A delivery limit ends a loop of basic.reject, but not of basic.nack."
             }
+            Self::MessagesExpire => {
+                "Consume faster, or raise the TTL. Without a dead-letter exchange, expired messages are lost."
+            }
             Self::Grows => "Add consumers.",
+            Self::UnacknowledgedGrow => {
+                "This is normal for Celery's tasks with a countdown. Otherwise add consumers, and give all a prefetch limit."
+            }
             Self::PrefetchLimit => "Add consumers, or raise their prefetch limit if they are idle.",
         }
     }
@@ -643,6 +715,47 @@ mod tests {
         );
         queue.messages.ready = 600_000;
         assert_eq!(queue.diagnosis().severity(), Severity::Warning);
+    }
+
+    #[test]
+    fn consumers_behind_a_single_active_one_do_not_count() {
+        let mut queue = condition(6_000, 10, 3);
+        queue.settings.single_active_consumer = true;
+        let explained = queue.explained();
+        assert_eq!(
+            explained.explanation,
+            "6,000 messages wait, because 1 active consumer is at the prefetch limit with 10 messages."
+        );
+        assert!(explained.remedy.ends_with("More consumers do not help."));
+    }
+
+    #[test]
+    fn consumers_do_not_keep_up_while_messages_overflow_or_expire() {
+        let mut queue = condition(0, 0, 1);
+        queue.has_expired_messages = true;
+        assert_eq!(queue.diagnosis(), Diagnosis::MessagesExpire);
+        queue.has_overflowed = true;
+        assert_eq!(queue.diagnosis(), Diagnosis::Overflows);
+        queue.consumers = 0;
+        assert_eq!(queue.diagnosis(), Diagnosis::Idle, "a retry queue");
+    }
+
+    #[test]
+    fn backlog_in_consumers_without_a_prefetch_limit_is_found() {
+        for (unacked, consumers, published, settled, expected) in [
+            (6_685, 1, 6.0, 1.0, Diagnosis::UnacknowledgedGrow),
+            (6_685, 1, 0.0, 1.0, Diagnosis::KeepsUp),
+            // Fast consumers, and many with long jobs.
+            (1_000, 1, 20_100.0, 20_000.0, Diagnosis::KeepsUp),
+            (1_000, 1_000, 6.0, 1.0, Diagnosis::KeepsUp),
+        ] {
+            let queue = QueueCondition {
+                published,
+                settled,
+                ..condition(0, unacked, consumers)
+            };
+            assert_eq!(queue.diagnosis(), expected, "{queue:?}");
+        }
     }
 
     #[test]

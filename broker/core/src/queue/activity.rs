@@ -225,6 +225,10 @@ struct ActivityRecord {
     redelivered_at_ms: u64,
     /// Redeliveries at that time.
     redelivered: u64,
+    /// Time at which a length limit last dropped or rejected a message, or 0.
+    overflowed_at_ms: u64,
+    /// Time at which a message last expired, or 0.
+    expired_at_ms: u64,
     first_settlements: FirstSettlements,
     /// Number of times that a client has exceeded the consumer timeout.
     consumer_timeouts: u32,
@@ -293,6 +297,30 @@ impl Activity {
         self.0
             .as_ref()
             .map(|record| record.redelivered_at_ms)
+            .filter(|at| *at > 0)
+    }
+
+    pub(super) fn record_overflow(&mut self, now_ms: u64) {
+        self.record().overflowed_at_ms = now_ms;
+    }
+
+    /// Time at which a length limit last dropped or rejected a message.
+    pub(super) fn overflowed_at_ms(&self) -> Option<u64> {
+        self.0
+            .as_ref()
+            .map(|record| record.overflowed_at_ms)
+            .filter(|at| *at > 0)
+    }
+
+    pub(super) fn record_expiry(&mut self, now_ms: u64) {
+        self.record().expired_at_ms = now_ms;
+    }
+
+    /// Time at which a message last expired.
+    pub(super) fn expired_at_ms(&self) -> Option<u64> {
+        self.0
+            .as_ref()
+            .map(|record| record.expired_at_ms)
             .filter(|at| *at > 0)
     }
 

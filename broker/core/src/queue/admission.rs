@@ -63,6 +63,7 @@ impl Queue {
             KeyState::Refused => true,
         };
         if refused {
+            self.activity.record_overflow(context.now_ms);
             self.refuse(arrival, &attributes, context);
         } else {
             self.enqueue(arrival, &attributes);

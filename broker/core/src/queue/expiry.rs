@@ -48,7 +48,7 @@ impl Queue {
     }
 
     pub(super) fn count_dead_letters(
-        &self,
+        &mut self,
         reason: DeadLetterReason,
         count: u64,
         context: &mut QueueContext<'_>,
@@ -57,6 +57,11 @@ impl Queue {
         let dead_lettering = self.settings.dead_lettering;
         let counts = &mut context.budget.dead_letters;
         counts.add(kind, dead_lettering, reason, count);
+        match reason {
+            DeadLetterReason::Expired => self.activity.record_expiry(context.now_ms),
+            DeadLetterReason::MaxLength => self.activity.record_overflow(context.now_ms),
+            _ => {}
+        }
     }
 
     /// Removes the message at `position` from the queue. The message goes to the dead-letter

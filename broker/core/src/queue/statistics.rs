@@ -80,6 +80,10 @@ pub struct QueueStatistics {
     pub unsettled_since_ms: Option<u64>,
     /// Time of the last redelivery, in milliseconds since the Unix epoch.
     pub redelivered_at_ms: Option<u64>,
+    /// Time at which a length limit last dropped or rejected a message, in milliseconds since the Unix epoch.
+    pub overflowed_at_ms: Option<u64>,
+    /// Time at which a message last expired, in milliseconds since the Unix epoch.
+    pub expired_at_ms: Option<u64>,
     /// Number of consumers behind sidecars that have lost their connection, and for whose claims the queue waits.
     pub absent_claimants: u64,
     /// True if the queue has consumers, and a drain stops the deliveries to each of them.
@@ -373,6 +377,8 @@ impl Queue {
             unacked_message_ms: self.activity.held_message_ms(messages.unacked, now_ms),
             unsettled_since_ms: self.activity.unsettled_since_ms(),
             redelivered_at_ms: self.activity.redelivered_at_ms(),
+            overflowed_at_ms: self.activity.overflowed_at_ms(),
+            expired_at_ms: self.activity.expired_at_ms(),
             absent_claimants: self.absent_claimants(),
             has_only_drained_consumers: self.consumers.are_all_drained(),
             first_settlements: self.activity.first_settlements(),

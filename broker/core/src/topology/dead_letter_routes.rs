@@ -1,4 +1,4 @@
-//! Finds the queues whose dead letters would lose their route by a request.
+//! Finds the queues that dead letters can reach, and those whose dead letters would lose their route by a request.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -11,6 +11,7 @@ use super::records::QueueRecord;
 use super::request::{Action, Prepared, Request};
 use super::vhost::Vhost;
 use crate::QueueId;
+use crate::limits::ROUTING_COST;
 
 impl Topology {
     /// Returns false if [`Self::rerouted_queues`] finds no queue for this request, whichever queues have dead letters.
@@ -112,6 +113,57 @@ impl Topology {
             }
         }
         names
+    }
+
+    /// Returns the queues that the dead letters of a virtual host can reach. The default exchange counts only with a dead-letter
+    /// routing key.
+    ///
+    /// Such a key also selects the bindings of direct and topic exchanges, until [`ROUTING_COST`] bindings have been compared.
+    pub fn dead_letter_collectors(&self, vhost: &Vhost) -> BTreeSet<QueueId> {
+        let mut collectors = BTreeSet::new();
+        let mut pending = Vec::new();
+        for (exchange, key) in vhost.queues().filter_map(|queue| self.dead_letter(queue)) {
+            if !exchange.is_empty() {
+                pending.push((exchange, key));
+            } else if let Some(queue) = key.and_then(|name| vhost.queue(&name)) {
+                collectors.insert(queue.id);
+            }
+        }
+        let mut seen = BTreeSet::new();
+        let mut cost = 0;
+        while let Some((name, mut key)) = pending.pop() {
+            // Each of many keys could match each of many bindings. Without keys, the walk visits each exchange once.
+            if cost > ROUTING_COST {
+                key = None;
+            }
+            let Some(exchange) = vhost.exchange_table(&name) else {
+                continue;
+            };
+            if !seen.insert((name, key.clone())) {
+                continue;
+            }
+            let mut bindings = Vec::new();
+            let compared = key
+                .as_ref()
+                .and_then(|key| exchange.matches_key(key, |binding| bindings.push(binding)));
+            let may_be_unroutable = compared.is_none() || bindings.is_empty();
+            if compared.is_none() {
+                exchange.for_each_binding(|binding| bindings.push(binding));
+            }
+            cost += 1 + compared.unwrap_or(bindings.len());
+            for binding in bindings {
+                match &binding.target {
+                    BindingTarget::Exchange(next) => pending.push((Arc::clone(next), key.clone())),
+                    BindingTarget::Queue(route) => {
+                        collectors.insert(route.queue);
+                    }
+                }
+            }
+            if may_be_unroutable && let Some(alternate) = vhost.alternate_of(exchange) {
+                pending.push((Arc::clone(alternate), key));
+            }
+        }
+        collectors
     }
 
     /// Returns a copy in which no name and no binding leads to the `closed` queues. Their dead letters still find their routes.

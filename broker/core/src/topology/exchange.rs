@@ -195,6 +195,25 @@ impl Exchange {
         }
     }
 
+    /// Calls `found` with each binding that matches a routing key, and returns the work as [`Self::matches`] does. Returns `None`
+    /// unless this is a direct or topic exchange.
+    pub(super) fn matches_key<'t>(
+        &'t self,
+        routing_key: &str,
+        mut found: impl FnMut(&'t Arc<Binding>),
+    ) -> Option<usize> {
+        match &self.table {
+            BindingTable::Direct(by_key) => {
+                if let Some(bindings) = by_key.get(routing_key) {
+                    bindings.for_each(&mut found);
+                }
+                Some(self.matching_bindings(routing_key))
+            }
+            BindingTable::Topic(tree) => Some(tree.matches(routing_key, found)),
+            _ => None,
+        }
+    }
+
     /// Calls `each` with all bindings of this exchange.
     pub(super) fn for_each_binding<'t>(&'t self, mut each: impl FnMut(&'t Arc<Binding>)) {
         match &self.table {

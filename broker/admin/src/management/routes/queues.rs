@@ -18,7 +18,7 @@ use warren_core::topology::{
 use warren_node::statistics::ConsumerReport;
 use warren_platform::blocking;
 
-use super::warren::{dead_letters, diagnosed_queues};
+use super::warren::diagnosed_queues;
 use crate::json::tables::{of_table, of_value};
 use crate::json::{arguments, fields};
 use crate::limits::LIST_PART;
@@ -316,7 +316,7 @@ async fn one(request: ApiRequest) -> ApiResult {
         return Ok(ApiResponse::Json(Json::Object(out)));
     };
     statistics_json::put_queue(&mut out, report, &statistics.rates());
-    let collectors = dead_letters::collectors(&request.topology, vhost);
+    let collectors = request.topology.dead_letter_collectors(vhost);
     let condition = diagnosed_queues::condition(&request, report, &statistics.rates(), &collectors);
     out.insert("diagnosis".to_owned(), json!(condition.explained()));
     for (name, key) in [

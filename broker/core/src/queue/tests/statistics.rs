@@ -484,6 +484,27 @@ fn time_of_the_last_redelivery_is_reported() {
 }
 
 #[test]
+fn times_of_the_last_overflow_and_expiry_are_reported() {
+    for overflow in [Overflow::DropHead, Overflow::RejectPublish] {
+        let mut world = World::with(QueueSettings {
+            max_length: Some(1),
+            overflow,
+            message_ttl: Some(1_000),
+            ..QueueSettings::default()
+        });
+        put(&mut world, &["a"], false);
+        assert_eq!(statistics(&mut world).overflowed_at_ms, None);
+        world.tick(NOW + 500);
+        put(&mut world, &["b"], false);
+        assert_eq!(statistics(&mut world).expired_at_ms, None);
+        world.tick(NOW + 2_000);
+        let statistics = statistics(&mut world);
+        assert_eq!(statistics.overflowed_at_ms, Some(NOW + 500));
+        assert_eq!(statistics.expired_at_ms, Some(NOW + 2_000));
+    }
+}
+
+#[test]
 fn only_the_first_settlement_after_an_idle_time_is_timed() {
     let mut world = World::with_queue(true, false);
     world.subscribe(consumer(1), false, 0);

@@ -174,3 +174,44 @@ fn only_policies_that_redirect_dead_letters_end_their_route() {
         assert_eq!(losing.len(), count, "{action:?}");
     }
 }
+
+fn collectors(fixture: &Fixture) -> Vec<String> {
+    let topology = &fixture.topology;
+    let ids = topology.dead_letter_collectors(topology.vhost("/").unwrap());
+    let name = |id| topology.queue_by_id(id).unwrap().name.to_string();
+    ids.into_iter().map(name).collect()
+}
+
+#[test]
+fn collectors_are_found_behind_other_exchanges() {
+    assert_eq!(collectors(&fixture()), ["dead"]);
+}
+
+#[test]
+fn dead_letter_routing_key_selects_the_collectors() {
+    for (kind, key, expected) in [
+        ("direct", "mail", &["mail"][..]),
+        ("topic", "mail", &["mail"]),
+        ("direct", "misspelt", &["unrouted"]),
+    ] {
+        let mut fixture = Fixture::new();
+        fixture.exchange("app", kind);
+        fixture.exchange("rest", "fanout");
+        fixture.execute(set_policy("app", "alternate-exchange", "rest"));
+        for (exchange, queue) in [("app", "payments"), ("app", "mail"), ("rest", "unrouted")] {
+            fixture.queue(queue);
+            fixture.bind(exchange, queue, queue);
+        }
+        fixture.queue("retry");
+        let retry = policy("retry", |policy| {
+            policy.pattern = "retry".to_string();
+            policy.definition = table(|table| {
+                table
+                    .put("dead-letter-exchange", "app")
+                    .put("dead-letter-routing-key", key);
+            });
+        });
+        fixture.execute(Action::Administer(Administration::PutPolicy(retry)));
+        assert_eq!(collectors(&fixture), expected, "{kind} {key}");
+    }
+}

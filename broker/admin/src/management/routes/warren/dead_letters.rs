@@ -1,13 +1,11 @@
-//! Queues that collect dead letters, and the way back for their messages.
-
-use std::collections::BTreeSet;
+//! Replays dead letters: moves them back to the queues that they came from.
 
 use serde::Deserialize;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use warren_amqp::{Header, Table};
-use warren_core::topology::{Destination, REPLACED, Topology, Vhost};
-use warren_core::{Message, QueueId};
+use warren_core::Message;
+use warren_core::topology::{REPLACED, Vhost};
 
 use super::mover::{Address, PropertyRules, message_count, move_first, uninterrupted};
 use super::peek::{read_messages, readable_queue};
@@ -37,33 +35,6 @@ const REMOVED_HEADERS: [&str; 8] = [
     "x-last-death-reason",
     "CC",
 ];
-
-/// Returns the queues in a virtual host that the dead letters of its queues are routed to.
-pub(crate) fn collectors(topology: &Topology, vhost: &Vhost) -> BTreeSet<QueueId> {
-    let mut found = BTreeSet::new();
-    let mut exchanges = BTreeSet::new();
-    for queue in vhost.queues() {
-        match topology.dead_letter(queue) {
-            Some((exchange, Some(routing_key))) if exchange.is_empty() => {
-                found.extend(vhost.queue(&routing_key).map(|queue| queue.id));
-            }
-            Some((exchange, _)) => {
-                exchanges.insert(exchange);
-            }
-            None => {}
-        }
-    }
-    if !exchanges.is_empty() {
-        let bindings = vhost
-            .bindings()
-            .filter(|binding| exchanges.contains(&binding.source));
-        found.extend(bindings.filter_map(|binding| match binding.destination {
-            Destination::Queue(queue) => Some(queue),
-            Destination::Exchange(_) => None,
-        }));
-    }
-    found
-}
 
 /// A dead letter in the queue that a replay empties.
 struct DeadLetter {

@@ -11,7 +11,7 @@ use warren_core::topology::{QueueRecord, Vhost};
 use warren_node::statistics::{QueueReport, Rates};
 use warren_platform::blocking;
 
-use super::{dead_letters, declared};
+use super::declared;
 use crate::management::diagnosis::{Diagnosis, QueueCondition, Severity};
 use crate::management::listing::Page;
 use crate::management::request::ApiRequest;
@@ -179,7 +179,7 @@ fn select(
         .collect();
     let collectors: BTreeSet<QueueId> = vhosts
         .iter()
-        .flat_map(|vhost| dead_letters::collectors(&request.topology, vhost))
+        .flat_map(|vhost| request.topology.dead_letter_collectors(vhost))
         .collect();
     let mut listed = list_all(request, &vhosts, &collectors, in_use, order);
     let total = listed.len();
