@@ -1,11 +1,11 @@
-//! Write errors of the disk.
+//! Write errors and stalls of the disk.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context, Result, ensure};
 use warren_testkit::sample::sample_size;
-use warren_testkit::{Broker, Connection, DataDirectory, Settings, to_queue};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, Settings, to_queue};
 
 use crate::shared_state::{Outgoing, STOP, SharedState, in_thread, join};
 
@@ -97,4 +97,25 @@ fn stop_consumer(shared: &SharedState, broker: &Broker) -> Result<()> {
     Connection::with_channel(broker.address)?
         .publish(to_queue(QUEUE), true, STOP)
         .context("publish")
+}
+
+#[test]
+fn purge_without_a_sync_has_an_unknown_outcome() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
+    let mut client = Connection::with_channel(broker.address)?;
+    client.declare_queue(QUEUE, true, false)?;
+    client.confirm_select()?;
+    client.publish(to_queue(QUEUE), true, b"order")?;
+    client.wait_for_confirms(1)?;
+    let _stall = broker.delay_syncs(2 * HANG)?;
+    let output = Broker::command(&["purge", QUEUE, "--yes", "--data-dir"])?
+        .arg(directory.path())
+        .output()?;
+    let errors = String::from_utf8(output.stderr)?;
+    ensure!(
+        !output.status.success() && errors.contains("may have had its effect"),
+        "{errors}"
+    );
+    Ok(())
 }

@@ -126,6 +126,19 @@ impl<'a> Call<'a> {
     ) -> CommandError {
         CommandError::new(self.purpose, code, reason, hint)
     }
+
+    /// Returns the error for a request that the node may have carried out.
+    fn unknown_outcome(
+        &self,
+        code: u8,
+        reason: impl std::fmt::Display,
+        hint: &str,
+    ) -> CommandError {
+        if self.method == Method::GET {
+            return self.error(code, reason, hint);
+        }
+        CommandError::new("the request may have had its effect", code, reason, hint)
+    }
 }
 
 /// Returns a name as a segment of a path.
@@ -356,7 +369,7 @@ impl ManagementClient {
             HttpsError::Timeout(_) => {
                 let why = format!("no response from {} within {} s", server.url, self.timeout);
                 let hint = "the node may still carry out the request; increase --timeout";
-                return call.error(7, why, hint);
+                return call.unknown_outcome(7, why, hint);
             }
             HttpsError::Authorities { .. } => {
                 let hint = "name a PEM file with the CA that signed the server's certificate";
@@ -365,8 +378,11 @@ impl ManagementClient {
             HttpsError::Handshake(_) => {
                 "check --ca and the host in --url, and use http:// if the port has no TLS"
             }
-            HttpsError::Http(ref error) if !error.is_parse() => {
-                "the node may have stopped or lost its leader, so check its log; use https:// if the port has TLS"
+            HttpsError::Http(ref cause) if !cause.is_parse() => {
+                let reason = error::with_causes(&error.into());
+                let why = format!("the connection to {} has ended: {reason}", server.url);
+                let hint = "the node may have stopped or lost its leader, so check its log; use https:// if the port has TLS";
+                return call.unknown_outcome(error::NOT_REACHABLE, why, hint);
             }
             _ => {
                 "check that the node runs and that --url is its management API; use https:// if the port has TLS. \
@@ -459,7 +475,11 @@ impl Server {
                 "send less; a message grows by a third in a request, so publish a large one with an AMQP client",
             ),
             StatusCode::BAD_REQUEST => call.error(1, why, "correct the input and try again"),
-            status if status.is_server_error() => call.error(1, why, "see the log of the node"),
+            // The node reports these two before it changes anything.
+            _ if json["error"] == "blocked" || json["error"] == "busy" => {
+                call.error(1, why, "see the log of the node")
+            }
+            status if status.is_server_error() => call.unknown_outcome(1, why, "see the log of the node"),
             _ => call.error(1, why, "check that --url is the management API"),
         }
     }

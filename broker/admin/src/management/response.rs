@@ -130,7 +130,7 @@ impl From<Exception> for ApiError {
         match code {
             ReplyCode::NotFound => Self::missing(text),
             ReplyCode::AccessRefused | ReplyCode::NotAllowed => Self::not_authorised(text),
-            ReplyCode::ResourceError => {
+            ReplyCode::ResourceError | ReplyCode::ConnectionForced => {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", text)
             }
             ReplyCode::InternalError => {

@@ -411,7 +411,7 @@ impl Session {
     }
 
     /// Returns whether the next [`Event::Synced`] of a shard belongs to a purge. The shard has answered an earlier `claim.sync`
-    /// before the purge.
+    /// by then, because a purge waits behind deferred inputs.
     pub(super) fn awaits_commit_of_purge(&self, sender: ShardId) -> bool {
         matches!(
             self.waiting,
