@@ -37,8 +37,8 @@ const SMALL_NODE_BYTES: u64 = 192 << 20;
 
 /// The settings of jemalloc in such a node.
 ///
-/// With a background thread, jemalloc skips a large buffer that is freed while another thread returns one. Without a decay
-/// time, the background thread never wakes up to return that buffer.
+/// With a background thread, jemalloc skips a large buffer that is freed while another thread returns one. With
+/// `dirty_decay_ms:0`, the background thread never wakes up to return that buffer.
 const SMALL_NODE_ALLOCATOR: &str = "dirty_decay_ms:0,background_thread:false";
 
 /// The variable with settings of jemalloc, which reads it at the start of the process.

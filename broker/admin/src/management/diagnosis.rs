@@ -18,10 +18,17 @@ const QUICK_DRAIN_SECS: f64 = 300.0;
 /// Minimum growth of a growing backlog, in messages per second.
 const GROWTH: f64 = 0.5;
 
-/// Time for which the diagnosis names an overflow or an expiry, in milliseconds. A queue with bursts is empty between them.
+/// Intervals of the history in which [`keeps_growing`] looks for a trend: five minutes.
+pub(super) const TREND_INTERVALS: usize = 60;
+
+/// Minimum number of intervals for a trend: 90 seconds.
+const TREND_INTERVALS_MIN: usize = 18;
+
+/// Time for which the diagnosis names an overflow or an expiry, in milliseconds. The rates of one interval would miss
+/// most bursts.
 const RECENT_LOSS_MS: u64 = 60_000;
 
-/// Unacknowledged messages for each consumer beyond which they are a backlog in the clients, and no running jobs.
+/// Unacknowledged messages for each consumer beyond which they are a backlog in the clients rather than running jobs.
 const HELD_BACKLOG: u64 = 100;
 
 /// Urgency of a diagnosis. Lists show the highest first.
@@ -82,6 +89,10 @@ pub(super) struct QueueCondition {
     pub(super) rejected: f64,
     /// Messages per second that were delivered again.
     pub(super) redelivered: f64,
+    /// True if the ready messages have a [rising trend](keeps_growing).
+    pub(super) ready_keep_growing: bool,
+    /// The same for the unacknowledged messages.
+    pub(super) unacked_keep_growing: bool,
     /// The keys that hold up messages. `None`: the queue has no ordering key.
     pub(super) keys: Option<KeyStatistics>,
     /// True if the dead letters of other queues are routed to this queue.
@@ -156,6 +167,8 @@ impl QueueCondition {
             settled: rates.per_second(settled),
             rejected: rates.per_second(recent.rejected),
             redelivered: rates.per_second(recent.redelivered),
+            ready_keep_growing: false,
+            unacked_keep_growing: false,
             keys: of.keys.clone(),
             collects_dead_letters: false,
             has_dropped_dead_letters: false,
@@ -197,14 +210,14 @@ impl QueueCondition {
             Diagnosis::ConsumersReject
         } else if self.consumers > 0 && self.has_overflowed {
             Diagnosis::Overflows
-        } else if self.consumers > 0 && self.has_expired_messages {
-            Diagnosis::MessagesExpire
         } else if self.messages.ready > 0 {
             self.backlog()
         } else if self.backlog_grows_in_clients() {
             Diagnosis::UnacknowledgedGrow
         } else if self.messages.delayed + self.messages.dead_letters > 0 {
             Diagnosis::Retries
+        } else if self.consumers > 0 && self.has_expired_messages {
+            Diagnosis::MessagesExpire
         } else if self.consumers > 0 {
             Diagnosis::KeepsUp
         } else {
@@ -234,10 +247,8 @@ impl QueueCondition {
         let held = self.messages.unacked;
         // Fast consumers hold many messages, too, but only for a moment.
         let is_long = held as f64 > self.settled * STUCK_MS as f64 / 1_000.0;
-        self.consumers > 0
-            && held > HELD_BACKLOG * self.active_consumers()
-            && is_long
-            && self.published - self.settled > GROWTH
+        let grows = self.unacked_keep_growing || self.published - self.settled > GROWTH;
+        self.consumers > 0 && held > HELD_BACKLOG * self.active_consumers() && is_long && grows
     }
 
     fn requeues_quickly(&self) -> bool {
@@ -260,7 +271,7 @@ impl QueueCondition {
         let keys = self.keys.as_ref();
         if keys.is_some_and(|keys| keys.behind * 2 > self.messages.ready) {
             Diagnosis::BusyKeys
-        } else if growth > GROWTH {
+        } else if growth > GROWTH || self.ready_keep_growing {
             Diagnosis::Grows
         } else if growth < -GROWTH {
             Diagnosis::Drains {
@@ -351,15 +362,17 @@ impl QueueCondition {
             Diagnosis::DropsOldest => format!(
                 "The queue is at its length limit with {ready}: each new message removes the oldest one."
             ),
-            Diagnosis::Overflows => format!(
-                "The length limit has dropped or rejected messages in the last minute. {ready} {wait}."
+            Diagnosis::Overflows => String::from(
+                "The length limit has dropped or rejected messages in the last minute.",
             ),
             Diagnosis::MessagesExpire => {
-                format!("Messages have expired in the last minute. {ready} {wait}.")
+                String::from("No message waits, but some have expired in the last minute.")
             }
-            Diagnosis::UnacknowledgedGrow => format!(
-                "{hold}, and {} more each second. No message waits in the queue.",
-                rate(growth)
+            Diagnosis::UnacknowledgedGrow => {
+                format!("{hold}, and this number grows. No message waits in the queue.")
+            }
+            Diagnosis::DeadLetters | Diagnosis::NoConsumers if self.is_full => format!(
+                "No consumer is connected, and {ready} {wait}. The queue is at its length limit: each new message removes the oldest one."
             ),
             Diagnosis::DeadLetters => {
                 format!(
@@ -394,6 +407,12 @@ impl QueueCondition {
                     named.collect::<Vec<_>>().join(", ")
                 )
             }
+            Diagnosis::Grows if self.has_expired_messages => format!(
+                "{ready} {wait}, and others have expired in the last minute: {consumers} at the prefetch limit cannot keep up."
+            ),
+            Diagnosis::Grows if self.ready_keep_growing => format!(
+                "{ready} {wait}, and the backlog has grown for more than a minute: {consumers} at the prefetch limit cannot keep up."
+            ),
             Diagnosis::Grows => format!(
                 "{ready} {wait} and {} more each second: {consumers} at the prefetch limit cannot keep up.",
                 rate(growth)
@@ -441,12 +460,12 @@ impl Diagnosis {
         match self {
             Self::Stream | Self::Delayed | Self::Idle | Self::KeepsUp => Severity::Fine,
             Self::Drains { seconds } if seconds <= QUICK_DRAIN_SECS => Severity::Notice,
+            // Applications can intend an expiry, and Celery's workers hold their tasks with a countdown.
+            Self::MessagesExpire | Self::UnacknowledgedGrow => Severity::Notice,
             Self::PrefetchLimit | Self::AwaitsClaims | Self::Retries => Severity::Notice,
             Self::Drains { .. }
             | Self::Grows
-            | Self::UnacknowledgedGrow
             | Self::Overflows
-            | Self::MessagesExpire
             | Self::BusyKeys
             | Self::DropsOldest
             | Self::DropsDeadLetters
@@ -466,9 +485,7 @@ impl Diagnosis {
     /// Returns the next step for an operator, or an empty text.
     const fn remedy(self, settings: &QueueSettings) -> &'static str {
         match self {
-            Self::Grows | Self::UnacknowledgedGrow | Self::PrefetchLimit
-                if settings.single_active_consumer =>
-            {
+            Self::Grows | Self::PrefetchLimit if settings.single_active_consumer => {
                 "Make the single active consumer faster, or raise its prefetch limit if it is idle. More consumers do not help."
             }
             Self::Stream | Self::Delayed | Self::Idle | Self::KeepsUp | Self::Drains { .. } => "",
@@ -477,7 +494,7 @@ impl Diagnosis {
                 "If the number grows, check why consumers return messages, and that the dead-letter queues accept them."
             }
             Self::UndeliverableDeadLetters => {
-                "Bind a queue to the dead-letter exchange, or make room in its queues. A purge deletes the dead letters."
+                "Bind a queue to the dead-letter exchange, or make room in its queues. A purge deletes the dead letters, and all ready messages."
             }
             Self::DropsDeadLetters => {
                 "Check that the dead-letter exchange routes them to a queue with room. Without that exchange, a quorum queue drops messages at its delivery limit."
@@ -506,7 +523,8 @@ impl Diagnosis {
             }
             Self::NoAcknowledgements => {
                 "This is normal for long jobs and for Celery's tasks with a countdown. Otherwise the application may hang: check its log. \
-                 Closing its connection returns the messages to the queue."
+                 Closing its connection returns the messages to the queue, where its length limit applies. That also deletes an \
+                 exclusive queue, or an auto-delete queue without other consumers."
             }
             Self::Requeues => {
                 "After a lost connection, this ends by itself. Otherwise check the log of the application. To see the message, stop the \
@@ -514,15 +532,35 @@ impl Diagnosis {
                  A delivery limit ends a loop of basic.reject, but not of basic.nack."
             }
             Self::MessagesExpire => {
-                "Consume faster, or raise the TTL. Without a dead-letter exchange, expired messages are lost."
+                "If that is not intended, consume faster or raise the TTL. Without a dead-letter exchange, expired messages are lost."
             }
             Self::Grows => "Add consumers.",
             Self::UnacknowledgedGrow => {
-                "This is normal for Celery's tasks with a countdown. Otherwise add consumers, and give all a prefetch limit."
+                "This is normal for Celery's tasks with a countdown. Otherwise consume faster, and give the consumers a prefetch limit."
             }
             Self::PrefetchLimit => "Add consumers, or raise their prefetch limit if they are idle.",
         }
     }
+}
+
+/// Returns whether numbers of messages, oldest first, have a rising trend. The rates of one interval miss slow growth, and show
+/// a decrease between bursts.
+///
+/// The lowest number of each third has to exceed that of the previous third. This does not apply to a single burst, or to a
+/// queue that becomes empty between bursts.
+pub(super) fn keeps_growing(counts: &[u64]) -> bool {
+    if counts.len() < TREND_INTERVALS_MIN {
+        return false;
+    }
+    let third = counts.len() / 3;
+    let parts = [
+        &counts[..third],
+        &counts[third..2 * third],
+        &counts[2 * third..],
+    ];
+    let [first, second, last] = parts.map(|part| part.iter().copied().min().unwrap_or_default());
+    // A stable backlog varies a little.
+    first < second && second < last && last - first > first / 20
 }
 
 /// Formats a number with commas between the thousands.
@@ -738,6 +776,46 @@ mod tests {
         assert_eq!(queue.diagnosis(), Diagnosis::Overflows);
         queue.consumers = 0;
         assert_eq!(queue.diagnosis(), Diagnosis::Idle, "a retry queue");
+    }
+
+    #[test]
+    fn trend_rises_only_if_the_backlog_does_not_return_to_its_level() {
+        let has_trend = |count: fn(u64) -> u64| keeps_growing(&Vec::from_iter((0..60).map(count)));
+        assert!(has_trend(|at| at / 4), "slow growth");
+        assert!(has_trend(|at| at / 6 * 80 + 200 - at % 6 * 20), "bursts");
+        assert!(!has_trend(|at| 100 - at % 6 * 20), "bursts that end");
+        assert!(!has_trend(|at| 6_000 + at / 4), "a stable backlog");
+        let one_burst = |at| if at < 10 { 0 } else { 1_000 - 10 * at };
+        assert!(!has_trend(one_burst));
+        assert!(!keeps_growing(&[1, 2, 3]), "too short");
+    }
+
+    #[test]
+    fn backlog_with_a_rising_trend_grows_between_its_bursts() {
+        let mut queue = condition(815, 5, 1);
+        queue.settled = 4.0;
+        queue.ready_keep_growing = true;
+        assert_eq!(queue.diagnosis(), Diagnosis::Grows);
+        let mut queue = condition(0, 820, 1);
+        queue.settled = 4.0;
+        queue.unacked_keep_growing = true;
+        assert_eq!(queue.diagnosis(), Diagnosis::UnacknowledgedGrow);
+    }
+
+    #[test]
+    fn missing_consumers_do_not_hide_a_length_limit() {
+        let mut queue = condition(5, 0, 0);
+        queue.is_full = true;
+        assert!(queue.explanation().ends_with("removes the oldest one."));
+    }
+
+    #[test]
+    fn expiry_does_not_hide_a_backlog() {
+        let mut queue = condition(18, 1, 1);
+        queue.has_expired_messages = true;
+        queue.published = 5.0;
+        assert_eq!(queue.diagnosis(), Diagnosis::Grows);
+        assert!(queue.explanation().contains("others have expired"));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use super::Topology;
 use super::binding::BindingTarget;
 use super::change::Change;
-use super::records::QueueRecord;
+use super::records::{ExchangeKind, QueueRecord};
 use super::request::{Action, Prepared, Request};
 use super::vhost::Vhost;
 use crate::QueueId;
@@ -118,7 +118,8 @@ impl Topology {
     /// Returns the queues that the dead letters of a virtual host can reach. The default exchange counts only with a dead-letter
     /// routing key.
     ///
-    /// Such a key also selects the bindings of direct and topic exchanges, until [`ROUTING_COST`] bindings have been compared.
+    /// Such a key also selects the bindings of direct and topic exchanges. After [`ROUTING_COST`] compared bindings, the search
+    /// ignores keys, and can find too many queues.
     pub fn dead_letter_collectors(&self, vhost: &Vhost) -> BTreeSet<QueueId> {
         let mut collectors = BTreeSet::new();
         let mut pending = Vec::new();
@@ -146,10 +147,11 @@ impl Topology {
             let compared = key
                 .as_ref()
                 .and_then(|key| exchange.matches_key(key, |binding| bindings.push(binding)));
-            let may_be_unroutable = compared.is_none() || bindings.is_empty();
             if compared.is_none() {
                 exchange.for_each_binding(|binding| bindings.push(binding));
             }
+            let routes_all = compared.is_some() || exchange.record.kind == ExchangeKind::Fanout;
+            let may_be_unroutable = bindings.is_empty() || !routes_all;
             cost += 1 + compared.unwrap_or(bindings.len());
             for binding in bindings {
                 match &binding.target {

@@ -1,4 +1,4 @@
-//! Recent samples of each queue, for charts.
+//! Recent samples of each queue, for charts and for the diagnosis.
 //!
 //! Idle queues need no memory, because an interval has samples only of the active ones. All intervals together have at
 //! most `QUEUE_HISTORY_SAMPLES`, so the history becomes shorter with more active queues.
@@ -42,8 +42,15 @@ impl QueueHistory {
     /// Returns a point for each interval since the first known activity of a queue, with its end in milliseconds since the
     /// Unix epoch.
     pub fn of(&self, queue: QueueId) -> Vec<(u64, QueuePoint)> {
+        self.of_last(queue, HISTORY_SAMPLES)
+    }
+
+    /// Like [`Self::of`], for at most the last `count` intervals.
+    pub fn of_last(&self, queue: QueueId, count: usize) -> Vec<(u64, QueuePoint)> {
         let mut points: Vec<(u64, QueuePoint)> = Vec::new();
-        for Interval { end_ms, active } in self.0.lock().iter() {
+        let intervals = self.0.lock();
+        let first = intervals.len().saturating_sub(count);
+        for Interval { end_ms, active } in intervals.range(first..) {
             if let Ok(index) = active.binary_search_by_key(&queue, |(id, _)| *id) {
                 points.push((*end_ms, active[index].1));
             } else if let Some((_, last)) = points.last() {
@@ -126,6 +133,7 @@ mod tests {
             .collect();
         assert_eq!(points, [(2, 2.0, 10), (3, 0.0, 10)]);
         assert_eq!(history.of(QueueId(2)), []);
+        assert_eq!(history.of_last(QueueId(0), 2), history.of(QueueId(0))[1..]);
     }
 
     #[test]

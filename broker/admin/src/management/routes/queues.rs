@@ -1,6 +1,6 @@
 //! Queues.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -316,7 +316,11 @@ async fn one(request: ApiRequest) -> ApiResult {
         return Ok(ApiResponse::Json(Json::Object(out)));
     };
     statistics_json::put_queue(&mut out, report, &statistics.rates());
-    let collectors = request.topology.dead_letter_collectors(vhost);
+    // The search visits all queues, and only matters for the diagnosis of a backlog without consumers.
+    let mut collectors = BTreeSet::new();
+    if report.statistics.consumer_count == 0 && report.statistics.messages.ready > 0 {
+        collectors = request.topology.dead_letter_collectors(vhost);
+    }
     let condition = diagnosed_queues::condition(&request, report, &statistics.rates(), &collectors);
     out.insert("diagnosis".to_owned(), json!(condition.explained()));
     for (name, key) in [

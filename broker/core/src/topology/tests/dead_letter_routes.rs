@@ -193,6 +193,7 @@ fn dead_letter_routing_key_selects_the_collectors() {
         ("direct", "mail", &["mail"][..]),
         ("topic", "mail", &["mail"]),
         ("direct", "misspelt", &["unrouted"]),
+        ("fanout", "any", &["payments", "mail"]),
     ] {
         let mut fixture = Fixture::new();
         fixture.exchange("app", kind);

@@ -12,7 +12,9 @@ use warren_node::statistics::{QueueReport, Rates};
 use warren_platform::blocking;
 
 use super::declared;
-use crate::management::diagnosis::{Diagnosis, QueueCondition, Severity};
+use crate::management::diagnosis::{
+    Diagnosis, QueueCondition, Severity, TREND_INTERVALS, keeps_growing,
+};
 use crate::management::listing::Page;
 use crate::management::request::ApiRequest;
 use crate::management::response::{ApiError, ApiResponse, ApiResult};
@@ -64,7 +66,19 @@ pub(crate) fn condition(
         request.topology.settings(&report.record)
     };
     let now_ms = request.handles.clock.unix_millis();
+    let history = &request.handles.statistics.queue_history;
+    let points = if is_empty || report.statistics.consumer_count == 0 {
+        Vec::new()
+    } else {
+        history.of_last(report.record.id, TREND_INTERVALS)
+    };
+    let (ready, unacked): (Vec<u64>, Vec<u64>) = points
+        .iter()
+        .map(|(_, point)| (point.ready, point.unacked))
+        .unzip();
     QueueCondition {
+        ready_keep_growing: keeps_growing(&ready),
+        unacked_keep_growing: keeps_growing(&unacked),
         collects_dead_letters: collectors.contains(&report.record.id),
         has_dropped_dead_letters: has_dropped_dead_letters(request, &report.record),
         ..QueueCondition::new(report, settings, rates, now_ms)

@@ -206,7 +206,7 @@ async function save(message, target) {
   download(`message-${message.place + 1}`, decode(whole).octets);
 }
 
-/** The API addresses a message by its place, which another message can have by now. After a restart, that is also true of its id. */
+/** The API addresses a message by its place, which another message can have by now. A restart can also reuse the id. */
 function fingerprint(message) {
   const start = decode(message).octets.slice(0, TRUNCATED);
   return stringify([message.id, message.routing_key, message.properties, message.payload_bytes, hexadecimal(start)]);
