@@ -57,6 +57,9 @@ pub(crate) const FILL_STEP: u32 = 128 << 10;
 /// eight times as long while a spare file was filled.
 const FILL_PAUSE: u32 = 3;
 
+/// Longest such pause. A step can include a stall of the disk, and closing the log waits for the end of the pause.
+const FILL_PAUSE_MAX: Duration = Duration::from_secs(1);
+
 /// Number of zeros in one write call. The page cache stores the data of one call as one folio, and
 /// later writes and syncs take longer in a larger folio. A single record's write took 10 µs with 1
 /// MiB and takes 5 µs with 64 KiB.
@@ -219,7 +222,7 @@ impl<D: Disk> Directory<D> {
             }
             let begun = Instant::now();
             self.fill(&file, offset, FILL_STEP.min(spare.filled - offset))?;
-            pause(begun.elapsed() * FILL_PAUSE);
+            pause((begun.elapsed() * FILL_PAUSE).min(FILL_PAUSE_MAX));
         }
         Ok(())
     }
