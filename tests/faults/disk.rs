@@ -119,3 +119,36 @@ fn purge_without_a_sync_has_an_unknown_outcome() -> Result<()> {
     );
     Ok(())
 }
+
+#[test]
+fn broker_is_unhealthy_while_its_disk_stalls_and_stops_cleanly_afterwards() -> Result<()> {
+    const STALLED: &str = r#"warren_problem{kind="disk_stalled"}"#;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
+    let check = |command| -> Result<_> {
+        let mut command = Broker::command(&[command, "--data-dir"])?;
+        Ok(command.arg(directory.path()).output()?)
+    };
+    let mut client = Connection::with_channel(broker.address)?;
+    client.declare_queue(QUEUE, true, false)?;
+    client.confirm_select()?;
+    let stall = broker.delay_syncs(2 * HANG)?;
+    client.publish(to_queue(QUEUE), true, b"order")?;
+    broker.wait_for_metric(STALLED, |value| value > 0.0)?;
+    let (status, reason) = broker.http("/readyz")?;
+    ensure!(
+        status.contains("503") && reason.contains("disk"),
+        "{reason}"
+    );
+    ensure!(!check("health")?.status.success());
+    let report = String::from_utf8(check("doctor")?.stdout)?;
+    ensure!(report.matches("does not respond").count() == 1, "{report}");
+    drop(stall);
+    client.wait_for_confirms(1)?;
+    broker.wait_for_metric(STALLED, |value| value == 0.0)?;
+    ensure!(broker.http("/readyz")?.0.contains("200"));
+    ensure!(check("health")?.status.success());
+    drop(client);
+    broker.stop()?;
+    Ok(())
+}

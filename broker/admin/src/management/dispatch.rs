@@ -207,7 +207,7 @@ impl Dispatcher {
             .await
             .map_err(|_| {
                 ApiError::timeout(
-                    "the request timed out; check whether a resource alarm is in effect",
+                    "the request timed out; check for resource alarms and problems of the node",
                 )
             })?;
         let response = response?.into_response();

@@ -91,12 +91,14 @@ impl Doctor {
 
     fn find(&self) -> Result<Problems, CommandError> {
         let mut alarms = status::read_alarms(&self.client)?;
+        let mut nodes = status::read_problems(&self.client)?;
+        // A problem can also be the reason why the node is not in service.
+        alarms.retain(|reason| nodes.iter().all(|problem| problem["message"] != *reason));
         let has_resource_alarm = !alarms.is_empty();
         alarms.extend(self.vhost_warnings()?);
         if self.lacks_users()? {
             alarms.push("the broker has no user and no token issuer, so no client can log in; add a user with `warren-broker create user`".to_owned());
         }
-        let mut nodes = status::read_problems(&self.client)?;
         nodes.extend(self.missing_voters()?);
         let call = Call::get("the queues cannot be diagnosed", QUEUES, MANAGEMENT);
         let mut page = response_json(&self.client.call(&call)?);

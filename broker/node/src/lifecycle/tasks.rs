@@ -44,6 +44,7 @@ use crate::node_log::damage_report::DamageReport;
 use crate::node_log::log::{CheckpointTrigger, NodeLog, OpenedLog};
 use crate::node_log::log_check::{LogCheck, report_missing_files};
 use crate::node_log::recovery::RecoveredState;
+use crate::node_log::stalled_disk::report_stalled_disk;
 use crate::observability::metrics::Metrics;
 use crate::observability::traces::Traces;
 use crate::overload::input_memory::InputMemory;
@@ -363,6 +364,10 @@ fn start_log_maintenance(log: NodeLog, checked_bytes: u64, handles: &Handles) ->
     spawn_vital(
         "file check",
         report_missing_files(retention.clone(), problems.clone()),
+    );
+    spawn_vital(
+        "disk check",
+        report_stalled_disk(writer.handle(), repair.reader().clone(), problems.clone()),
     );
     spawn_vital("repair", repair.clone().watch_awaited(problems));
     let compactor = Compactor {

@@ -3,13 +3,12 @@
 //! | path | status 200 | otherwise |
 //! |---|---|---|
 //! | `/startupz` | the log has been read and the definitions are declared | no response |
-//! | `/readyz` | the ports are open, the node is not stopping, a majority answers it, and all shards respond within [`READY_TIMEOUT`] | 503 with the reason |
+//! | `/readyz` | the ports are open, the node is not stopping, a majority answers it, its disk has not stalled, and all shards respond within [`READY_TIMEOUT`] | 503 with the reason |
 //! | `/livez` | the runtime responds, and memory was measured within [`HEARTBEAT_TIMEOUT`] | 503 or no response |
 //!
 //! An alarm does not make a node unready, because the consumers that end it have to connect. A
-//! stalled disk makes the node unready, because its shards do not respond. It does not fail the
-//! liveness probe, because a restarted node would wait for the same disk. A panic in a vital task or a
-//! failed disk ends the process at once, so no probe checks them.
+//! stalled disk does not fail the liveness probe, because a restarted node would wait for the same
+//! disk. A panic in a vital task or a failed disk ends the process at once, so no probe checks them.
 
 use std::sync::Arc;
 
@@ -19,6 +18,7 @@ use tokio::time::timeout;
 
 use super::MonitoringHandles;
 use crate::limits::{HEARTBEAT_TIMEOUT, READY_TIMEOUT};
+use crate::observability::problems::ProblemKind;
 
 type Answer = (StatusCode, &'static str);
 
@@ -40,6 +40,10 @@ pub(super) async fn readyz(State(handles): State<Arc<MonitoringHandles>>) -> Ans
         return unhealthy(
             "clients are paused, because no majority of the nodes answers this leader\n",
         );
+    }
+    let problems = &handles.metrics.problems;
+    if problems.message(&[ProblemKind::DiskStalled]).is_some() {
+        return unhealthy("the disk does not respond\n");
     }
     match timeout(READY_TIMEOUT, handles.statistics.summary()).await {
         Ok(_) => OK,

@@ -37,3 +37,4 @@ pub(crate) mod log_check;
 pub mod recovery;
 pub(crate) mod repair;
 pub(crate) mod sizes;
+pub(crate) mod stalled_disk;

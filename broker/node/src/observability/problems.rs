@@ -30,7 +30,7 @@ pub enum ProblemKind {
     CopyFailed,
     /// A follower has no disk space for the leader's records.
     VolumeFull,
-    /// The disk of a follower does not store the leader's records.
+    /// The disk does not respond.
     DiskStalled,
     /// A follower stores records much later than the cluster commits them.
     FollowerLags,

@@ -6,6 +6,7 @@ use serde_json::json;
 use warren_contract::node;
 use warren_node::cluster::{MemberReport, MemberRole};
 use warren_node::network::port::ListeningPort;
+use warren_node::observability::problems::ProblemKind;
 use warren_platform::wall_clock::unix_seconds;
 use x509_parser::time::ASN1Time;
 
@@ -105,7 +106,7 @@ pub(super) const ROUTES: &[Route] = &[
     ),
 ];
 
-const IN_SERVICE: &str = "Checks that the node is neither stopping nor demoted, and that a follower stores new messages.";
+const IN_SERVICE: &str = "Checks that the node is neither stopping nor demoted, that its disk responds, and that a follower stores new messages.";
 
 const LEADERS: &str = "Always passes: a running node leads all its queues.";
 
@@ -204,6 +205,12 @@ fn local_alarms(request: &ApiRequest) -> ApiResult {
 fn in_service(request: &ApiRequest) -> ApiResult {
     if request.handles.parameters.has_started_demoted() {
         let reason = "the broker is demoted and refuses clients; unless a standby has taken over, `warren-broker backup demote --end` ends that";
+        return Ok(ApiResponse::Unhealthy(
+            json!({"status": "failed", "reason": reason}),
+        ));
+    }
+    let problems = &request.handles.metrics.problems;
+    if let Some(reason) = problems.message(&[ProblemKind::DiskStalled]) {
         return Ok(ApiResponse::Unhealthy(
             json!({"status": "failed", "reason": reason}),
         ));

@@ -102,7 +102,7 @@ async fn run_client<T>(
         .await
         .map_err(|_| {
             ApiError::timeout(
-                "the broker did not respond in time; check whether a resource alarm is in effect",
+                "the broker did not respond in time; check for resource alarms and problems of the node",
             )
         })?
 }
