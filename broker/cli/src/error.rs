@@ -30,6 +30,9 @@ pub const NOT_REACHABLE: u8 = 6;
 /// The exit code for an operation that does not end in time. See `EXIT_CODES`.
 pub const TIMEOUT: u8 = 7;
 
+/// The failure of a request that the node may have carried out.
+pub(crate) const UNKNOWN_OUTCOME: &str = "the request may have had its effect";
+
 pub(crate) const EXIT_CODES: &str = "\
 Exit codes: 0 success, 1 the operation failed or the node is unhealthy, 2 usage, 3 not found, 4 conflict, 5 access refused, \
 6 not reachable, 7 timeout.";
@@ -60,6 +63,19 @@ impl CommandError {
             error,
             "check the redirections of standard input and standard output",
         )
+    }
+
+    /// Returns whether the node may have carried out the request.
+    pub(crate) fn has_unknown_outcome(&self) -> bool {
+        self.what == UNKNOWN_OUTCOME
+    }
+
+    /// Replaces the failure, for a request that is one step of a command.
+    pub(crate) fn with_failure(self, what: &str) -> Self {
+        Self {
+            what: what.to_owned(),
+            ..self
+        }
     }
 
     /// Replaces the remedy, for a command without the flags that it names.

@@ -137,7 +137,7 @@ impl<'a> Call<'a> {
         if self.method == Method::GET {
             return self.error(code, reason, hint);
         }
-        CommandError::new("the request may have had its effect", code, reason, hint)
+        CommandError::new(error::UNKNOWN_OUTCOME, code, reason, hint)
     }
 }
 

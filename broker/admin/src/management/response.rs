@@ -149,7 +149,7 @@ impl From<ClientError> for ApiError {
             ClientError::Lost => Self::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "unavailable",
-                "the broker has closed the AMQP connection of this request, for example because its memory is low; its log has the reason",
+                "the broker has closed the AMQP connection of this request, for example because it stops or its memory is low; its log has the reason",
             ),
             ClientError::Malformed | ClientError::Tls(_) => Self::new(
                 StatusCode::INTERNAL_SERVER_ERROR,

@@ -232,10 +232,10 @@ impl QueueName {
         stdout::print(format!("moved messages: {done}\n").as_bytes())?;
         if result
             .as_ref()
-            .is_err_and(|error| [error::NOT_REACHABLE, error::TIMEOUT].contains(&error.code))
+            .is_err_and(CommandError::has_unknown_outcome)
         {
             stderr::print_line(&format!(
-                "the last request has no answer, so up to {REQUEST_MESSAGES} further messages may have moved"
+                "the last request has no result, so up to {REQUEST_MESSAGES} further messages may have moved"
             ));
         }
         result?;

@@ -205,7 +205,9 @@ fn run_shovel(
         "the shovel '{name}' moves the messages; a restart or failover can repeat some. If you interrupt this command, repeat it or delete the shovel"
     ));
     let hint = "the move has begun, and its shovel continues after a restart, which can repeat messages; repeat the command";
-    let failure = wait(queue, client).map_err(|error| error.with_hint(hint))?;
+    let unknown = "the result of the move is unknown";
+    let failure =
+        wait(queue, client).map_err(|error| error.with_failure(unknown).with_hint(hint))?;
     client.call_accepting(&delete, StatusCode::NOT_FOUND)?;
     let hint = "solve the problem and repeat the command; the source keeps each message that the destination has not confirmed";
     match failure {
