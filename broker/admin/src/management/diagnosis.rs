@@ -24,6 +24,9 @@ pub(super) const TREND_INTERVALS: usize = 60;
 /// Minimum number of intervals for a trend: 90 seconds.
 const TREND_INTERVALS_MIN: usize = 18;
 
+/// Intervals without growth after which a trend has ended: one minute.
+const TREND_END_INTERVALS: usize = 12;
+
 /// Time for which the diagnosis names an overflow or an expiry, in milliseconds. The rates of one interval would miss
 /// most bursts.
 const RECENT_LOSS_MS: u64 = 60_000;
@@ -128,6 +131,7 @@ pub(super) enum Diagnosis {
     NoAcknowledgements,
     Requeues,
     BusyKeys,
+    BacklogExpires,
     Grows,
     UnacknowledgedGrow,
     Drains { seconds: f64 },
@@ -271,6 +275,8 @@ impl QueueCondition {
         let keys = self.keys.as_ref();
         if keys.is_some_and(|keys| keys.behind * 2 > self.messages.ready) {
             Diagnosis::BusyKeys
+        } else if self.has_expired_messages {
+            Diagnosis::BacklogExpires
         } else if growth > GROWTH || self.ready_keep_growing {
             Diagnosis::Grows
         } else if growth < -GROWTH {
@@ -407,11 +413,13 @@ impl QueueCondition {
                     named.collect::<Vec<_>>().join(", ")
                 )
             }
-            Diagnosis::Grows if self.has_expired_messages => format!(
-                "{ready} {wait}, and others have expired in the last minute: {consumers} at the prefetch limit cannot keep up."
-            ),
+            Diagnosis::BacklogExpires => {
+                format!("{ready} {wait}, and others have expired in the last minute.")
+            }
             Diagnosis::Grows if self.ready_keep_growing => format!(
-                "{ready} {wait}, and the backlog has grown for more than a minute: {consumers} at the prefetch limit cannot keep up."
+                "{ready} {wait}, and the backlog has grown over the last minutes. At the moment, {} arrive each second, and consumers finish {}.",
+                rate(self.published),
+                rate(self.settled)
             ),
             Diagnosis::Grows => format!(
                 "{ready} {wait} and {} more each second: {consumers} at the prefetch limit cannot keep up.",
@@ -465,6 +473,7 @@ impl Diagnosis {
             Self::PrefetchLimit | Self::AwaitsClaims | Self::Retries => Severity::Notice,
             Self::Drains { .. }
             | Self::Grows
+            | Self::BacklogExpires
             | Self::Overflows
             | Self::BusyKeys
             | Self::DropsOldest
@@ -531,7 +540,7 @@ impl Diagnosis {
                  consumers: while they hold it, the first ready message is another one. \
                  A delivery limit ends a loop of basic.reject, but not of basic.nack."
             }
-            Self::MessagesExpire => {
+            Self::MessagesExpire | Self::BacklogExpires => {
                 "If that is not intended, consume faster or raise the TTL. Without a dead-letter exchange, expired messages are lost."
             }
             Self::Grows => "Add consumers.",
@@ -546,21 +555,23 @@ impl Diagnosis {
 /// Returns whether numbers of messages, oldest first, have a rising trend. The rates of one interval miss slow growth, and show
 /// a decrease between bursts.
 ///
-/// The lowest number of each third has to exceed that of the previous third. This does not apply to a single burst, or to a
-/// queue that becomes empty between bursts.
+/// A trend begins at the last lowest number, for example after a purge. From there, the lowest number of each third has to exceed
+/// that of the previous third, which excludes a single burst. The trend ends after [`TREND_END_INTERVALS`] without growth.
 pub(super) fn keeps_growing(counts: &[u64]) -> bool {
+    let lowest = |part: &[u64]| part.iter().copied().min().unwrap_or_default();
+    let first = lowest(counts);
+    let begin = counts.iter().rposition(|count| *count == first);
+    let counts = &counts[begin.unwrap_or_default()..];
     if counts.len() < TREND_INTERVALS_MIN {
         return false;
     }
     let third = counts.len() / 3;
-    let parts = [
-        &counts[..third],
-        &counts[third..2 * third],
-        &counts[2 * third..],
-    ];
-    let [first, second, last] = parts.map(|part| part.iter().copied().min().unwrap_or_default());
+    let second = lowest(&counts[third..2 * third]);
+    let last = lowest(&counts[2 * third..]);
+    let now = counts.len() - 1;
+    let recent = lowest(&counts[now - TREND_END_INTERVALS..]);
     // A stable backlog varies a little.
-    first < second && second < last && last - first > first / 20
+    second < last && last - first > first / 20 && counts[now] - recent > recent / 100
 }
 
 /// Formats a number with commas between the thousands.
@@ -788,6 +799,18 @@ mod tests {
         let one_burst = |at| if at < 10 { 0 } else { 1_000 - 10 * at };
         assert!(!has_trend(one_burst));
         assert!(!keeps_growing(&[1, 2, 3]), "too short");
+        assert!(!keeps_growing(&[]));
+    }
+
+    #[test]
+    fn trend_begins_after_a_purge_and_ends_with_the_overload() {
+        let has_trend = |count: fn(u64) -> u64| keeps_growing(&Vec::from_iter((0..60).map(count)));
+        let purged = |at| if at < 40 { 300 + at } else { at - 40 };
+        assert!(has_trend(purged));
+        let plateau = |at: u64| 10 * at.min(47) + at % 2;
+        assert!(!has_trend(plateau));
+        let recovery = |at| if at < 50 { 15 * at } else { 1_250 - 10 * at };
+        assert!(!has_trend(recovery));
     }
 
     #[test]
@@ -796,6 +819,8 @@ mod tests {
         queue.settled = 4.0;
         queue.ready_keep_growing = true;
         assert_eq!(queue.diagnosis(), Diagnosis::Grows);
+        let rates = "0.0 arrive each second, and consumers finish 4.0.";
+        assert!(queue.explanation().ends_with(rates));
         let mut queue = condition(0, 820, 1);
         queue.settled = 4.0;
         queue.unacked_keep_growing = true;
@@ -810,11 +835,10 @@ mod tests {
     }
 
     #[test]
-    fn expiry_does_not_hide_a_backlog() {
+    fn backlog_that_expiry_keeps_stable_is_a_warning() {
         let mut queue = condition(18, 1, 1);
         queue.has_expired_messages = true;
-        queue.published = 5.0;
-        assert_eq!(queue.diagnosis(), Diagnosis::Grows);
+        assert_eq!(queue.diagnosis().severity(), Severity::Warning);
         assert!(queue.explanation().contains("others have expired"));
     }
 
