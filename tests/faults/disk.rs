@@ -109,12 +109,13 @@ fn purge_without_a_sync_has_an_unknown_outcome() -> Result<()> {
     client.publish(to_queue(QUEUE), true, b"order")?;
     client.wait_for_confirms(1)?;
     let _stall = broker.delay_syncs(2 * HANG)?;
-    let output = Broker::command(&["purge", QUEUE, "--yes", "--data-dir"])?
+    // The broker's own timeout is shorter.
+    let output = Broker::command(&["purge", QUEUE, "--yes", "--timeout=120", "--data-dir"])?
         .arg(directory.path())
         .output()?;
     let errors = String::from_utf8(output.stderr)?;
     ensure!(
-        !output.status.success() && errors.contains("may have had its effect"),
+        output.status.code() == Some(7) && errors.contains("may have had its effect"),
         "{errors}"
     );
     Ok(())

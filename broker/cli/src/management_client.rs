@@ -369,7 +369,7 @@ impl ManagementClient {
             HttpsError::Timeout(_) => {
                 let why = format!("no response from {} within {} s", server.url, self.timeout);
                 let hint = "the node may still carry out the request; increase --timeout";
-                return call.unknown_outcome(7, why, hint);
+                return call.unknown_outcome(error::TIMEOUT, why, hint);
             }
             HttpsError::Authorities { .. } => {
                 let hint = "name a PEM file with the CA that signed the server's certificate";
@@ -478,6 +478,9 @@ impl Server {
             // The node reports these two before it changes anything.
             _ if json["error"] == "blocked" || json["error"] == "busy" => {
                 call.error(1, why, "see the log of the node")
+            }
+            _ if json["error"] == "timeout" => {
+                call.unknown_outcome(error::TIMEOUT, why, "run `warren-broker doctor`")
             }
             status if status.is_server_error() => call.unknown_outcome(1, why, "see the log of the node"),
             _ => call.error(1, why, "check that --url is the management API"),

@@ -234,8 +234,9 @@ impl QueueName {
             .as_ref()
             .is_err_and(CommandError::has_unknown_outcome)
         {
+            let requested = (total - done).min(REQUEST_MESSAGES);
             stderr::print_line(&format!(
-                "the last request has no result, so up to {REQUEST_MESSAGES} further messages may have moved"
+                "the last request has no result, so up to {requested} further messages may have moved"
             ));
         }
         result?;
