@@ -146,7 +146,7 @@ pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// Samples of the node that charts can show: an hour.
 pub(crate) const HISTORY_SAMPLES: usize = 720;
 
-/// Samples of all active queues that charts can show, of 40 bytes each. A further sample removes the oldest ones.
+/// Samples of all active queues that charts can show, of 48 bytes each. A further sample removes the oldest ones.
 pub(crate) const QUEUE_HISTORY_SAMPLES: usize = 65_536;
 
 /// Time in which a connection has to report its statistics. After that, its last report is used.

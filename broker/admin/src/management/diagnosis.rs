@@ -3,7 +3,9 @@
 use serde::Serialize;
 use warren_core::queue::{Contents, KeyStatistics, Overflow, QueueKind, QueueSettings};
 use warren_node::overload::dropped_messages::RECENT_DROP_MINUTES;
-use warren_node::statistics::{QueueReport, Rates};
+use warren_node::statistics::QueueReport;
+
+use super::queue_activity::QueueActivity;
 
 /// Time without settlements after which consumers are stuck while messages wait, in milliseconds.
 const STUCK_MS: u64 = 30_000;
@@ -15,17 +17,11 @@ const STUCK_ALONE_MS: u64 = 300_000;
 /// Time to drain a backlog that needs no attention, in seconds.
 const QUICK_DRAIN_SECS: f64 = 300.0;
 
-/// Minimum growth of a growing backlog, in messages per second.
-const GROWTH: f64 = 0.5;
+/// Time to drain a backlog that is only the result of irregular arrivals, in seconds.
+const SHORT_BACKLOG_SECS: f64 = 5.0;
 
-/// Intervals of the history in which [`keeps_growing`] looks for a trend: five minutes.
-pub(super) const TREND_INTERVALS: usize = 60;
-
-/// Minimum number of intervals for a trend: 90 seconds.
-const TREND_INTERVALS_MIN: usize = 18;
-
-/// Intervals without growth after which a trend has ended: one minute.
-const TREND_END_INTERVALS: usize = 12;
+/// Rejections in a minute that need no attention.
+const FEW_REJECTIONS: f64 = 5.0;
 
 /// Time for which the diagnosis names an overflow or an expiry, in milliseconds. The rates of one interval would miss
 /// most bursts.
@@ -83,19 +79,7 @@ pub(super) struct QueueCondition {
     pub(super) unsettled_ms: u64,
     /// Time since the last redelivery, in milliseconds.
     pub(super) since_redelivery_ms: Option<u64>,
-    /// Messages per second.
-    pub(super) published: f64,
-    /// Messages per second that left the queue by acknowledgement, rejection or automatic
-    /// acknowledgement.
-    pub(super) settled: f64,
-    /// The part of `settled` that consumers have rejected.
-    pub(super) rejected: f64,
-    /// Messages per second that were delivered again.
-    pub(super) redelivered: f64,
-    /// True if the ready messages have a [rising trend](keeps_growing).
-    pub(super) ready_keep_growing: bool,
-    /// The same for the unacknowledged messages.
-    pub(super) unacked_keep_growing: bool,
+    pub(super) activity: QueueActivity,
     /// The keys that hold up messages. `None`: the queue has no ordering key.
     pub(super) keys: Option<KeyStatistics>,
     /// True if the dead letters of other queues are routed to this queue.
@@ -143,13 +127,10 @@ impl QueueCondition {
     pub(super) fn new(
         report: &QueueReport,
         settings: QueueSettings,
-        rates: &Rates,
+        activity: QueueActivity,
         now_ms: u64,
     ) -> Self {
         let of = &report.statistics;
-        let recent = &report.sample.counters;
-        let settled =
-            recent.acknowledged + recent.rejected + recent.delivered_no_ack + recent.got_no_ack;
         let is_recent =
             |at_ms: Option<u64>| at_ms.is_some_and(|at| now_ms.saturating_sub(at) < RECENT_LOSS_MS);
         Self {
@@ -167,12 +148,7 @@ impl QueueCondition {
                 .unsettled_since_ms
                 .map_or(0, |since| now_ms.saturating_sub(since)),
             since_redelivery_ms: of.redelivered_at_ms.map(|at| now_ms.saturating_sub(at)),
-            published: rates.per_second(recent.published),
-            settled: rates.per_second(settled),
-            rejected: rates.per_second(recent.rejected),
-            redelivered: rates.per_second(recent.redelivered),
-            ready_keep_growing: false,
-            unacked_keep_growing: false,
+            activity,
             keys: of.keys.clone(),
             collects_dead_letters: false,
             has_dropped_dead_letters: false,
@@ -200,7 +176,7 @@ impl QueueCondition {
             Diagnosis::DeadLetters
         } else if self.consumers == 0 && self.messages.ready > 0 {
             Diagnosis::NoConsumers
-        } else if self.requeues_quickly() || self.requeues_slowly() {
+        } else if self.activity.keeps_redelivering || self.requeues_slowly() {
             Diagnosis::Requeues
         } else if self.is_stuck() {
             Diagnosis::NoAcknowledgements
@@ -243,23 +219,21 @@ impl QueueCondition {
     }
 
     fn consumers_reject_most(&self) -> bool {
-        self.consumers > 0 && self.rejected > 1.0 && self.rejected > self.settled / 2.0
+        let minute = &self.activity.minute;
+        let rejections = (minute.rejected * minute.seconds).round();
+        self.consumers > 0 && rejections > FEW_REJECTIONS && minute.rejected > minute.settled / 2.0
     }
 
     /// Returns whether consumers without a prefetch limit fall behind. Their backlog is unacknowledged instead of ready.
     fn backlog_grows_in_clients(&self) -> bool {
         let held = self.messages.unacked;
         // Fast consumers hold many messages, too, but only for a moment.
-        let is_long = held as f64 > self.settled * STUCK_MS as f64 / 1_000.0;
-        let grows = self.unacked_keep_growing || self.published - self.settled > GROWTH;
+        let is_long = held as f64 > self.activity.minute.settled * STUCK_MS as f64 / 1_000.0;
+        let grows = self.activity.unacked_keep_growing || self.activity.grows();
         self.consumers > 0 && held > HELD_BACKLOG * self.active_consumers() && is_long && grows
     }
 
-    fn requeues_quickly(&self) -> bool {
-        self.redelivered > 1.0 && self.redelivered > self.settled
-    }
-
-    /// Returns whether clients settle no message, but still return some. The rates of one interval can miss such a loop.
+    /// Returns whether clients settle no message, but still return some. The rates can miss such a loop.
     fn requeues_slowly(&self) -> bool {
         let period = if self.is_stuck() {
             self.stuck_after_ms()
@@ -271,17 +245,19 @@ impl QueueCondition {
 
     /// Returns the condition of a queue whose consumers are all at their prefetch limit.
     fn backlog(&self) -> Diagnosis {
-        let growth = self.published - self.settled;
+        let activity = &self.activity;
+        let ready = self.messages.ready as f64;
+        let is_long = ready > activity.minute.settled * SHORT_BACKLOG_SECS;
         let keys = self.keys.as_ref();
         if keys.is_some_and(|keys| keys.behind * 2 > self.messages.ready) {
             Diagnosis::BusyKeys
         } else if self.has_expired_messages {
             Diagnosis::BacklogExpires
-        } else if growth > GROWTH || self.ready_keep_growing {
+        } else if (is_long && activity.grows()) || activity.ready_keep_growing {
             Diagnosis::Grows
-        } else if growth < -GROWTH {
+        } else if activity.shrinks() {
             Diagnosis::Drains {
-                seconds: self.messages.ready as f64 / -growth,
+                seconds: ready / -activity.minute.growth(),
             }
         } else {
             Diagnosis::PrefetchLimit
@@ -313,7 +289,8 @@ impl QueueCondition {
             0 => format!("Clients without a consumer hold {unacked}"),
             count => format!("{consumers} {} {unacked}", verb(count, "hold")),
         };
-        let growth = self.published - self.settled;
+        let QueueActivity { latest, minute, .. } = &self.activity;
+        let period = duration(minute.seconds);
         match self.diagnosis() {
             Diagnosis::Stream => format!("The stream keeps {ready}."),
             Diagnosis::Delayed => {
@@ -358,8 +335,8 @@ impl QueueCondition {
                 "The broker has dropped dead letters of this queue in the last {RECENT_DROP_MINUTES} minutes."
             ),
             Diagnosis::ConsumersReject => format!(
-                "Consumers reject {} messages a second, which is more than they acknowledge.",
-                rate(self.rejected)
+                "In the last {period}, consumers rejected {} messages a second, which is more than they acknowledged.",
+                rate(minute.rejected)
             ),
             Diagnosis::RejectsPublishes => format!(
                 "The queue is at its length limit with {} and rejects new ones.",
@@ -385,22 +362,22 @@ impl QueueCondition {
                     "No consumer is connected, and {ready} {wait}. The queue can receive dead letters."
                 )
             }
-            Diagnosis::NoConsumers if self.published > 0.0 => format!(
+            Diagnosis::NoConsumers if latest.published > 0.0 => format!(
                 "No consumer is connected. {ready} {wait}, and {} arrive each second.",
-                rate(self.published)
+                rate(latest.published)
             ),
             Diagnosis::NoConsumers => format!("No consumer is connected, and {ready} {wait}."),
             Diagnosis::NoAcknowledgements => format!(
                 "{hold} and acknowledged none for {}.",
                 duration(self.unsettled_ms as f64 / 1_000.0)
             ),
-            Diagnosis::Requeues if !self.requeues_quickly() => format!(
+            Diagnosis::Requeues if !self.activity.keeps_redelivering => format!(
                 "Consumers have acknowledged no message for {}, and messages are delivered again.",
                 duration(self.unsettled_ms as f64 / 1_000.0)
             ),
             Diagnosis::Requeues => format!(
                 "{} messages a second are delivered again, which is more than consumers acknowledge.",
-                rate(self.redelivered)
+                rate(latest.redelivered)
             ),
             Diagnosis::BusyKeys => {
                 let behind = self.keys.as_ref().map_or(0, |keys| keys.behind);
@@ -416,18 +393,14 @@ impl QueueCondition {
             Diagnosis::BacklogExpires => {
                 format!("{ready} {wait}, and others have expired in the last minute.")
             }
-            Diagnosis::Grows if self.ready_keep_growing => format!(
-                "{ready} {wait}, and the backlog has grown over the last minutes. At the moment, {} arrive each second, and consumers finish {}.",
-                rate(self.published),
-                rate(self.settled)
-            ),
             Diagnosis::Grows => format!(
-                "{ready} {wait} and {} more each second: {consumers} at the prefetch limit cannot keep up.",
-                rate(growth)
+                "{ready} {wait}, and the backlog has grown. In the last {period}, {} arrived each second, and {consumers} finished {}.",
+                rate(minute.published),
+                rate(minute.settled)
             ),
             Diagnosis::Drains { seconds } => {
                 format!(
-                    "{ready} {wait}. At this rate the queue is empty in {}.",
+                    "{ready} {wait}. At the rates of the last {period}, the queue is empty in {}.",
                     duration(seconds)
                 )
             }
@@ -552,28 +525,6 @@ impl Diagnosis {
     }
 }
 
-/// Returns whether numbers of messages, oldest first, have a rising trend. The rates of one interval miss slow growth, and show
-/// a decrease between bursts.
-///
-/// A trend begins at the last lowest number, for example after a purge. From there, the lowest number of each third has to exceed
-/// that of the previous third, which excludes a single burst. The trend ends after [`TREND_END_INTERVALS`] without growth.
-pub(super) fn keeps_growing(counts: &[u64]) -> bool {
-    let lowest = |part: &[u64]| part.iter().copied().min().unwrap_or_default();
-    let first = lowest(counts);
-    let begin = counts.iter().rposition(|count| *count == first);
-    let counts = &counts[begin.unwrap_or_default()..];
-    if counts.len() < TREND_INTERVALS_MIN {
-        return false;
-    }
-    let third = counts.len() / 3;
-    let second = lowest(&counts[third..2 * third]);
-    let last = lowest(&counts[2 * third..]);
-    let now = counts.len() - 1;
-    let recent = lowest(&counts[now - TREND_END_INTERVALS..]);
-    // A stable backlog varies a little.
-    second < last && last - first > first / 20 && counts[now] - recent > recent / 100
-}
-
 /// Formats a number with commas between the thousands.
 fn number(count: u64) -> String {
     let digits = count.to_string();
@@ -602,7 +553,9 @@ fn verb(count: u64, verb: &str) -> String {
 }
 
 fn rate(per_second: f64) -> String {
-    if per_second < 10.0 {
+    if per_second > 0.0 && per_second < 0.1 {
+        format!("{per_second:.2}")
+    } else if per_second < 10.0 {
         format!("{per_second:.1}")
     } else {
         number(per_second.round() as u64)
@@ -620,7 +573,35 @@ fn duration(seconds: f64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use warren_node::statistics::queue_history::QueuePoint;
+
     use super::*;
+
+    /// Returns an interval with these rates.
+    fn point(published: f32, settled: f32) -> QueuePoint {
+        QueuePoint {
+            published,
+            settled,
+            ..QueuePoint::default()
+        }
+    }
+
+    /// Returns a minute of equal intervals.
+    fn steady(point: QueuePoint) -> QueueActivity {
+        QueueActivity::new(&[point; 12])
+    }
+
+    /// Returns a minute whose last interval differs from the others.
+    fn changed(before: QueuePoint, latest: QueuePoint) -> QueueActivity {
+        QueueActivity::new(&[&[before; 11][..], &[latest]].concat())
+    }
+
+    fn redeliveries(redelivered: f32, settled: f32) -> QueuePoint {
+        QueuePoint {
+            redelivered,
+            ..point(0.0, settled)
+        }
+    }
 
     fn condition(ready: u64, unacked: u64, consumers: u64) -> QueueCondition {
         QueueCondition {
@@ -642,7 +623,7 @@ mod tests {
             queue.explanation(),
             "No consumer is connected, and 12,340 messages wait."
         );
-        queue.published = 2.4;
+        queue.activity = steady(point(2.4, 0.0));
         assert_eq!(
             queue.explanation(),
             "No consumer is connected. 12,340 messages wait, and 2.4 arrive each second."
@@ -704,7 +685,7 @@ mod tests {
             (0.0, 20_000, Diagnosis::Requeues),
             (0.0, STUCK_MS, Diagnosis::NoAcknowledgements),
         ] {
-            queue.redelivered = redelivered;
+            queue.activity = steady(redeliveries(redelivered, 0.0));
             queue.since_redelivery_ms = Some(since_ms);
             assert_eq!(queue.diagnosis(), expected, "{since_ms}");
         }
@@ -752,18 +733,51 @@ mod tests {
             queue.explanation(),
             "6,000 messages wait, because 3 consumers are at the prefetch limit with 30 messages."
         );
-        queue.published = 120.0;
-        queue.settled = 80.0;
+        queue.activity = steady(point(120.0, 80.0));
         assert_eq!(queue.diagnosis(), Diagnosis::Grows);
-        queue.published = 80.0;
-        queue.settled = 120.0;
+        queue.activity = steady(point(80.0, 120.0));
         assert_eq!(queue.diagnosis().severity(), Severity::Notice);
         assert_eq!(
             queue.explanation(),
-            "6,000 messages wait. At this rate the queue is empty in 2 min."
+            "6,000 messages wait. At the rates of the last 60 s, the queue is empty in 2 min."
         );
         queue.messages.ready = 600_000;
         assert_eq!(queue.diagnosis().severity(), Severity::Warning);
+    }
+
+    #[test]
+    fn one_interval_and_an_earlier_minute_are_no_trend() {
+        let mut queue = condition(1_000, 1, 1);
+        for (before, latest) in [
+            (point(2.0, 2.0), point(4.0, 2.0)),
+            (point(2.0, 2.0), point(0.0, 2.0)),
+            (point(4.0, 2.0), point(0.0, 2.0)),
+            (point(0.0, 2.0), point(4.0, 2.0)),
+        ] {
+            queue.activity = changed(before, latest);
+            assert_eq!(queue.diagnosis(), Diagnosis::PrefetchLimit, "{queue:?}");
+        }
+    }
+
+    #[test]
+    fn backlog_of_a_few_seconds_does_not_grow() {
+        let mut queue = condition(120, 10, 1);
+        queue.activity = steady(point(1_002.0, 1_000.0));
+        assert_eq!(queue.diagnosis(), Diagnosis::PrefetchLimit);
+        queue.messages.ready = 6_000;
+        assert_eq!(queue.diagnosis(), Diagnosis::Grows);
+    }
+
+    #[test]
+    fn slow_consumer_has_a_rate_between_its_acknowledgements() {
+        let mut queue = condition(60, 1, 1);
+        let mut points = [point(1.0, 0.0); 12];
+        points[9].settled = 0.2;
+        queue.activity = QueueActivity::new(&points);
+        assert_eq!(
+            queue.explanation(),
+            "60 messages wait, and the backlog has grown. In the last 60 s, 1.0 arrived each second, and 1 consumer finished 0.02."
+        );
     }
 
     #[test]
@@ -790,40 +804,14 @@ mod tests {
     }
 
     #[test]
-    fn trend_rises_only_if_the_backlog_does_not_return_to_its_level() {
-        let has_trend = |count: fn(u64) -> u64| keeps_growing(&Vec::from_iter((0..60).map(count)));
-        assert!(has_trend(|at| at / 4), "slow growth");
-        assert!(has_trend(|at| at / 6 * 80 + 200 - at % 6 * 20), "bursts");
-        assert!(!has_trend(|at| 100 - at % 6 * 20), "bursts that end");
-        assert!(!has_trend(|at| 6_000 + at / 4), "a stable backlog");
-        let one_burst = |at| if at < 10 { 0 } else { 1_000 - 10 * at };
-        assert!(!has_trend(one_burst));
-        assert!(!keeps_growing(&[1, 2, 3]), "too short");
-        assert!(!keeps_growing(&[]));
-    }
-
-    #[test]
-    fn trend_begins_after_a_purge_and_ends_with_the_overload() {
-        let has_trend = |count: fn(u64) -> u64| keeps_growing(&Vec::from_iter((0..60).map(count)));
-        let purged = |at| if at < 40 { 300 + at } else { at - 40 };
-        assert!(has_trend(purged));
-        let plateau = |at: u64| 10 * at.min(47) + at % 2;
-        assert!(!has_trend(plateau));
-        let recovery = |at| if at < 50 { 15 * at } else { 1_250 - 10 * at };
-        assert!(!has_trend(recovery));
-    }
-
-    #[test]
     fn backlog_with_a_rising_trend_grows_between_its_bursts() {
         let mut queue = condition(815, 5, 1);
-        queue.settled = 4.0;
-        queue.ready_keep_growing = true;
+        queue.activity = steady(point(0.0, 4.0));
+        queue.activity.ready_keep_growing = true;
         assert_eq!(queue.diagnosis(), Diagnosis::Grows);
-        let rates = "0.0 arrive each second, and consumers finish 4.0.";
-        assert!(queue.explanation().ends_with(rates));
         let mut queue = condition(0, 820, 1);
-        queue.settled = 4.0;
-        queue.unacked_keep_growing = true;
+        queue.activity = steady(point(0.0, 4.0));
+        queue.activity.unacked_keep_growing = true;
         assert_eq!(queue.diagnosis(), Diagnosis::UnacknowledgedGrow);
     }
 
@@ -852,8 +840,7 @@ mod tests {
             (1_000, 1_000, 6.0, 1.0, Diagnosis::KeepsUp),
         ] {
             let queue = QueueCondition {
-                published,
-                settled,
+                activity: steady(point(published, settled)),
                 ..condition(0, unacked, consumers)
             };
             assert_eq!(queue.diagnosis(), expected, "{queue:?}");
@@ -863,20 +850,38 @@ mod tests {
     #[test]
     fn returned_messages_are_not_progress() {
         let mut queue = condition(0, 10, 1);
-        queue.redelivered = 40.0;
+        queue.activity = steady(redeliveries(40.0, 0.0));
         assert_eq!(queue.diagnosis(), Diagnosis::Requeues);
-        queue.settled = 50.0;
+        queue.activity = steady(redeliveries(40.0, 50.0));
         assert_eq!(queue.diagnosis(), Diagnosis::KeepsUp);
+    }
+
+    #[test]
+    fn redeliveries_after_a_reconnect_are_no_loop() {
+        let mut queue = condition(0, 1_000, 2);
+        let reconnect = redeliveries(100.0, 2.0);
+        let working = point(2.0, 2.0);
+        for points in [&[reconnect][..], &[working, reconnect, reconnect]] {
+            queue.activity = QueueActivity::new(points);
+            assert_eq!(queue.diagnosis(), Diagnosis::KeepsUp);
+        }
     }
 
     #[test]
     fn consumers_that_reject_most_messages_do_not_keep_up() {
         let mut queue = condition(0, 0, 1);
-        queue.rejected = 5.0;
-        queue.settled = 100.0;
-        assert_eq!(queue.diagnosis(), Diagnosis::KeepsUp);
-        queue.settled = 5.0;
-        assert_eq!(queue.diagnosis(), Diagnosis::ConsumersReject);
+        for (rejected, settled, expected) in [
+            (5.0, 100.0, Diagnosis::KeepsUp),
+            (5.0, 5.0, Diagnosis::ConsumersReject),
+            (0.2, 0.2, Diagnosis::ConsumersReject),
+            (0.05, 0.05, Diagnosis::KeepsUp),
+        ] {
+            queue.activity = steady(QueuePoint {
+                rejected,
+                ..point(settled, settled)
+            });
+            assert_eq!(queue.diagnosis(), expected, "{queue:?}");
+        }
     }
 
     #[test]

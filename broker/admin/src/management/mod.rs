@@ -11,6 +11,7 @@ mod form;
 mod handles;
 mod listing;
 mod memory;
+mod queue_activity;
 mod queue_restore_report;
 mod request;
 mod request_body;

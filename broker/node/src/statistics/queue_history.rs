@@ -32,6 +32,12 @@ pub struct QueuePoint {
     pub delivered: f32,
     /// Acknowledged messages per second.
     pub acknowledged: f32,
+    /// Messages per second that left the queue by acknowledgement, rejection or automatic acknowledgement.
+    pub settled: f32,
+    /// The part of `settled` that consumers have rejected.
+    pub rejected: f32,
+    /// The part of `delivered` that had been delivered before.
+    pub redelivered: f32,
     /// Messages that wait in the queue.
     pub ready: u64,
     /// Messages that consumers have not acknowledged.
@@ -80,12 +86,18 @@ impl QueueHistory {
 }
 
 impl QueuePoint {
-    fn new(sample: &QueueSample, rates: &Rates) -> Self {
+    /// Returns the point of a sample in the interval of `rates`.
+    pub fn new(sample: &QueueSample, rates: &Rates) -> Self {
         let counters = &sample.counters;
+        let automatic = counters.delivered_no_ack + counters.got_no_ack;
+        let settled = counters.acknowledged + counters.rejected + automatic;
         Self {
             published: rates.per_second(counters.published) as f32,
             delivered: rates.per_second(counters.all_deliveries()) as f32,
             acknowledged: rates.per_second(counters.acknowledged) as f32,
+            settled: rates.per_second(settled) as f32,
+            rejected: rates.per_second(counters.rejected) as f32,
+            redelivered: rates.per_second(counters.redelivered) as f32,
             ready: sample.messages.ready,
             unacked: sample.messages.unacked,
         }

@@ -8,14 +8,14 @@ use serde_json::{Map, Value as Json, json};
 use warren_core::QueueId;
 use warren_core::queue::{QueueCounters, QueueFilter, QueueSettings, QueueStatistics};
 use warren_core::topology::{QueueRecord, Vhost};
+use warren_node::statistics::queue_history::QueuePoint;
 use warren_node::statistics::{QueueReport, Rates};
 use warren_platform::blocking;
 
 use super::declared;
-use crate::management::diagnosis::{
-    Diagnosis, QueueCondition, Severity, TREND_INTERVALS, keeps_growing,
-};
+use crate::management::diagnosis::{Diagnosis, QueueCondition, Severity};
 use crate::management::listing::Page;
+use crate::management::queue_activity::{MEAN_INTERVALS, QueueActivity, TREND_INTERVALS};
 use crate::management::request::ApiRequest;
 use crate::management::response::{ApiError, ApiResponse, ApiResult};
 use crate::management::route_types::Handler::Async;
@@ -66,23 +66,30 @@ pub(crate) fn condition(
         request.topology.settings(&report.record)
     };
     let now_ms = request.handles.clock.unix_millis();
-    let history = &request.handles.statistics.queue_history;
-    let points = if is_empty || report.statistics.consumer_count == 0 {
-        Vec::new()
-    } else {
-        history.of_last(report.record.id, TREND_INTERVALS)
-    };
-    let (ready, unacked): (Vec<u64>, Vec<u64>) = points
-        .iter()
-        .map(|(_, point)| (point.ready, point.unacked))
-        .unzip();
+    let activity = activity(request, report, rates);
     QueueCondition {
-        ready_keep_growing: keeps_growing(&ready),
-        unacked_keep_growing: keeps_growing(&unacked),
         collects_dead_letters: collectors.contains(&report.record.id),
         has_dropped_dead_letters: has_dropped_dead_letters(request, &report.record),
-        ..QueueCondition::new(report, settings, rates, now_ms)
+        ..QueueCondition::new(report, settings, activity, now_ms)
     }
+}
+
+fn activity(request: &ApiRequest, report: &QueueReport, rates: &Rates) -> QueueActivity {
+    // A list can have 100,000 queues, so this reads only the intervals that their diagnosis needs.
+    let of = &report.statistics;
+    let intervals = if of.consumer_count > 0 && of.messages.total() > 0 {
+        TREND_INTERVALS
+    } else {
+        MEAN_INTERVALS
+    };
+    let history = &request.handles.statistics.queue_history;
+    let known = history.of_last(report.record.id, intervals);
+    if known.is_empty() {
+        // With very many active queues, the history does not even keep the last interval.
+        return QueueActivity::new(&[QueuePoint::new(&report.sample, rates)]);
+    }
+    let points: Vec<QueuePoint> = known.into_iter().map(|(_, point)| point).collect();
+    QueueActivity::new(&points)
 }
 
 fn has_dropped_dead_letters(request: &ApiRequest, queue: &QueueRecord) -> bool {
