@@ -298,7 +298,12 @@ fn move_transfers_all_messages_to_a_queue_that_exists_or_another_broker() -> Res
     orders.output_of(&["move", "orders", "new", "--all"])?;
     ensure!(orders.client.get("orders")?.is_none());
     let uri = format!("amqp://{}", other.address);
-    orders.output_of(&["move", "new", "orders", "--to", &uri])?;
+    let moved = orders.run(&["move", "new", "orders", "--to", &uri])?;
+    ensure!(
+        moved.code == Some(0) && moved.errors.contains("has not checked that 'orders'"),
+        "{}",
+        moved.errors
+    );
     let mut client = Connection::with_channel(other.address)?;
     for _ in 0..3 {
         client.get("orders")?.context("a moved message")?;

@@ -63,11 +63,16 @@ pub(super) fn run(command: &Move, uri: &str, source: &Value) -> Result<(), Comma
     check_none_set_aside(queue, client)?;
     // Publishers may have added messages, or an administrator may have deleted the shovel.
     queue.check_empty(client)?;
-    // AMQP does not reveal the limits of a queue, and a broker confirms a message that pushes out another.
     print(
-        "the queue is empty; its messages have moved, unless they expired or others consumed or purged them meanwhile\n\
-         a length limit, TTL or deduplication of the destination applies to them\n",
-    )
+        "the queue is empty; the destination has confirmed its messages, unless they expired or others consumed or purged them meanwhile\n",
+    )?;
+    if local_vhost.is_none() {
+        // AMQP does not reveal the limits of a queue, and a broker confirms a message that pushes out another.
+        stderr::print_line(&format!(
+            "this command has not checked that '{destination}' has kept them: a length limit, a TTL or deduplication there can drop confirmed messages"
+        ));
+    }
+    Ok(())
 }
 
 /// Refuses a source whose messages a shovel would wait for, or could lose.
