@@ -14,11 +14,11 @@ const STUCK_MS: u64 = 30_000;
 /// work for minutes on a message.
 const STUCK_ALONE_MS: u64 = 300_000;
 
-/// Time to drain a backlog that needs no attention, in seconds.
-const QUICK_DRAIN_SECS: f64 = 300.0;
+/// Age of the oldest message from which a backlog needs attention, in milliseconds.
+const OLD_BACKLOG_MS: u64 = 300_000;
 
-/// Time to drain a backlog that is only the result of irregular arrivals, in seconds.
-const SHORT_BACKLOG_SECS: f64 = 5.0;
+/// Waiting time that irregular arrivals cause in a healthy queue, in milliseconds.
+const SHORT_WAIT_MS: u64 = 5_000;
 
 /// Rejections in a minute that need no attention.
 const FEW_REJECTIONS: f64 = 5.0;
@@ -77,6 +77,8 @@ pub(super) struct QueueCondition {
     pub(super) absent_claimants: u64,
     /// Time for which clients have held messages without settling one, in milliseconds.
     pub(super) unsettled_ms: u64,
+    /// Age of the oldest ready or unacknowledged message, in milliseconds.
+    pub(super) oldest_age_ms: u64,
     /// Time since the last redelivery, in milliseconds.
     pub(super) since_redelivery_ms: Option<u64>,
     pub(super) activity: QueueActivity,
@@ -116,10 +118,11 @@ pub(super) enum Diagnosis {
     Requeues,
     BusyKeys,
     BacklogExpires,
+    OldBacklog,
     Grows,
-    UnacknowledgedGrow,
+    UnacknowledgedBacklog,
     Drains { seconds: f64 },
-    PrefetchLimit,
+    Backlog,
 }
 
 impl QueueCondition {
@@ -147,6 +150,7 @@ impl QueueCondition {
             unsettled_ms: of
                 .unsettled_since_ms
                 .map_or(0, |since| now_ms.saturating_sub(since)),
+            oldest_age_ms: of.oldest.map_or(0, |oldest| oldest.age_ms),
             since_redelivery_ms: of.redelivered_at_ms.map(|at| now_ms.saturating_sub(at)),
             activity,
             keys: of.keys.clone(),
@@ -192,8 +196,8 @@ impl QueueCondition {
             Diagnosis::Overflows
         } else if self.messages.ready > 0 {
             self.backlog()
-        } else if self.backlog_grows_in_clients() {
-            Diagnosis::UnacknowledgedGrow
+        } else if self.has_backlog_in_clients() {
+            Diagnosis::UnacknowledgedBacklog
         } else if self.messages.delayed + self.messages.dead_letters > 0 {
             Diagnosis::Retries
         } else if self.consumers > 0 && self.has_expired_messages {
@@ -224,13 +228,18 @@ impl QueueCondition {
         self.consumers > 0 && rejections > FEW_REJECTIONS && minute.rejected > minute.settled / 2.0
     }
 
-    /// Returns whether consumers without a prefetch limit fall behind. Their backlog is unacknowledged instead of ready.
-    fn backlog_grows_in_clients(&self) -> bool {
+    /// Returns whether consumers hold a backlog, which happens without a prefetch limit.
+    fn has_backlog_in_clients(&self) -> bool {
         let held = self.messages.unacked;
         // Fast consumers hold many messages, too, but only for a moment.
-        let is_long = held as f64 > self.activity.minute.settled * STUCK_MS as f64 / 1_000.0;
-        let grows = self.activity.unacked_keep_growing || self.activity.grows();
-        self.consumers > 0 && held > HELD_BACKLOG * self.active_consumers() && is_long && grows
+        self.consumers > 0
+            && held > HELD_BACKLOG * self.active_consumers()
+            && self.takes_longer(held, STUCK_MS)
+    }
+
+    /// Returns whether consumers need more than `limit_ms` for `count` messages, at their rate of the last minute.
+    fn takes_longer(&self, count: u64, limit_ms: u64) -> bool {
+        count as f64 > self.activity.minute.settled * limit_ms as f64 / 1_000.0
     }
 
     /// Returns whether clients settle no message, but still return some. The rates can miss such a loop.
@@ -243,25 +252,34 @@ impl QueueCondition {
         self.unsettled_ms >= period && self.since_redelivery_ms.is_some_and(|since| since < period)
     }
 
-    /// Returns the condition of a queue whose consumers are all at their prefetch limit.
+    /// Returns the condition of a queue that has consumers and ready messages.
     fn backlog(&self) -> Diagnosis {
-        let activity = &self.activity;
-        let ready = self.messages.ready as f64;
-        let is_long = ready > activity.minute.settled * SHORT_BACKLOG_SECS;
+        let ready = self.messages.ready;
+        // The age alone can be that of one long job, and the rate alone is 0 after a pause of the publishers.
+        let is_long = self.oldest_age_ms > SHORT_WAIT_MS && self.takes_longer(ready, SHORT_WAIT_MS);
         let keys = self.keys.as_ref();
-        if keys.is_some_and(|keys| keys.behind * 2 > self.messages.ready) {
+        if is_long && keys.is_some_and(|keys| keys.behind * 2 > ready) {
             Diagnosis::BusyKeys
         } else if self.has_expired_messages {
             Diagnosis::BacklogExpires
-        } else if (is_long && activity.grows()) || activity.ready_keep_growing {
+        } else if is_long && self.oldest_age_ms >= OLD_BACKLOG_MS {
+            Diagnosis::OldBacklog
+        } else if is_long && self.activity.grows() {
             Diagnosis::Grows
-        } else if activity.shrinks() {
-            Diagnosis::Drains {
-                seconds: ready / -activity.minute.growth(),
-            }
+        } else if let Some(seconds) = self.seconds_until_empty() {
+            Diagnosis::Drains { seconds }
         } else {
-            Diagnosis::PrefetchLimit
+            Diagnosis::Backlog
         }
+    }
+
+    /// Returns the time in which the ready messages are gone at the recent rates. `None` if their number does not shrink.
+    fn seconds_until_empty(&self) -> Option<f64> {
+        let activity = &self.activity;
+        if self.messages.ready == 0 || !activity.shrinks() {
+            return None;
+        }
+        Some(self.messages.ready as f64 / -activity.minute.growth())
     }
 
     /// Returns the number of consumers that can get messages.
@@ -290,7 +308,6 @@ impl QueueCondition {
             count => format!("{consumers} {} {unacked}", verb(count, "hold")),
         };
         let QueueActivity { latest, minute, .. } = &self.activity;
-        let period = duration(minute.seconds);
         match self.diagnosis() {
             Diagnosis::Stream => format!("The stream keeps {ready}."),
             Diagnosis::Delayed => {
@@ -335,7 +352,8 @@ impl QueueCondition {
                 "The broker has dropped dead letters of this queue in the last {RECENT_DROP_MINUTES} minutes."
             ),
             Diagnosis::ConsumersReject => format!(
-                "In the last {period}, consumers rejected {} messages a second, which is more than they acknowledged.",
+                "In the last {}, consumers rejected {} messages a second, which is more than they acknowledged.",
+                duration(minute.seconds),
                 rate(minute.rejected)
             ),
             Diagnosis::RejectsPublishes => format!(
@@ -351,8 +369,11 @@ impl QueueCondition {
             Diagnosis::MessagesExpire => {
                 String::from("No message waits, but some have expired in the last minute.")
             }
-            Diagnosis::UnacknowledgedGrow => {
-                format!("{hold}, and this number grows. No message waits in the queue.")
+            Diagnosis::UnacknowledgedBacklog => {
+                format!(
+                    "No message waits in the queue, but {hold}.{}",
+                    self.explain_rates(&consumers)
+                )
             }
             Diagnosis::DeadLetters | Diagnosis::NoConsumers if self.is_full => format!(
                 "No consumer is connected, and {ready} {wait}. The queue is at its length limit: each new message removes the oldest one."
@@ -393,22 +414,44 @@ impl QueueCondition {
             Diagnosis::BacklogExpires => {
                 format!("{ready} {wait}, and others have expired in the last minute.")
             }
-            Diagnosis::Grows => format!(
-                "{ready} {wait}, and the backlog has grown. In the last {period}, {} arrived each second, and {consumers} finished {}.",
-                rate(minute.published),
-                rate(minute.settled)
+            Diagnosis::OldBacklog => format!(
+                "{ready} {wait}, and the oldest message in the queue arrived {} ago.{}",
+                duration(self.oldest_age_ms as f64 / 1_000.0),
+                self.explain_rates(&consumers)
             ),
-            Diagnosis::Drains { seconds } => {
+            Diagnosis::Grows => format!(
+                "{ready} {wait}, and the backlog grows.{}",
+                self.explain_rates(&consumers)
+            ),
+            Diagnosis::Drains { .. } | Diagnosis::Backlog => {
                 format!(
-                    "{ready} {wait}. At the rates of the last {period}, the queue is empty in {}.",
-                    duration(seconds)
+                    "{ready} {wait}, and {hold}.{}",
+                    self.explain_rates(&consumers)
                 )
             }
-            Diagnosis::PrefetchLimit => format!(
-                "{ready} {wait}, because {consumers} {} at the prefetch limit with {unacked}.",
-                if active == 1 { "is" } else { "are" }
-            ),
         }
+    }
+
+    /// Returns further sentences with the rates of the last minute, each after a space.
+    fn explain_rates(&self, consumers: &str) -> String {
+        let minute = &self.activity.minute;
+        // The first interval of a burst may not have ended yet.
+        if minute.published == 0.0 && minute.settled == 0.0 {
+            return String::new();
+        }
+        let mut text = format!(
+            " In the last {}, {} arrived each second, and {consumers} finished {}.",
+            duration(minute.seconds),
+            rate(minute.published),
+            rate(minute.settled)
+        );
+        if let Some(seconds) = self.seconds_until_empty() {
+            text += &format!(
+                " At these rates, the backlog ends in {}.",
+                duration(seconds)
+            );
+        }
+        text
     }
 
     fn explain_undeliverable_dead_letters(&self) -> String {
@@ -440,11 +483,11 @@ impl Diagnosis {
     pub(super) fn severity(self) -> Severity {
         match self {
             Self::Stream | Self::Delayed | Self::Idle | Self::KeepsUp => Severity::Fine,
-            Self::Drains { seconds } if seconds <= QUICK_DRAIN_SECS => Severity::Notice,
+            Self::Backlog | Self::Drains { .. } => Severity::Notice,
             // Applications can intend an expiry, and Celery's workers hold their tasks with a countdown.
-            Self::MessagesExpire | Self::UnacknowledgedGrow => Severity::Notice,
-            Self::PrefetchLimit | Self::AwaitsClaims | Self::Retries => Severity::Notice,
-            Self::Drains { .. }
+            Self::MessagesExpire | Self::UnacknowledgedBacklog => Severity::Notice,
+            Self::AwaitsClaims | Self::Retries => Severity::Notice,
+            Self::OldBacklog
             | Self::Grows
             | Self::BacklogExpires
             | Self::Overflows
@@ -467,7 +510,7 @@ impl Diagnosis {
     /// Returns the next step for an operator, or an empty text.
     const fn remedy(self, settings: &QueueSettings) -> &'static str {
         match self {
-            Self::Grows | Self::PrefetchLimit if settings.single_active_consumer => {
+            Self::OldBacklog | Self::Grows | Self::Backlog if settings.single_active_consumer => {
                 "Make the single active consumer faster, or raise its prefetch limit if it is idle. More consumers do not help."
             }
             Self::Stream | Self::Delayed | Self::Idle | Self::KeepsUp | Self::Drains { .. } => "",
@@ -516,11 +559,15 @@ impl Diagnosis {
             Self::MessagesExpire | Self::BacklogExpires => {
                 "If that is not intended, consume faster or raise the TTL. Without a dead-letter exchange, expired messages are lost."
             }
-            Self::Grows => "Add consumers.",
-            Self::UnacknowledgedGrow => {
+            Self::OldBacklog => {
+                "If the backlog does not end soon enough, add consumers, and check that none of them hangs."
+            }
+            Self::UnacknowledgedBacklog => {
                 "This is normal for Celery's tasks with a countdown. Otherwise consume faster, and give the consumers a prefetch limit."
             }
-            Self::PrefetchLimit => "Add consumers, or raise their prefetch limit if they are idle.",
+            Self::Grows | Self::Backlog => {
+                "If that lasts, add consumers, or raise their prefetch limit if they are idle."
+            }
         }
     }
 }
@@ -611,6 +658,7 @@ mod tests {
                 ..Contents::default()
             },
             consumers,
+            oldest_age_ms: 60_000,
             ..QueueCondition::default()
         }
     }
@@ -655,7 +703,7 @@ mod tests {
     fn consumers_that_acknowledge_nothing_are_stuck_after_half_a_minute() {
         let mut queue = condition(5, 1, 1);
         queue.unsettled_ms = STUCK_MS - 1;
-        assert_eq!(queue.diagnosis(), Diagnosis::PrefetchLimit);
+        assert_eq!(queue.diagnosis(), Diagnosis::Backlog);
         queue.unsettled_ms = 240_000;
         assert_eq!(
             queue.explanation(),
@@ -731,7 +779,7 @@ mod tests {
         let mut queue = condition(6_000, 30, 3);
         assert_eq!(
             queue.explanation(),
-            "6,000 messages wait, because 3 consumers are at the prefetch limit with 30 messages."
+            "6,000 messages wait, and 3 consumers hold 30 messages."
         );
         queue.activity = steady(point(120.0, 80.0));
         assert_eq!(queue.diagnosis(), Diagnosis::Grows);
@@ -739,10 +787,45 @@ mod tests {
         assert_eq!(queue.diagnosis().severity(), Severity::Notice);
         assert_eq!(
             queue.explanation(),
-            "6,000 messages wait. At the rates of the last 60 s, the queue is empty in 2 min."
+            "6,000 messages wait, and 3 consumers hold 30 messages. In the last 60 s, 80 arrived each second, and 3 consumers \
+             finished 120. At these rates, the backlog ends in 2 min."
         );
-        queue.messages.ready = 600_000;
-        assert_eq!(queue.diagnosis().severity(), Severity::Warning);
+    }
+
+    #[test]
+    fn old_backlog_is_a_warning_at_any_rates() {
+        let mut queue = condition(6_000, 0, 1);
+        queue.oldest_age_ms = OLD_BACKLOG_MS;
+        for (published, settled) in [(0.5, 0.1), (100.0, 100.0), (0.0, 10.0), (0.0, 0.0)] {
+            queue.activity = steady(point(published, settled));
+            assert_eq!(queue.diagnosis(), Diagnosis::OldBacklog, "{queue:?}");
+        }
+        assert_eq!(
+            queue.explanation(),
+            "6,000 messages wait, and the oldest message in the queue arrived 5 min ago."
+        );
+    }
+
+    #[test]
+    fn one_long_job_is_no_old_backlog() {
+        let mut queue = condition(2, 5, 5);
+        queue.oldest_age_ms = OLD_BACKLOG_MS;
+        queue.activity = steady(point(10.0, 10.0));
+        assert_eq!(queue.diagnosis(), Diagnosis::Backlog);
+    }
+
+    #[test]
+    fn short_wait_for_a_key_is_no_warning() {
+        let queue = QueueCondition {
+            keys: Some(KeyStatistics {
+                busy: 1,
+                behind: 1,
+                busiest: vec![("c42".into(), 1)],
+            }),
+            oldest_age_ms: 50,
+            ..condition(1, 1, 2)
+        };
+        assert_eq!(queue.diagnosis(), Diagnosis::Backlog);
     }
 
     #[test]
@@ -755,7 +838,7 @@ mod tests {
             (point(0.0, 2.0), point(4.0, 2.0)),
         ] {
             queue.activity = changed(before, latest);
-            assert_eq!(queue.diagnosis(), Diagnosis::PrefetchLimit, "{queue:?}");
+            assert_eq!(queue.diagnosis(), Diagnosis::Backlog, "{queue:?}");
         }
     }
 
@@ -763,7 +846,7 @@ mod tests {
     fn backlog_of_a_few_seconds_does_not_grow() {
         let mut queue = condition(120, 10, 1);
         queue.activity = steady(point(1_002.0, 1_000.0));
-        assert_eq!(queue.diagnosis(), Diagnosis::PrefetchLimit);
+        assert_eq!(queue.diagnosis(), Diagnosis::Backlog);
         queue.messages.ready = 6_000;
         assert_eq!(queue.diagnosis(), Diagnosis::Grows);
     }
@@ -776,7 +859,7 @@ mod tests {
         queue.activity = QueueActivity::new(&points);
         assert_eq!(
             queue.explanation(),
-            "60 messages wait, and the backlog has grown. In the last 60 s, 1.0 arrived each second, and 1 consumer finished 0.02."
+            "60 messages wait, and the backlog grows. In the last 60 s, 1.0 arrived each second, and 1 consumer finished 0.02."
         );
     }
 
@@ -787,7 +870,7 @@ mod tests {
         let explained = queue.explained();
         assert_eq!(
             explained.explanation,
-            "6,000 messages wait, because 1 active consumer is at the prefetch limit with 10 messages."
+            "6,000 messages wait, and 1 active consumer holds 10 messages."
         );
         assert!(explained.remedy.ends_with("More consumers do not help."));
     }
@@ -801,18 +884,6 @@ mod tests {
         assert_eq!(queue.diagnosis(), Diagnosis::Overflows);
         queue.consumers = 0;
         assert_eq!(queue.diagnosis(), Diagnosis::Idle, "a retry queue");
-    }
-
-    #[test]
-    fn backlog_with_a_rising_trend_grows_between_its_bursts() {
-        let mut queue = condition(815, 5, 1);
-        queue.activity = steady(point(0.0, 4.0));
-        queue.activity.ready_keep_growing = true;
-        assert_eq!(queue.diagnosis(), Diagnosis::Grows);
-        let mut queue = condition(0, 820, 1);
-        queue.activity = steady(point(0.0, 4.0));
-        queue.activity.unacked_keep_growing = true;
-        assert_eq!(queue.diagnosis(), Diagnosis::UnacknowledgedGrow);
     }
 
     #[test]
@@ -833,8 +904,8 @@ mod tests {
     #[test]
     fn backlog_in_consumers_without_a_prefetch_limit_is_found() {
         for (unacked, consumers, published, settled, expected) in [
-            (6_685, 1, 6.0, 1.0, Diagnosis::UnacknowledgedGrow),
-            (6_685, 1, 0.0, 1.0, Diagnosis::KeepsUp),
+            (6_685, 1, 6.0, 1.0, Diagnosis::UnacknowledgedBacklog),
+            (6_685, 1, 0.0, 1.0, Diagnosis::UnacknowledgedBacklog),
             // Fast consumers, and many with long jobs.
             (1_000, 1, 20_100.0, 20_000.0, Diagnosis::KeepsUp),
             (1_000, 1_000, 6.0, 1.0, Diagnosis::KeepsUp),
@@ -858,7 +929,7 @@ mod tests {
 
     #[test]
     fn redeliveries_after_a_reconnect_are_no_loop() {
-        let mut queue = condition(0, 1_000, 2);
+        let mut queue = condition(0, 1_000, 10);
         let reconnect = redeliveries(100.0, 2.0);
         let working = point(2.0, 2.0);
         for points in [&[reconnect][..], &[working, reconnect, reconnect]] {
@@ -892,7 +963,7 @@ mod tests {
         queue.settings.overflow = Overflow::RejectPublish;
         assert_eq!(queue.diagnosis().severity(), Severity::Critical);
         queue.is_full = false;
-        assert_eq!(queue.diagnosis(), Diagnosis::PrefetchLimit);
+        assert_eq!(queue.diagnosis(), Diagnosis::Backlog);
     }
 
     #[test]

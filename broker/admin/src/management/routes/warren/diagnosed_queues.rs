@@ -15,7 +15,7 @@ use warren_platform::blocking;
 use super::declared;
 use crate::management::diagnosis::{Diagnosis, QueueCondition, Severity};
 use crate::management::listing::Page;
-use crate::management::queue_activity::{MEAN_INTERVALS, QueueActivity, TREND_INTERVALS};
+use crate::management::queue_activity::{MEAN_INTERVALS, QueueActivity};
 use crate::management::request::ApiRequest;
 use crate::management::response::{ApiError, ApiResponse, ApiResult};
 use crate::management::route_types::Handler::Async;
@@ -75,15 +75,8 @@ pub(crate) fn condition(
 }
 
 fn activity(request: &ApiRequest, report: &QueueReport, rates: &Rates) -> QueueActivity {
-    // A list can have 100,000 queues, so this reads only the intervals that their diagnosis needs.
-    let of = &report.statistics;
-    let intervals = if of.consumer_count > 0 && of.messages.total() > 0 {
-        TREND_INTERVALS
-    } else {
-        MEAN_INTERVALS
-    };
     let history = &request.handles.statistics.queue_history;
-    let known = history.of_last(report.record.id, intervals);
+    let known = history.of_last(report.record.id, MEAN_INTERVALS);
     if known.is_empty() {
         // With very many active queues, the history does not even keep the last interval.
         return QueueActivity::new(&[QueuePoint::new(&report.sample, rates)]);
@@ -251,6 +244,7 @@ fn list_all<'a>(
         let report = reports.get(&record.id).copied();
         let diagnosis = match report {
             Some(report) => condition(request, report, &rates, collectors).diagnosis(),
+            None if record.is_replaced() => Diagnosis::Replaced,
             None if has_dropped_dead_letters(request, record) => Diagnosis::DropsDeadLetters,
             None => Diagnosis::Idle,
         };
