@@ -354,6 +354,7 @@ impl Member {
         self.ends.push_back(end);
         self.count_appended(end.last);
         self.node.synced(end.last.index);
+        self.slow_leader.synced_at = self.now;
         self.update_auditor();
         self.auditor.matched(self.node.id(), end.last.index);
     }

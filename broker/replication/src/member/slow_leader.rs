@@ -30,6 +30,8 @@ pub(super) struct SlowLeader {
     delay: Duration,
     /// Running time of the last sample.
     sampled_at: Option<Duration>,
+    /// Time at which the last sync of this node ended.
+    pub(super) synced_at: Duration,
 }
 
 impl Member {
@@ -42,13 +44,15 @@ impl Member {
         let last_sample = self.slow_leader.sampled_at.replace(now);
         let elapsed = now.saturating_sub(last_sample.unwrap_or(now));
 
+        // Followers get a record only when the previous sync has ended, so its earlier waiting time is no part of the comparison.
+        let syncs_for = unsynced_for.min(self.now.saturating_sub(self.slow_leader.synced_at));
         // If all disks are slow, the leadership would move in circles.
-        let synced_before = self.now.saturating_sub(unsynced_for / 2);
+        let synced_before = self.now.saturating_sub(syncs_for / 2);
         let faster = self.successor(|replica, last| {
             replica.synced == last && replica.synced_at <= synced_before
         });
         let delay = &mut self.slow_leader.delay;
-        if faster.is_some() && unsynced_for > SLOW_SYNC && !is_full {
+        if faster.is_some() && syncs_for > SLOW_SYNC && !is_full {
             *delay += elapsed;
         } else {
             *delay = delay.saturating_sub(elapsed);
@@ -87,9 +91,21 @@ mod tests {
     use super::*;
     use crate::member::tests::{acknowledge, answer, leader, save, sync};
 
+    #[derive(Debug, Clone, Copy)]
+    enum Publishers {
+        /// The next record arrives after the last confirm.
+        One,
+        /// The next record arrives at the beginning of a sync, and waits for its end.
+        Many,
+    }
+
     /// Runs a busy leader for a minute, and returns the time in milliseconds at which it hands over. The functions return the
     /// duration of the sync with a number, on the leader and on a follower.
-    fn hand_over_at(own: impl Fn(u64) -> u64, follower: impl Fn(u64) -> u64) -> Option<u64> {
+    fn hand_over_at(
+        publishers: Publishers,
+        own: impl Fn(u64) -> u64,
+        follower: impl Fn(u64) -> u64,
+    ) -> Option<u64> {
         let mut member = leader();
         let mut index = 0;
         let mut written_at = 0;
@@ -111,7 +127,15 @@ mod tests {
                 sync(&mut member, index);
             }
             is_committed = waited >= own(index).max(follower(index));
-            let unsynced_for = if waited < own(index) { waited } else { 0 };
+            let queued = match publishers {
+                Publishers::Many if index > 1 => own(index - 1),
+                _ => 0,
+            };
+            let unsynced_for = if waited < own(index) {
+                queued + waited
+            } else {
+                0
+            };
             let unsynced_for = Duration::from_millis(unsynced_for);
             if now % 200 == 0 && member.leave_slow_disk(unsynced_for, false).is_some() {
                 return Some(now);
@@ -123,20 +147,27 @@ mod tests {
     #[test]
     fn leader_stays_after_single_slow_syncs() {
         let own = |number| if number % 2_000 == 0 { 3_000 } else { 2 };
-        assert_eq!(hand_over_at(own, |_| 2), None);
+        for publishers in [Publishers::One, Publishers::Many] {
+            assert_eq!(hand_over_at(publishers, own, |_| 2), None);
+        }
     }
 
     #[test]
     fn leader_with_a_slow_or_stalled_disk_hands_over() {
         for millis in [250, 400, 2_000, 1_000_000] {
-            let at = hand_over_at(|_| millis, |_| 2).expect("the follower is faster");
-            assert!((5_000..10_000).contains(&at), "{millis} ms: after {at} ms");
+            for publishers in [Publishers::One, Publishers::Many] {
+                let at = hand_over_at(publishers, |_| millis, |_| 2);
+                let is_in_time = at.is_some_and(|at| (5_000..10_000).contains(&at));
+                assert!(is_in_time, "{millis} ms, {publishers:?}: after {at:?} ms");
+            }
         }
     }
 
     #[test]
     fn leader_stays_if_all_disks_are_slow() {
-        assert_eq!(hand_over_at(|_| 2_000, |_| 1_800), None);
+        for publishers in [Publishers::One, Publishers::Many] {
+            assert_eq!(hand_over_at(publishers, |_| 2_000, |_| 1_800), None);
+        }
     }
 
     /// Returns whether a leader resigns whose followers answer heartbeats, and of which only these get its record.
