@@ -157,6 +157,39 @@ fn open_dialog_does_not_restore_a_revoked_tag() -> Result<()> {
 }
 
 #[test]
+fn open_dialog_does_not_restore_revoked_permissions() -> Result<()> {
+    for collection in ["permissions", "topic-permissions"] {
+        let ui = UiSession::start()?;
+        ui.broker.put("/api/users/app", &json!({"tags": ""}))?;
+        let target = format!("/api/{collection}/%2F/app");
+        let granted = |read: &str| json!({"exchange": "amq.topic", "configure": "", "write": "", "read": read});
+        ui.broker.put(&target, &granted(".*"))?;
+        ui.go("#/users/app")?;
+        ui.submit("Edit", &[])?;
+        ui.browser.click("Edit")?;
+        ui.broker.put(&target, &granted(""))?;
+        ui.confirm(&[])?;
+        ui.browser
+            .wait_for("Somebody has changed this object meanwhile.")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn deletion_of_an_empty_virtual_host_asks_again_after_messages_have_arrived() -> Result<()> {
+    let mut ui = UiSession::start()?;
+    ui.client.declare_queue("orders", true, false)?;
+    ui.go("#/vhosts/%2F")?;
+    ui.browser.click("Delete")?;
+    ui.browser.wait_for("That includes 0 messages")?;
+    ui.publish("orders", &["late"])?;
+    ui.confirm(&[("Type its name", "/")])?;
+    ui.browser.wait_for("Messages have arrived meanwhile")?;
+    ensure!(ui.ready("orders")? == 1);
+    Ok(())
+}
+
+#[test]
 fn objects_of_the_operator_name_their_declaration() -> Result<()> {
     let ui = UiSession::start()?;
     ui.add_objects("shop", "orders")?;

@@ -288,6 +288,7 @@ fn move_to_a_queue_that_expires_needs_a_confirmation() -> Result<()> {
     let mut ui = UiSession::start()?;
     ui.client.declare_queue_with("new", |arguments| {
         arguments.put("x-expires", 3_600_000);
+        arguments.put("x-message-ttl", 3_600_000);
     })?;
     ui.client.declare_queue("old", true, false)?;
     ui.publish("old", &["one"])?;
@@ -295,6 +296,7 @@ fn move_to_a_queue_that_expires_needs_a_confirmation() -> Result<()> {
     ui.browser.click("Move")?;
     ui.confirm(&[("To queue", "new")])?;
     ui.browser.wait_for("new expires with its messages")?;
+    ui.browser.wait_for("only for a limited time")?;
     ensure!(ui.ready("old")? == 1);
     ui.browser.click_at("//dialog//*[@type = 'checkbox']")?;
     ui.complete(&[])?;

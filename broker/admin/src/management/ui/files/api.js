@@ -97,10 +97,15 @@ export async function create(target, body, query = {}) {
 /** Reads an object again before its replacement. Throws if one of these fields differs from the `shown` object. */
 export async function getUnchanged(target, shown, fields) {
   const current = await get(target);
-  if (fields.some((field) => stringify(current[field]) !== stringify(shown[field]))) {
+  requireUnchanged(current, shown, fields);
+  return current;
+}
+
+/** Throws if the `current` object is missing, or differs from the `shown` one in one of these fields. */
+export function requireUnchanged(current, shown, fields) {
+  if (!current || fields.some((field) => stringify(current[field]) !== stringify(shown[field]))) {
     throw new Error('Somebody has changed this object meanwhile. Cancel, and open the dialog again.');
   }
-  return current;
 }
 
 /** Sends an object as JSON, or a file as it is. Returns the response's object, or null if the response has no body. */

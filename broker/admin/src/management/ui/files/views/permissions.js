@@ -1,6 +1,6 @@
 // The permissions of a user, or in a virtual host. A `subject` has either a `user` or a `vhost`.
 
-import { get, path, send } from '../api.js';
+import { find, get, path, requireUnchanged, send } from '../api.js';
 import { loadOwners } from '../declared.js';
 import { ask } from '../dialog.js';
 import { element } from '../elements.js';
@@ -15,6 +15,7 @@ const PERMISSIONS = {
     ['Write', 'write', 'Exchanges that the user may publish to, and destinations of its bindings.'],
     ['Read', 'read', 'Queues that the user may consume from and purge, and sources of its bindings.'],
   ],
+  emptyPattern: 'permits nothing',
   none: 'None. A user needs permissions to connect to a virtual host.',
   removal:
     'The user can no longer connect, publish or subscribe. Its present consumers continue until you close them under Connections.',
@@ -28,6 +29,7 @@ const TOPIC_PERMISSIONS = {
     ['Write', 'write', 'Routing keys with which the user may publish.'],
     ['Read', 'read', 'Routing keys with which the user may bind.'],
   ],
+  emptyPattern: 'permits only the empty routing key',
   none: 'None, so all routing keys are permitted.',
   removal: 'The user may then use all routing keys with this exchange.',
 };
@@ -80,8 +82,7 @@ function set(kind, known, place) {
     title: `Set ${describe(kind, known)}`,
     vhost: known.vhost,
     owner: known.owner,
-    consequence:
-      'These regular expressions replace any present ones. .* permits all, and an empty one permits nothing. Present consumers continue.',
+    consequence: `These regular expressions replace any present ones. .* permits all, and an empty one ${kind.emptyPattern}. Present consumers continue.`,
     fields: [
       !known.user && objectField('User', 'user', { kind: 'user' }),
       !known.vhost && vhostField(place),
@@ -91,7 +92,14 @@ function set(kind, known, place) {
     action: 'Save',
     async run(values) {
       const { vhost, user, exchange, configure, write, read } = { ...known, ...values };
-      await send('PUT', path(kind.collection, vhost, user), { exchange, configure, write, read });
+      const target = path(kind.collection, vhost, user);
+      if ('write' in known) {
+        // The API returns the topic permissions for all exchanges in one list.
+        const current = [await find(target)].flat().find((entry) => entry?.exchange === exchange);
+        const fields = kind.patterns.map(([, name]) => name);
+        requireUnchanged(current, known, fields);
+      }
+      await send('PUT', target, { exchange, configure, write, read });
       return 'The permissions are saved.';
     },
   });

@@ -87,8 +87,8 @@ function move({ vhost, name, target, messages_ready: ready }) {
     action: 'Move',
     async run({ destination, total }, form, progress) {
       const queue = await find(path('queues', vhost, destination));
-      const risk = queue && riskOfLoss(queue);
-      if (risk) requireConsent(form, `${destination} ${risk}.`);
+      const risks = queue ? risksOfLoss(queue) : [];
+      if (risks.length) requireConsent(form, `${destination} ${risks.join(', and ')}.`);
       return inBatches(
         Number(total),
         'moved',
@@ -99,14 +99,15 @@ function move({ vhost, name, target, messages_ready: ready }) {
   };
 }
 
-/** Returns the reason why a queue can drop messages that nobody has consumed, or null. */
-function riskOfLoss(queue) {
+/** Returns the reasons why a queue can drop messages that nobody has consumed. */
+function risksOfLoss(queue) {
   const has = (key) => `x-${key}` in queue.arguments || key in queue.effective_policy_definition;
-  if (has('expires')) return 'expires with its messages when it is unused';
-  if (has('message-ttl') || has('max-age')) return 'keeps messages only for a limited time';
-  if (queue.auto_delete) return 'is deleted with its messages when its last consumer ends';
-  if (!queue.durable) return 'loses its messages at a restart';
-  return null;
+  return [
+    has('expires') && 'expires with its messages when it is unused',
+    (has('message-ttl') || has('max-age')) && 'keeps messages only for a limited time',
+    queue.auto_delete && 'is deleted with its messages when its last consumer ends',
+    !queue.durable && 'loses its messages at a restart',
+  ].filter(Boolean);
 }
 
 function discard({ name, target, consumers }) {
@@ -164,8 +165,8 @@ function resume({ name, target, owner, messages_ready: ready, consumers }) {
   };
 }
 
-/** Asks again if a dialog has shown no messages, and the queue has some by now. `field`: the number in the API. */
-async function confirmLateMessages(form, target, field, shown) {
+/** Asks again if a dialog has shown no messages, and the queue or virtual host has some by now. `field`: the number in the API. */
+export async function confirmLateMessages(form, target, field, shown) {
   if (shown > 0) return;
   const current = await get(target, { columns: field });
   if (current[field] > 0) requireConsent(form, 'Messages have arrived meanwhile, which this deletes, too.');

@@ -24,6 +24,7 @@ import {
 import { limitSection } from './limits.js';
 import { loadPermissions, permissionSections } from './permissions.js';
 import { problemList, vhostProblems } from './problems.js';
+import { confirmLateMessages } from './queue_actions.js';
 import { QUEUE_TYPES } from './queues.js';
 
 export const vhosts = {
@@ -152,12 +153,13 @@ function remove({ name, messages, owner }) {
   ask({
     title: `Delete the virtual host ${name}?`,
     owner,
-    consequence: `This closes its connections, and deletes all its queues, exchanges, policies and permissions for good. It has ${counted(messages, 'message')} now.`,
+    consequence: `This closes its connections, and deletes all its queues, exchanges, policies and permissions for good. That includes ${counted(messages, 'message')}, and all that have arrived since they were counted.`,
     fields: textField('Type its name to confirm', 'typed', { required: true }),
     action: 'Delete the virtual host',
     isDangerous: true,
-    async run({ typed }) {
+    async run({ typed }, form) {
       if (typed !== name) throw new Error(`This virtual host has the name ${name}.`);
+      await confirmLateMessages(form, path('vhosts', name), 'messages', messages);
       await send('DELETE', path('vhosts', name));
       open('vhosts');
       return `${name} is deleted.`;
