@@ -172,7 +172,7 @@ impl QueueCondition {
             Diagnosis::Replaced
         } else if self.is_full && self.settings.overflow != Overflow::DropHead {
             Diagnosis::RejectsPublishes
-        } else if self.settings.paused && self.messages.ready > 0 {
+        } else if self.settings.paused && (self.messages.ready > 0 || self.has_lost_messages()) {
             Diagnosis::Paused
         } else if self.absent_claimants > 0 && self.messages.ready + self.messages.unacked > 0 {
             Diagnosis::AwaitsClaims
@@ -207,6 +207,10 @@ impl QueueCondition {
         } else {
             Diagnosis::Idle
         }
+    }
+
+    fn has_lost_messages(&self) -> bool {
+        self.has_overflowed || self.has_expired_messages
     }
 
     /// Returns whether clients hold messages and settle none.
@@ -327,6 +331,9 @@ impl QueueCondition {
             Diagnosis::KeepsUp => {
                 format!("{consumers} {} up with the messages.", verb(active, "keep"))
             }
+            Diagnosis::Paused if self.has_lost_messages() => format!(
+                "Deliveries are paused, and {ready} {wait}. Others have expired or exceeded the length limit in the last minute."
+            ),
             Diagnosis::Paused => format!("Deliveries are paused, and {ready} {wait}."),
             Diagnosis::ConsumersDrained => {
                 format!("All consumers are drained, and {ready} {wait}.")
@@ -884,6 +891,18 @@ mod tests {
         assert_eq!(queue.diagnosis(), Diagnosis::Overflows);
         queue.consumers = 0;
         assert_eq!(queue.diagnosis(), Diagnosis::Idle, "a retry queue");
+    }
+
+    #[test]
+    fn pause_does_not_hide_a_loss() {
+        for (ready, has_overflowed) in [(5, true), (0, false)] {
+            let mut queue = condition(ready, 0, 1);
+            queue.settings.paused = true;
+            queue.has_overflowed = has_overflowed;
+            queue.has_expired_messages = !has_overflowed;
+            assert_eq!(queue.diagnosis(), Diagnosis::Paused);
+            assert!(queue.explanation().contains("Others have expired or"));
+        }
     }
 
     #[test]

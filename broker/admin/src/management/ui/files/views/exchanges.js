@@ -154,7 +154,7 @@ function remove({ vhost, name, type }, bindings, owner) {
     title: `Delete the exchange ${name}?`,
     vhost,
     owner,
-    consequence: `This also deletes ${counted(bindings, 'binding')}${delayed}. Publishers get an error, and queues can lose the dead letters that they send here.`,
+    consequence: `This also deletes ${counted(bindings, 'binding')}${delayed}. Its own publishers get an error. Messages that come through other exchanges, or as dead letters, can be lost without an error.`,
     action: 'Delete the exchange',
     isDangerous: true,
     async run() {

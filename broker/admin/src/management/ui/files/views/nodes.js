@@ -6,6 +6,7 @@ import { element } from '../elements.js';
 import { textField } from '../fields.js';
 import { bytes, count, counted, duration } from '../format.js';
 import { actions, button, heading, hint, marked, section, table } from '../layout.js';
+import { END_OF_CONNECTION } from './connections.js';
 import { loadNodeProblems, problemList } from './problems.js';
 
 export const nodes = {
@@ -93,7 +94,7 @@ function rename(current) {
 function handOver() {
   ask({
     title: 'Let another node lead?',
-    consequence: 'The clients of all virtual hosts have to reconnect, and you will have to log in again.',
+    consequence: `The clients of all virtual hosts have to reconnect, and you will have to log in again. ${END_OF_CONNECTION}`,
     action: 'Change the leader',
     isDangerous: true,
     run: () => send('PUT', 'warren/hand-over').then(() => 'The change is requested.'),

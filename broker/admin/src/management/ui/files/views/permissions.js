@@ -86,7 +86,13 @@ function set(kind, known, place) {
     fields: [
       !known.user && objectField('User', 'user', { kind: 'user' }),
       !known.vhost && vhostField(place),
-      kind.hasExchange && !known.exchange && textField('Exchange', 'exchange', { required: true, value: 'amq.topic' }),
+      kind.hasExchange &&
+        !known.exchange &&
+        textField('Exchange', 'exchange', {
+          required: true,
+          value: 'amq.topic',
+          help: 'Only exchanges of the type topic check these permissions.',
+        }),
       kind.patterns.map(([label, name, help]) => textField(label, name, { value: known[name] ?? '.*', help })),
     ],
     action: 'Save',

@@ -149,7 +149,7 @@ function pause({ name, target, owner }) {
     title: `Pause ${name}?`,
     owner,
     consequence:
-      'Consumers get no more messages until you resume the queue. Publishers continue, so messages will collect. You cannot move, replay or discard them meanwhile.',
+      'Consumers get no more messages until you resume the queue. Publishers continue, so messages collect, and a TTL or a length limit can drop them. You cannot move, replay or discard them meanwhile.',
     action: 'Pause',
     run: () => send('PUT', `${target}/pause`).then(() => 'Deliveries are paused.'),
   };

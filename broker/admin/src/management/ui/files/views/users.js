@@ -20,6 +20,7 @@ import {
   searchField,
   table,
 } from '../layout.js';
+import { END_OF_CONNECTION } from './connections.js';
 import { limitSection } from './limits.js';
 import { loadPermissions, permissionSections } from './permissions.js';
 
@@ -168,7 +169,7 @@ function remove({ name, owner, isSelf }) {
   ask({
     title: `Delete the user ${name}?`,
     owner,
-    consequence: `The user loses its permissions and connections in all virtual hosts. Its shovels are deleted, except those that it has added as an administrator.${isSelf ? ' This is your own user.' : ''}`,
+    consequence: `The user loses its permissions and connections in all virtual hosts. Its shovels are deleted, except those that it has added as an administrator. ${END_OF_CONNECTION}${isSelf ? ' This is your own user.' : ''}`,
     action: 'Delete the user',
     isDangerous: true,
     async run() {
