@@ -24,6 +24,9 @@ import {
   valueText,
 } from '../layout.js';
 
+export const END_OF_BINDING =
+  'An auto-delete exchange is deleted with its last binding, and loses its delayed messages.';
+
 /** Bindings up to which a diagram is easier to read than their table. */
 const DRAWN = 12;
 
@@ -158,8 +161,7 @@ function unbind(binding, owner) {
     title: `Unbind ${binding.destination} from ${binding.source}?`,
     vhost: binding.vhost,
     owner,
-    consequence:
-      'New messages no longer take this route. An auto-delete exchange is deleted with its last binding, and loses its delayed messages.',
+    consequence: `New messages no longer take this route. ${END_OF_BINDING}`,
     fields: pairs({ 'Routing key': binding.routing_key, Arguments: argumentList(binding.arguments) }),
     action: 'Delete the binding',
     isDangerous: true,

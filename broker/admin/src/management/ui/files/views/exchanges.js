@@ -24,7 +24,7 @@ import {
   table,
   tiles,
 } from '../layout.js';
-import { inboundSection, loadInbound, loadOutbound, outboundSection } from './bindings.js';
+import { END_OF_BINDING, inboundSection, loadInbound, loadOutbound, outboundSection } from './bindings.js';
 import { publish } from './publish.js';
 
 const ARGUMENTS = [
@@ -154,7 +154,7 @@ function remove({ vhost, name, type }, bindings, owner) {
     title: `Delete the exchange ${name}?`,
     vhost,
     owner,
-    consequence: `This also deletes ${counted(bindings, 'binding')}${delayed}. Its own publishers get an error. Messages that come through other exchanges, or as dead letters, can be lost without an error.`,
+    consequence: `This also deletes ${counted(bindings, 'binding')}${delayed}. Its own publishers get an error. Messages that come through other exchanges, or as dead letters, can be lost without an error. ${END_OF_BINDING}`,
     action: 'Delete the exchange',
     isDangerous: true,
     async run() {

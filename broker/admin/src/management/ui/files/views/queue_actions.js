@@ -5,6 +5,7 @@ import { ask, explain, PartialFailure, requireConsent } from '../dialog.js';
 import { numberField, objectField, selectField } from '../fields.js';
 import { counted } from '../format.js';
 import { actions, button, dangerButton, open } from '../layout.js';
+import { END_OF_BINDING } from './bindings.js';
 import { publish } from './publish.js';
 
 /** Messages in one request that moves or removes them. */
@@ -79,7 +80,8 @@ function replay({ name, target }, preset) {
 function move({ vhost, name, target, messages_ready: ready }) {
   return {
     title: `Move messages of ${name}`,
-    consequence: 'The first messages leave this queue and go to the end of the other one, in order.',
+    consequence:
+      'The first messages leave this queue and go to the end of the other one, in order. Those with the property expiration can expire there.',
     fields: [
       objectField('To queue', 'destination', { kind: 'queue', vhost }),
       numberField('Messages', 'total', { min: 1, required: true, value: ready || 1 }),
@@ -203,7 +205,7 @@ function remove({ name, target, owner, messages, consumers }) {
   return {
     title: `Delete the queue ${name}?`,
     owner,
-    consequence: `This deletes the queue with its bindings and ${counted(messages, 'message')} for good, and all that have arrived since they were counted.${rest}`,
+    consequence: `This deletes the queue with its bindings and ${counted(messages, 'message')} for good, and all that have arrived since they were counted.${rest} ${END_OF_BINDING}`,
     action: 'Delete the queue',
     isDangerous: true,
     async run(_, form) {

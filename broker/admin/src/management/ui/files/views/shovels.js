@@ -24,6 +24,9 @@ import {
 
 const ADVICE = 'A shovel moves messages from a queue or exchange to another one, also of another broker.';
 
+const AUTO_DELETE_SOURCE =
+  'An auto-delete source queue without other consumers is deleted with its messages when the shovel ends or restarts.';
+
 /** The severity and the label of each state. */
 const STATES = {
   running: ['fine', 'Running'],
@@ -118,8 +121,7 @@ function endFields(label, side) {
 function add(place) {
   ask({
     title: 'Add a shovel',
-    consequence:
-      'Another broker needs a URI such as amqp://user:password@host/vhost. Messages are lost if the destination drops them, as an exchange without bindings or a full queue can.',
+    consequence: `Another broker needs a URI such as amqp://user:password@host/vhost. Messages are lost if the destination drops them, as an exchange without bindings or a full queue can. ${AUTO_DELETE_SOURCE}`,
     fields: [
       row(nameField(), vhostField(place)),
       endFields('Source', 'src'),
@@ -151,8 +153,10 @@ function isCircle(definition) {
 
 function consequenceOfStop(definition) {
   if (!('src-queue' in definition)) return 'Messages that it has not moved are deleted with its temporary queue.';
-  if (!isConfirmed(definition)) return 'Messages that it has taken and not moved can be lost, because of its ack-mode.';
-  return 'Messages that it has not moved return to the source queue, whose length limit or TTL can then drop them. A quorum queue on another host also counts a failed delivery towards its limit. If the shovel is blocked, unblock its destination first.';
+  if (!isConfirmed(definition)) {
+    return `${AUTO_DELETE_SOURCE} Messages that it has taken and not moved can be lost, because of its ack-mode.`;
+  }
+  return `${AUTO_DELETE_SOURCE} Otherwise, messages that it has not moved return to the source queue, whose length limit or TTL can then drop them. A quorum queue on another host also counts a failed delivery towards its limit. If the shovel is blocked, unblock its destination first.`;
 }
 
 function restart({ vhost, name, definition }, target) {
