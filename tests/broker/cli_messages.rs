@@ -79,7 +79,7 @@ fn messages_are_published_read_and_replayed() -> Result<()> {
         .split_whitespace()
         .collect();
     ensure!(
-        row == ["0", "-", "orders", "false", "5", "hello"],
+        row == ["0", "-", "orders", "false", "5", "string", "hello"],
         "{messages}"
     );
     let messages = orders.output_of(&["peek", "orders", "--json"])?;
@@ -253,7 +253,7 @@ fn doctor_names_queues_that_need_attention() -> Result<()> {
     let result = orders.run(&["doctor"])?;
     ensure!(result.code == Some(1), "{:?}", result.code);
     ensure!(
-        result.output.starts_with("queue orders in /: "),
+        result.output.starts_with("queue orders in /: critical: "),
         "{}",
         result.output
     );
@@ -1043,8 +1043,11 @@ fn peek_prints_more_large_messages_than_one_answer_has() -> Result<()> {
         .client
         .publish_all((0..12).map(|_| (to_queue("orders"), true, vec![b'x'; 2 << 20])))?;
     orders.client.wait_for_confirms(12)?;
-    let table = orders.output_of(&["peek", "orders", "--skip", "1"])?;
-    let places: Vec<_> = table
+    let result = orders.run(&["peek", "orders", "--skip", "1"])?;
+    assert_eq!(result.code, Some(0), "{}", result.errors);
+    assert!(result.errors.contains("payloads are cut after 100 bytes"));
+    let places: Vec<_> = result
+        .output
         .lines()
         .skip(1)
         .filter_map(|row| row.split(' ').next())

@@ -212,16 +212,17 @@ impl Problems {
     }
 }
 
-/// Returns the lines of a queue: its condition and the remedy.
+/// Returns the lines of a queue: its severity, its condition and the remedy.
 fn explain(queue: &Value) -> String {
     let text = |value: &Value| escape_control_characters(value.as_str().unwrap_or_default());
     let vhost = &queue["vhost"];
     let name = &queue["name"];
     let diagnosis = &queue["diagnosis"];
     let mut lines = format!(
-        "queue {} in {}: {}\n",
+        "queue {} in {}: {}: {}\n",
         text(name),
         text(vhost),
+        text(&diagnosis["severity"]),
         text(&diagnosis["explanation"])
     );
     let remedy = text(&diagnosis["remedy"]);

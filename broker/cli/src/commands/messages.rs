@@ -322,6 +322,11 @@ impl Peek {
             }
             messages.extend(more);
         }
+        if self.output.format() == Format::Text && messages.iter().any(is_cut) {
+            stderr::print_line(&format!(
+                "payloads are cut after {SHOWN_BYTES} bytes; --json prints whole ones"
+            ));
+        }
         let text = match self.output.format() {
             Format::Text => table(
                 &[
@@ -330,6 +335,7 @@ impl Peek {
                     "routing_key",
                     "redelivered",
                     "payload_bytes",
+                    "payload_encoding",
                     "payload",
                 ],
                 &messages,
@@ -360,6 +366,11 @@ impl Peek {
             )),
         }
     }
+}
+
+/// Returns whether a table has only the start of this message's payload.
+fn is_cut(message: &Value) -> bool {
+    message["payload_bytes"].as_u64() > Some(SHOWN_BYTES.into())
 }
 
 impl Publish {
