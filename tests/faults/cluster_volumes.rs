@@ -11,7 +11,9 @@ use anyhow::{Context, Result, bail, ensure};
 use warren_amqp::ToClient;
 use warren_testkit::machine::packages::install_missing;
 use warren_testkit::sample::sample_size;
-use warren_testkit::{Cluster, Connection, DataDirectory, Event, HANG, to_queue, wait_until};
+use warren_testkit::{
+    Broker, Cluster, Connection, DataDirectory, Event, HANG, to_queue, wait_until,
+};
 
 use crate::cluster::Trial;
 use crate::kills::CONFIG;
@@ -64,6 +66,11 @@ impl Filler {
                 Err(error) => return Err(error).context("fill a volume"),
             }
         }
+    }
+
+    fn free(&self, bytes: u64) -> Result<()> {
+        let file = File::options().write(true).open(&self.0)?;
+        Ok(file.set_len(file.metadata()?.len() - bytes)?)
     }
 }
 
@@ -153,6 +160,51 @@ fn leader_restarts_beside_a_follower_with_a_full_volume() -> Result<()> {
     cluster.start_node(leader)?;
     let mut client = Connection::with_channel(cluster.node(cluster.leader()?)?.address)?;
     ensure!(u64::from(client.purge_queue("backlog")?) == BACKLOG);
+    Ok(())
+}
+
+#[test]
+fn hand_over_avoids_a_follower_that_is_low_on_space() -> Result<()> {
+    // The order of the followers must not decide.
+    for (low, healthy) in [(0, 1), (1, 0)] {
+        let volume = || DataDirectory::on_volume(128);
+        let cluster = Cluster::start_on(vec![volume()?, volume()?, volume()?], "", "")?;
+        let leader = cluster.leader()?;
+        let followers = cluster.followers()?;
+        let filler = Filler::write(cluster.directory(followers[low]).path())?;
+        filler.free(4 << 20)?;
+        wait_until(HANG, || {
+            let nodes = cluster.node(leader)?.api("/api/nodes")?;
+            Ok((1..3).any(|node| nodes[node]["disk_free_alarm"] == true))
+        })?;
+        cluster.wait_until_complete()?;
+        cluster.command(&["cluster", "hand-over"])?;
+        assert_eq!(cluster.leader_after(leader)?, followers[healthy]);
+    }
+    Ok(())
+}
+
+#[test]
+fn hand_over_is_refused_if_no_follower_stores_messages() -> Result<()> {
+    let volume = || DataDirectory::on_volume(64);
+    let mut cluster = Cluster::start_on(vec![volume()?, volume()?, volume()?], "", "")?;
+    let followers = cluster.followers()?;
+    let _filler = Filler::write(cluster.directory(followers[0]).path())?;
+    let mut client = Connection::with_channel(cluster.node(cluster.leader()?)?.address)?;
+    client.declare_queue("backlog", true, false)?;
+    client.confirm_select()?;
+    for number in 1..=20 {
+        client.publish(to_queue("backlog"), true, &vec![1; 1 << 20])?;
+        client.wait_for_confirms_after(number - 1, number)?;
+    }
+    cluster.member(|member| member["problems"][0]["kind"] == "volume_full")?;
+    cluster.kill(followers[1])?;
+    cluster.member(|member| member["answers"] == false)?;
+    let output = Broker::command(&["cluster", "hand-over", "--data-dir"])?
+        .arg(cluster.directory(cluster.leader()?).path())
+        .output()?;
+    let refusal = String::from_utf8(output.stderr)?;
+    ensure!(refusal.contains("no other node can lead"), "{refusal}");
     Ok(())
 }
 

@@ -57,8 +57,8 @@ const DISK_STALLED: &str = "the disk of this node does not respond, so it does n
                             the volume, or replace it";
 
 /// The message if the volume of a follower is full.
-const VOLUME_FULL: &str = "the volume of this node is full, so it does not store new messages and does not protect them. Enlarge \
-                           the volume, or delete other files on it";
+const VOLUME_FULL: &str = "the volume of this node has no room for the leader's log, so it does not store new messages and does not \
+                           protect them. Enlarge the volume to the size of the leader's, or delete other files on it";
 
 /// Maximum number of terms in a request. The log can have more after many elections, and a frame has a maximum length.
 const REQUESTED_TERMS: usize = 1_000;

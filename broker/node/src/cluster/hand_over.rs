@@ -8,7 +8,9 @@ use warren_replication::{Member, SharedMember};
 use warren_storage::{FileDisk, LogHandle, LogReader};
 
 use super::Cluster;
+use super::status::MemberReport;
 use crate::consensus::Consensus;
+use crate::statistics::resources::NodeResources;
 
 /// Time for the next leader to take over when this node stops.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -17,10 +19,18 @@ const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Cluster {
-    /// Lets the follower with the most records lead, and waits for it. Call this when the log accepts no more records.
+    /// Lets a follower lead, if possible one with disk space, and waits for it. Call this when the log accepts no more records.
     pub(crate) async fn hand_over(&self) {
         let consensus = &self.node.consensus;
-        let Some(successor) = consensus.step(Member::hand_over) else {
+        let preferred: Vec<_> = self
+            .node
+            .members()
+            .iter()
+            .filter(|member| would_accept_publishes(member))
+            .map(|member| member.node)
+            .collect();
+        let Some(successor) = consensus.step(|member| member.hand_over_preferring(&preferred))
+        else {
             return;
         };
         let mut view = consensus.view();
@@ -33,6 +43,12 @@ impl Cluster {
             ),
         }
     }
+}
+
+/// A follower that is low on disk space stops nothing. As the leader, it would block all publishers.
+fn would_accept_publishes(member: &MemberReport) -> bool {
+    let resources = member.resources.as_ref();
+    member.stores_messages() && !resources.is_some_and(NodeResources::has_disk_alarm)
 }
 
 /// Hands over the leadership if the disk of this node holds up the cluster. Never returns.

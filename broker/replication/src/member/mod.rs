@@ -495,7 +495,14 @@ impl Member {
     /// Begins to hand the leadership to the voter with the most records, and returns it. It takes over when it
     /// has all records. `None`: this node does not lead, or no other voter is proven.
     pub fn hand_over(&mut self) -> Option<NodeId> {
-        let successor = self.successor(|_, _| true)?;
+        self.hand_over_preferring(&[])
+    }
+
+    /// Like [`Self::hand_over`], but chooses another voter than the `preferred` ones only if none of them can lead.
+    pub fn hand_over_preferring(&mut self, preferred: &[NodeId]) -> Option<NodeId> {
+        let successor = self
+            .successor(|replica, _| preferred.contains(&replica.node))
+            .or_else(|| self.successor(|_, _| true))?;
         if !self.node.hand_over(successor) {
             return None;
         }

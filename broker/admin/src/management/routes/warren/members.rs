@@ -108,7 +108,9 @@ fn hand_over(request: &ApiRequest) -> ApiResult {
     let leader = leader(request)?;
     let members = leader.members();
     if !members.iter().any(can_lead) {
-        let reason = "no other node can lead the cluster now".to_owned();
+        let reason =
+            "no other node can lead the cluster now, because none answers and stores new messages"
+                .to_owned();
         return Err(ApiError::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "busy",
@@ -120,7 +122,7 @@ fn hand_over(request: &ApiRequest) -> ApiResult {
 }
 
 fn can_lead(member: &MemberReport) -> bool {
-    member.role == MemberRole::Follower && member.answers && member.is_proven
+    member.role == MemberRole::Follower && member.stores_messages()
 }
 
 fn leader(request: &ApiRequest) -> Result<&Arc<LocalNode>, ApiError> {
