@@ -114,6 +114,8 @@ pub(crate) struct StepRequest {
     force: bool,
     /// The application that repeats this request. A person can then not request other steps.
     managed_by: Option<String>,
+    /// The revision of the status on which the caller has decided, or an empty text for no migration. `None` accepts any.
+    revision: Option<String>,
 }
 
 /// The migration of this node.
@@ -190,6 +192,7 @@ impl Migration {
         );
         let mut memory = self.memory.lock().await;
         let before = self.state();
+        request.check_revision(before.as_ref())?;
         let state = request.apply_to(before.clone())?;
         info!(user, step = ?request.step, force = request.force, "a step of the migration is requested");
         let phase = state.phase;
@@ -348,6 +351,19 @@ impl StepRequest {
             && self
                 .apply_to(Some(state.clone()))
                 .is_ok_and(|it| it == *state)
+    }
+
+    /// Fails if the step would now have another effect than the caller expects. For example, a finish keeps this broker's
+    /// virtual hosts after a switch, and deletes them after an undo.
+    fn check_revision(&self, state: Option<&State>) -> Result<()> {
+        let Some(expected) = &self.revision else {
+            return Ok(());
+        };
+        ensure!(
+            *expected == state.map(State::revision).unwrap_or_default(),
+            "the migration has another step, source, selection of virtual hosts or loss meanwhile; read its status, and decide again"
+        );
+        Ok(())
     }
 
     /// Returns the state with the settings of this request.

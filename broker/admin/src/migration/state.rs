@@ -9,6 +9,7 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use anyhow::Result;
@@ -33,7 +34,7 @@ pub(super) const MOVER_PREFIX: &str = "warren-migration-";
 const MAX_PAUSE_SECONDS: u32 = 60;
 
 /// A step that an administrator requests.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Step {
     Prepare,
@@ -203,6 +204,16 @@ impl SwitchState {
 }
 
 impl State {
+    /// Returns a text that changes with the step, the source, the virtual hosts and the losses, but not with the progress.
+    pub(super) fn revision(&self) -> String {
+        let mut hasher = DefaultHasher::new();
+        self.phase.step().hash(&mut hasher);
+        self.settings.management_uri.hash(&mut hasher);
+        self.vhosts.hash(&mut hasher);
+        self.switch.losses.hash(&mut hasher);
+        format!("{:016x}", hasher.finish())
+    }
+
     pub(super) fn new(settings: Settings) -> Self {
         Self {
             id: random() as u32,

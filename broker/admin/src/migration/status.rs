@@ -102,6 +102,8 @@ enum Serving {
 /// A migration in the management API.
 #[derive(Debug, Serialize)]
 pub(crate) struct Status {
+    /// See [`State::revision`].
+    revision: String,
     source: String,
     message_queue: Option<String>,
     vhosts: BTreeSet<String>,
@@ -128,6 +130,7 @@ impl Status {
     pub(super) fn new(state: State, report: Report) -> Self {
         let step = state.phase.step();
         Self {
+            revision: state.revision(),
             serving: match state.phase {
                 Phase::Draining | Phase::Switched | Phase::Finished => Serving::Destination,
                 _ if state.does_source_serve() => Serving::Source,
