@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use warren_amqp::{ToServer, basic};
-use warren_testkit::{Broker, Cluster, Connection, DataDirectory, HANG, wait_until};
+use warren_testkit::{Cluster, Connection, HANG, wait_until};
 
 use super::UiSession;
 
@@ -144,6 +144,22 @@ fn exported_definitions_restore_a_deleted_virtual_host() -> Result<()> {
 }
 
 #[test]
+fn import_of_another_virtual_host_names_the_differences() -> Result<()> {
+    let ui = UiSession::start()?;
+    let settings = json!({"default_queue_type": "quorum"});
+    ui.broker.put("/api/vhosts/shop", &settings)?;
+    let file = tempfile::NamedTempFile::with_suffix(".json")?;
+    let export = ui.broker.api("/api/definitions/shop")?;
+    std::fs::write(file.path(), export.to_string())?;
+    ui.go("#/definitions")?;
+    ui.browser.click("Import definitions")?;
+    let path = file.path().to_string_lossy();
+    ui.confirm(&[("File", &path), ("Virtual host", "/")])?;
+    ui.browser.wait_for("an export of shop, not of /.")?;
+    ui.browser.wait_for("type quorum, but / keeps classic.")
+}
+
+#[test]
 fn open_dialog_does_not_restore_a_revoked_tag() -> Result<()> {
     let ui = UiSession::start()?;
     ui.broker
@@ -173,6 +189,20 @@ fn open_dialog_does_not_restore_revoked_permissions() -> Result<()> {
             .wait_for("Somebody has changed this object meanwhile.")?;
     }
     Ok(())
+}
+
+#[test]
+fn new_permissions_that_replace_present_ones_need_a_confirmation() -> Result<()> {
+    let ui = UiSession::start()?;
+    ui.broker.put("/api/users/app", &json!({"tags": ""}))?;
+    let present = json!({"configure": "", "write": "^orders$", "read": ""});
+    ui.broker.put("/api/permissions/%2F/app", &present)?;
+    ui.go("#/users/app")?;
+    ui.browser.click("Set permissions")?;
+    ui.confirm(&[])?;
+    ui.browser.wait_for("write “^orders$”")?;
+    ui.browser.click_at("//input[@name = 'consent']")?;
+    ui.complete(&[])
 }
 
 #[test]
@@ -297,64 +327,4 @@ fn stopped_follower_is_a_problem() -> Result<()> {
     ui.go("#/")?;
     ui.browser
         .wait_for("does not answer, so it protects no messages")
-}
-
-#[test]
-fn purged_messages_return_from_the_backup() -> Result<()> {
-    let bucket = tempfile::tempdir()?;
-    let config = format!(
-        "[backup]\ndestination = 'file://{}'\ninterval_seconds = 1\n",
-        bucket.path().display()
-    );
-    let mut ui = UiSession::start_with(&config)?;
-    ui.client.declare_queue("orders", true, false)?;
-    ui.go("#/queues/%2F/orders")?;
-    ui.submit("Publish", &[("Payload", "one")])?;
-    let mut backup = json!({});
-    wait_until(HANG, || {
-        backup = ui.broker.api("/api/warren/backup")?["backup"].take();
-        Ok(backup["complete"] == true)
-    })?;
-    ui.submit("Purge", &[])?;
-    ensure!(ui.ready("orders")? == 0);
-    ui.go("#/backup")?;
-    let moment = backup["latest"].as_str().context("a moment")?;
-    ui.submit(
-        "Restore messages",
-        &[("Queue", "orders"), ("Moment", moment)],
-    )?;
-    ui.browser.wait_for("are restored.")?;
-    ensure!(ui.ready("orders")? == 1);
-    ui.check_appearance()
-}
-
-#[test]
-fn virtual_host_migrates_from_another_broker() -> Result<()> {
-    let directory = DataDirectory::new()?;
-    let source = Broker::start(&directory)?;
-    source.put("/api/vhosts/shop", &json!({}))?;
-    source.put("/api/queues/shop/orders", &json!({"durable": true}))?;
-    let ui = UiSession::start()?;
-    ui.go("#/migration")?;
-    let url = format!("http://{}", source.management);
-    ui.submit(
-        "Plan a migration",
-        &[
-            ("Management URL", &url),
-            ("Administrator", "guest"),
-            ("Password", "guest"),
-            ("Virtual hosts", "shop"),
-        ],
-    )?;
-    for step in ["Prepare", "Switch", "Finish"] {
-        ui.submit(step, &[])?;
-        ui.browser
-            .wait_for(&format!("The step {} is complete.", step.to_lowercase()))?;
-        if step == "Prepare" {
-            ui.browser
-                .wait_for("copies the definitions and users of shop")?;
-        }
-    }
-    ui.broker.api("/api/queues/shop/orders")?;
-    ui.check_appearance()
 }

@@ -69,6 +69,19 @@ fn discard_whose_response_is_lost_happens_once() -> Result<()> {
 }
 
 #[test]
+fn back_closes_the_dialog_of_the_previous_view() -> Result<()> {
+    let mut ui = UiSession::start()?;
+    for queue in ["invoices", "orders"] {
+        ui.client.declare_queue(queue, true, false)?;
+        ui.go(&format!("#/queues/%2F/{queue}"))?;
+    }
+    ui.browser.click("Purge")?;
+    ui.browser.wait_at("//dialog")?;
+    ui.browser.run("history.back()")?;
+    ui.browser.wait_at("//body[not(dialog)]")
+}
+
+#[test]
 fn interrupted_action_is_reported_after_the_next_login() -> Result<()> {
     let mut ui = UiSession::start()?;
     ui.client.declare_queue("orders", true, false)?;

@@ -2,10 +2,12 @@
 
 mod administration;
 mod appearance;
+mod backup;
 mod interruptions;
 mod limits;
 mod login;
 mod messages;
+mod migration;
 
 use std::thread;
 
@@ -385,6 +387,18 @@ fn disk_alarm_names_the_queue_and_the_publisher() -> Result<()> {
     alarm_names_its_cause(&mut ui, true, "disk space is low")
 }
 
+#[test]
+fn each_view_names_a_full_virtual_host() -> Result<()> {
+    let mut ui = UiSession::start()?;
+    ui.client.declare_queue("orders", true, false)?;
+    ui.publish("orders", &["one"])?;
+    let limit = "/api/vhost-limits/%2F/max-stored-bytes";
+    ui.broker.put(limit, &json!({"value": 1}))?;
+    ui.go("#/queues")?;
+    ui.browser
+        .wait_for("max-stored-bytes blocks publishers in /.")
+}
+
 /// Publishes to `uploads` until the page shows an alarm. `reason`: a part of its title.
 fn alarm_names_its_cause(ui: &mut UiSession, is_persistent: bool, reason: &str) -> Result<()> {
     ui.client.declare_queue("uploads", true, false)?;
@@ -459,7 +473,7 @@ fn failed_shovel_shows_its_ends_and_is_on_the_overview() -> Result<()> {
         ],
     )?;
     ui.browser
-        .wait_at("//tr[contains(., 'Stopped') and contains(., 'queue orders')]")?;
+        .wait_at("//tr[contains(., 'Failed') and contains(., 'queue orders')]")?;
     ui.go("#/")?;
     ui.browser.wait_for("moves no messages")
 }

@@ -76,7 +76,9 @@ pub enum PlainHttp {
 #[derive(Debug, thiserror::Error)]
 pub enum UrlError {
     /// The text is not a URL with a host, or it has a user name.
-    #[error("it is not a URL such as https://login.example.com/path")]
+    #[error(
+        "it is not a URL with a scheme and without a user name, such as https://example.com/path"
+    )]
     Malformed,
     /// The URL has another scheme, or plain HTTP is not allowed there.
     #[error("it does not begin with https://")]

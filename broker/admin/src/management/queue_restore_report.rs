@@ -1,6 +1,29 @@
-//! The progress of a restore of queues.
+//! The request and the progress of a restore of queues.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+
+/// The body of the request for a restore.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Selection {
+    pub(super) vhost: String,
+    pub(super) queue: Option<String>,
+    /// In RFC 3339.
+    pub(super) time: String,
+    /// True to add the messages to queues that are not empty.
+    #[serde(default)]
+    pub(super) append: bool,
+    /// Number of messages that an interrupted restore has handled.
+    #[serde(default)]
+    pub(super) skip: u64,
+    /// Number of messages that the moment had for that restore.
+    pub(super) total: Option<u64>,
+    /// True to give messages their whole time to live instead of the rest.
+    #[serde(default)]
+    pub(super) renew_ttl: bool,
+    #[serde(default)]
+    pub(super) accept_loss: bool,
+}
 
 /// The progress, as the API returns it.
 #[derive(Debug, Serialize)]
@@ -8,6 +31,8 @@ pub(crate) struct Report {
     /// Differs between any two restores.
     id: String,
     vhost: String,
+    /// With `handled` as `skip` and with `total`, this request continues a failed restore.
+    request: Selection,
     pub(super) state: State,
     /// The reason of a failure.
     pub(super) reason: Option<String>,
@@ -44,15 +69,15 @@ pub(super) struct RestoredQueue {
 }
 
 impl Report {
-    /// `skipped`: the number of messages that an earlier restore has handled.
-    pub(super) fn new(id: String, vhost: String, skipped: u64) -> Self {
+    pub(super) fn new(id: String, request: &Selection) -> Self {
         Self {
             id,
-            vhost,
+            vhost: request.vhost.clone(),
+            request: request.clone(),
             state: State::Running,
             reason: None,
             time: None,
-            handled: skipped,
+            handled: request.skip,
             total: None,
             queues: Vec::new(),
             lost: Vec::new(),

@@ -358,8 +358,8 @@ fn phase_text(status: &Value) -> &'static str {
             "The source serves, and remaining messages move back."
         }
         "reopening" => "The source is about to admit its clients again.",
-        "undone" if !list(&status["losses"]).is_empty() => "The source serves.",
-        "undone" => "The source serves, and the backlog has moved back.",
+        "undone" if !list(&status["losses"]).is_empty() => "The clients have to use the source.",
+        "undone" => "The clients have to use the source, and no backlog is left to move back.",
         "finished" => "This broker serves, and has forgotten the login for the source.",
         _ => "",
     }

@@ -109,7 +109,7 @@ async fn first_dead_letters(
         let origin = origin(&delivery.message).map(|origin| origin.after_replacement(vhost));
         let problem = match origin {
             None => String::from(
-                "the next message is not a dead letter: a client published it to this queue, or it was moved there; move it to its queue instead",
+                "the next message is not a dead letter: a client published it to this queue, or it was moved, migrated or restored there; move it to its queue instead",
             ),
             Some(Origin { queue: name, .. }) if vhost.queue(&name).is_none() => {
                 format!(

@@ -12,7 +12,6 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use axum::http::StatusCode;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::Deserialize;
 use serde_json::json;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
@@ -38,7 +37,7 @@ use super::missing_definitions::{missing_definitions, omitted_bindings};
 use crate::amqp_client::{AmqpClient, CHANNEL, ClientError, ClientLogin, durable_queue};
 use crate::definitions;
 use crate::management::ApiHandles;
-use crate::management::queue_restore_report::{Report, RestoredQueue, State};
+use crate::management::queue_restore_report::{Report, RestoredQueue, Selection, State};
 use crate::management::request::ApiRequest;
 use crate::management::response::{ApiError, ApiResponse, ApiResult};
 use crate::management::route_types::Handler::Sync;
@@ -79,29 +78,6 @@ const MEMORY_RETRY: Duration = Duration::from_millis(200);
 /// Maximum time for which a memory alarm pauses the restore.
 const MEMORY_PATIENCE: Duration = Duration::from_secs(15);
 
-/// The body of the request.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Selection {
-    vhost: String,
-    queue: Option<String>,
-    /// In RFC 3339.
-    time: String,
-    /// True to add the messages to queues that are not empty.
-    #[serde(default)]
-    append: bool,
-    /// Number of messages that an interrupted restore has handled.
-    #[serde(default)]
-    skip: u64,
-    /// Number of messages that the moment had for that restore.
-    total: Option<u64>,
-    /// True to give messages their whole time to live instead of the rest.
-    #[serde(default)]
-    renew_ttl: bool,
-    #[serde(default)]
-    accept_loss: bool,
-}
-
 fn show(request: &ApiRequest) -> ApiResult {
     let last_restore = request.handles.queue_restore.lock();
     let report = last_restore.as_ref().ok_or_else(ApiError::not_found)?;
@@ -124,11 +100,7 @@ fn begin(request: &ApiRequest) -> ApiResult {
         let reason = "another restore is running; wait for its end";
         return Err(ApiError::new(StatusCode::CONFLICT, "conflict", reason));
     }
-    let report = current.insert(Report::new(
-        format!("{:016x}", random() as u64),
-        selection.vhost.clone(),
-        selection.skip,
-    ));
+    let report = current.insert(Report::new(format!("{:016x}", random() as u64), &selection));
     let user = Arc::clone(request.caller.identity.name());
     audit_log::restored(
         &user,
@@ -472,16 +444,18 @@ impl Restore {
                 sent += 1;
                 bytes += message.size();
             }
-            let refused = match self.unless_memory_stays_full(client.receive_confirms())? {
+            let confirms = self.unless_memory_stays_full(client.receive_confirms())?;
+            // A deletion can also end the connection, so it is checked first.
+            ensure!(
+                self.running_id(queue) == id,
+                "it was deleted with its restored messages. Restore it again without --skip"
+            );
+            let refused = match confirms {
                 Err(ClientError::Lost) => {
                     bail!("the broker has closed the connection of the restore")
                 }
                 refusals => refusals?.count(),
             };
-            ensure!(
-                self.running_id(queue) == id,
-                "it was deleted with its restored messages. Restore it again without --skip"
-            );
             // A repeated restore has to begin before these messages.
             ensure!(
                 refused == 0,

@@ -33,7 +33,7 @@ export class ApiError extends Error {
 
   /** True if the broker may have handled the request, or an earlier attempt of the browser. */
   get isOutcomeUnknown() {
-    if (this.status >= 500) return this.error !== 'blocked';
+    if (this.status >= 500) return this.error !== 'blocked' && this.error !== 'busy';
     return this.isLoginNeeded || this.error === 'unreachable' || this.error === 'repeated';
   }
 

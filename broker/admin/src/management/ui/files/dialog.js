@@ -26,10 +26,21 @@ export class PartialFailure extends Error {}
  * Asks before an action, and runs it. The dialog stays open with the reason if the action fails.
  *
  * `vhost`: the virtual host of the object. `owner`: the place of its declaration, if the operator manages it.
- * `consequence`: one or more sentences. `run` gets the values of the `fields` by name and the form, and can return a note.
+ * `consequence`: one or more sentences. `sideEffects`: further consequences that concern only some objects.
+ * `run` gets the values of the `fields` by name and the form, and can return a note.
  * A long action calls its third argument with its progress. That returns false after the user has stopped it.
  */
-export function ask({ title, vhost, owner, consequence, fields = [], action, isDangerous = false, run }) {
+export function ask({
+  title,
+  vhost,
+  owner,
+  consequence,
+  sideEffects = [],
+  fields = [],
+  action,
+  isDangerous = false,
+  run,
+}) {
   const failure = element('p', { class: 'failure', role: 'alert' });
   const confirm = element('button', { class: isDangerous ? 'danger' : 'primary' }, action);
   const status = element('p', { class: 'hint', role: 'status', hidden: true });
@@ -45,6 +56,12 @@ export function ask({ title, vhost, owner, consequence, fields = [], action, isD
     ),
     ownerNote(owner),
     consequence && element('p', {}, consequence),
+    sideEffects.length > 0 &&
+      element(
+        'ul',
+        { class: 'side-effects' },
+        sideEffects.map((text) => element('li', {}, text)),
+      ),
     fields,
     status,
     failure,
@@ -87,7 +104,13 @@ export function ask({ title, vhost, owner, consequence, fields = [], action, isD
     confirm.disabled = false;
     document.dispatchEvent(new Event('changed'));
   }
-  dialog.addEventListener('close', () => dialog.remove());
+  // After Back, a question would appear in front of another object. A running action keeps its dialog.
+  const closeIfIdle = () => unfinished.has(form) || dialog.close();
+  addEventListener('hashchange', closeIfIdle);
+  dialog.addEventListener('close', () => {
+    removeEventListener('hashchange', closeIfIdle);
+    dialog.remove();
+  });
   // A held key that has opened the dialog must not also confirm it.
   dialog.addEventListener('keydown', (event) => event.repeat && event.key === 'Enter' && event.preventDefault());
   document.body.append(dialog);

@@ -42,3 +42,8 @@ export function counted(value, noun) {
 export function time(milliseconds) {
   return new Date(milliseconds).toLocaleString(undefined, { dateStyle: 'medium', timeStyle: 'long' });
 }
+
+/** Returns up to three names, or else their number with the `noun`. */
+export function listed(names, noun) {
+  return names.length > 3 ? counted(names.length, noun) : names.join(', ');
+}

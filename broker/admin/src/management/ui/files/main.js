@@ -4,11 +4,12 @@ import { ApiError, get, SESSION_KEY, storageKey, withQuery } from './api.js';
 import { keepFailures } from './dialog.js';
 import { element } from './elements.js';
 import { options } from './fields.js';
+import { listed } from './format.js';
 import { isExact } from './json.js';
 import { button, empty, icon, show } from './layout.js';
 import { leave, logIn, logOut } from './login.js';
 import { groupLinks, mainLinks, mayOpen, viewOf } from './navigation.js';
-import { loadHasAlarm } from './views/alarms.js';
+import { loadActiveAlarms } from './views/alarms.js';
 import { copyNotice, loadCopiedVhosts } from './views/migration.js';
 
 /** Time between two refreshes in milliseconds. The broker samples its rates as often. */
@@ -76,15 +77,15 @@ async function refresh() {
 }
 
 async function loadContext(signal) {
-  const [{ name, tags }, vhosts, cluster, hasAlarm] = await Promise.all([
+  const [{ name, tags }, vhosts, cluster, alarms] = await Promise.all([
     get('whoami', {}, signal),
     get('vhosts', { disable_stats: true, columns: 'name,publishers_blocked,warnings' }, signal),
     get('cluster-name', {}, signal),
-    loadHasAlarm(signal),
+    loadActiveAlarms(signal),
   ]);
   const has = (tag) => tags.includes(tag) || tags.includes('administrator');
   const copies = has('monitoring') ? await loadCopiedVhosts(signal) : [];
-  return { user: { name, has }, vhosts, cluster: cluster.name, hasAlarm, copies };
+  return { user: { name, has }, vhosts, cluster: cluster.name, alarms, copies };
 }
 
 async function showView(at, signal) {
@@ -137,11 +138,17 @@ function frame(at, content) {
       mainLinks(at),
     ),
     element('p', { id: 'problem', class: 'banner', role: 'status' }),
-    element('p', { class: 'banner', role: 'status' }, at.hasAlarm && 'A memory or disk alarm blocks publishers.'),
+    element('p', { class: 'banner', role: 'status' }, blockNotice(at)),
     element('p', { class: 'banner calm', role: 'status' }, copyNotice(at.copies)),
     // With its own id, a view does not inherit typed text from the previous one.
     element('main', {}, groupLinks(at), element('div', { id: `view/${at.path}`, class: 'view' }, content)),
   ];
+}
+
+function blockNotice({ alarms, vhosts }) {
+  if (alarms.length) return 'A memory or disk alarm blocks publishers.';
+  const full = vhosts.filter((vhost) => vhost.publishers_blocked).map(({ name }) => name);
+  return full.length > 0 && `The limit max-stored-bytes blocks publishers in ${listed(full, 'virtual host')}.`;
 }
 
 function vhostSelector({ name, vhost, vhosts }) {

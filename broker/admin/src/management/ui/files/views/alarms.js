@@ -10,37 +10,24 @@ import { loadQueues } from './queues.js';
 /** Queues and clients in the explanation of an alarm. */
 const SHOWN = 3;
 
-/** Returns whether the broker has a resource alarm. This needs no tag `monitoring`. */
-export async function loadHasAlarm(signal) {
+/** Returns the `resource` and the `node` of each alarm that blocks publishers. This needs no tag `monitoring`. */
+export async function loadActiveAlarms(signal) {
   try {
     await get('health/checks/alarms', {}, signal);
-    return false;
+    return [];
   } catch (error) {
     // A proxy can answer with the same status.
-    if (error.body?.alarms) return true;
+    if (error.body?.alarms) return error.body.alarms;
     throw error;
   }
 }
 
-/** Loads the alarms of the leader with their causes. `nodes`: the leader first. */
-export function loadAlarms(nodes, signal) {
-  const [node] = nodes;
-  // The disks of followers can also cause the alarm of the leader.
-  const fullest = nodes.find(({ disk_free: free, disk_free_limit: limit }) => free < limit) ?? node;
-  const active = [
-    node?.mem_alarm && {
-      title: 'Publishers are blocked, because memory is low',
-      level: `The broker uses ${bytes(node.mem_used)}. It blocks publishers above ${bytes(node.mem_limit)}.`,
-      field: 'memory',
-    },
-    node?.disk_free_alarm && {
-      title: 'Publishers are blocked, because disk space is low',
-      level: `${bytes(fullest.disk_free)} are free on ${fullest.name}. The broker blocks publishers below ${bytes(fullest.disk_free_limit)}.`,
-      field: 'message_bytes',
-    },
-  ];
+/** Loads the levels and the causes of the `active` alarms. `nodes`: the leader first, or none without the tag `monitoring`. */
+export function loadAlarms(active, nodes, signal) {
+  if (!nodes.length) return [];
   return Promise.all(
-    active.filter(Boolean).map(async (alarm) => {
+    active.map(async ({ resource, node }) => {
+      const alarm = resource === 'memory' ? memoryAlarm(nodes[0]) : diskAlarm(node, nodes);
       const [queues, clients] = await Promise.all([
         loadQueues({ sort: alarm.field, page_size: SHOWN, columns: `name,vhost,${alarm.field}` }, signal),
         get(
@@ -60,13 +47,40 @@ export function loadAlarms(nodes, signal) {
   );
 }
 
+function memoryAlarm({ mem_used: used, mem_limit: limit }) {
+  return {
+    title: 'Publishers are blocked, because memory is low',
+    level: `The broker uses ${bytes(used)}. The alarm begins at ${bytes(limit)}, and ends 10 % below that.`,
+    remedy: 'Add consumers, purge a queue, or raise the memory limit.',
+    field: 'memory',
+  };
+}
+
+/** `name`: the leader, or a follower that its commits need. */
+function diskAlarm(name, nodes) {
+  const { disk_free: free, disk_free_limit: limit } = nodes.find((node) => node.name === name) ?? {};
+  const level = limit
+    ? `${bytes(free)} are free on ${name}. The alarm begins below ${bytes(limit)}, and ends 25 % above that.`
+    : '';
+  const note =
+    name === nodes[0].name
+      ? ''
+      : ` Confirms need the follower ${name}, which also needs room for the records that it lacks.`;
+  return {
+    title: 'Publishers are blocked, because disk space is low',
+    level: level + note,
+    remedy: 'Add consumers, purge a queue, delete other files, or enlarge the volume.',
+    field: 'message_bytes',
+  };
+}
+
 export function alarmList(alarms) {
-  return alarms.map(({ title, level, field, queues, clients }) =>
+  return alarms.map(({ title, level, remedy, field, queues, clients }) =>
     element(
       'section',
       { class: 'alarm', role: 'alert' },
       element('h2', {}, marker('critical'), title),
-      element('p', {}, `${level} Consumers continue. Add consumers or purge a queue to end the alarm.`),
+      element('p', {}, `${level} Consumers continue. ${remedy}`),
       element(
         'div',
         { class: 'causes' },

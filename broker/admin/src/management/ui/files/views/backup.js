@@ -1,6 +1,6 @@
 // The state of the backup, and the restore of queues from it.
 
-import { find, get, send, storageKey } from '../api.js';
+import { find, get, getUnchanged, send, storageKey } from '../api.js';
 import { argumentList } from '../arguments.js';
 import { ask } from '../dialog.js';
 import { checkbox, textField } from '../fields.js';
@@ -129,7 +129,11 @@ function restoreSection(report, place) {
     place.refresh();
   };
   return section(
-    [`Last restore of messages in ${report.vhost}`, report.state === 'unknown' && button('Dismiss', dismiss)],
+    [
+      `Last restore of messages in ${report.vhost}`,
+      report.state === 'unknown' && button('Dismiss', dismiss),
+      canContinue(report) && button('Continue', () => continueRestore(report)),
+    ],
     diagnosis(diagnoseRestore(report)),
     problemList(report.lost, 'damaged object'),
     problemList(report.omitted_bindings.map(describeBinding), 'omitted binding', 'warning'),
@@ -142,20 +146,27 @@ function restoreSection(report, place) {
   );
 }
 
+function canContinue({ state, handled, total }) {
+  return state === 'failed' && handled > 0 && total !== null;
+}
+
 function diagnoseRestore({ state, reason, time, handled, total, queues, lost }) {
-  if (state === 'running')
-    return { severity: 'notice', explanation: `The restore runs, and has handled ${counted(handled, 'message')}.` };
-  const remedy =
-    handled > 0 &&
-    `To continue, run warren-broker backup restore-queue or restore-vhost with --skip ${handled} --total ${total}, unless the restored messages were deleted meanwhile.`;
+  const progress = total === null ? counted(handled, 'message') : `${count(handled)} of ${counted(total, 'message')}`;
+  if (state === 'running') {
+    return {
+      severity: 'notice',
+      explanation: `The restore runs, and has handled ${progress}.`,
+      remedy: 'Alarms and the limits of its virtual host pause it. To stop it, close the connection named restore.',
+    };
+  }
   if (state === 'unknown') {
-    const explanation =
-      'The restore may be incomplete, because the broker has restarted or has another leader. Check its queues.';
-    return { severity: 'critical', explanation, remedy };
+    return {
+      severity: 'critical',
+      explanation: 'The restore may be incomplete, because the broker has restarted or has another leader.',
+      remedy: `This browser last saw it at ${progress}, and it may have handled all since then. Check its queues. A new restore with Append duplicates the messages that have arrived.`,
+    };
   }
-  if (state === 'failed') {
-    return { severity: 'critical', explanation: `The restore has failed: ${reason}`, remedy };
-  }
+  if (state === 'failed') return { severity: 'critical', explanation: `The restore has failed: ${reason}` };
   if (lost.length || queues.some(({ damaged }) => damaged > 0)) {
     return {
       severity: 'critical',
@@ -167,7 +178,8 @@ function diagnoseRestore({ state, reason, time, handled, total, queues, lost }) 
     return {
       severity: 'warning',
       explanation: 'No message was restored.',
-      remedy: 'The backup of a single broker has no transient ones.',
+      remedy:
+        'The backup has none for this moment. Choose a moment before the loss. The backup of a single broker has no transient messages.',
     };
   }
   return { severity: 'fine', explanation: `The messages of ${time} are restored.` };
@@ -188,6 +200,11 @@ function restore({ earliest, latest }, place) {
     title: 'Restore messages',
     consequence:
       'The broker publishes the messages again that queues had at a moment, also those that were consumed later.',
+    sideEffects: [
+      'The backup of a single broker has no transient messages.',
+      'Deleted queues return with their bindings, also if the restore then fails.',
+      'A deleted virtual host gets its policies and limits, and users with the same names get their permissions. Its shovels do not return.',
+    ],
     fields: [
       textField('Virtual host', 'vhost', {
         value: place.vhost ?? '/',
@@ -209,6 +226,22 @@ function restore({ earliest, latest }, place) {
     async run({ vhost, queue, time, append, renew }) {
       const selection = { vhost, queue: queue || null, time, append: Boolean(append), renew_ttl: Boolean(renew) };
       remember(await send('POST', RESTORE, selection));
+    },
+  });
+}
+
+function continueRestore(report) {
+  const { vhost, request, handled, total } = report;
+  ask({
+    title: `Continue the restore of ${request.queue ?? 'all queues'}?`,
+    vhost,
+    consequence: `This skips the ${counted(handled, 'message')} that the restore has handled. If they were purged or deleted meanwhile, cancel, and begin a new restore.`,
+    sideEffects: ['Up to 1,000 messages can arrive twice.'],
+    action: 'Continue the restore',
+    isDangerous: true,
+    async run() {
+      await getUnchanged(RESTORE, report, ['id']);
+      remember(await send('POST', RESTORE, { ...request, skip: handled, total }));
     },
   });
 }

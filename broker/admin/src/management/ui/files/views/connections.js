@@ -22,8 +22,10 @@ import {
 import { channelTable } from './channels.js';
 import { clientName, connectionLink, stateText } from './clients.js';
 
-export const END_OF_CONNECTION =
-  'The end of a connection deletes its exclusive queues, and auto-delete queues without other consumers, with their messages. Unacknowledged messages return to their queues, where a TTL, a length limit or a delivery limit can drop them.';
+export const END_OF_CONNECTION = [
+  'The end of a connection deletes its exclusive queues, and auto-delete queues without other consumers, with their messages.',
+  'Unacknowledged messages return to their queues, where a TTL, a length limit or a delivery limit can drop them.',
+];
 
 /** The fields that the filter examines. */
 const NAMES = 'name,user_provided_name,client_properties.product,user';
@@ -114,7 +116,8 @@ function close(details) {
   ask({
     title: ['Close the connection of ', clientName(details), '?'],
     vhost: details.vhost,
-    consequence: `${END_OF_CONNECTION} Most clients connect again.`,
+    consequence: 'Most clients connect again.',
+    sideEffects: END_OF_CONNECTION,
     // The reason travels in an HTTP header.
     fields: textField('Reason for the client', 'reason', {
       value: 'Closed in the management UI',

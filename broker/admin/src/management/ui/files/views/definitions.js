@@ -1,7 +1,7 @@
 // The export and import of definitions. Files pass through the UI unchanged.
 
-import { path, request, send } from '../api.js';
-import { ask } from '../dialog.js';
+import { get, path, request, send } from '../api.js';
+import { ask, requireConsent } from '../dialog.js';
 import { selectField, textField } from '../fields.js';
 import { actions, button, download, heading, hint, section } from '../layout.js';
 
@@ -56,15 +56,18 @@ function importFile(place) {
   ask({
     title: 'Import definitions',
     consequence:
-      'The file replaces users, permissions and policies with the same names. The limits of a policy can delete messages.',
+      'The file replaces users, permissions and policies with the same names, and the limits of virtual hosts. The limits of a policy can delete messages.',
     fields: [
       textField('File', 'file', { type: 'file', accept: '.json,application/json', required: true }),
       scopeField(place, 'Choose one only for the export of a single virtual host.'),
     ],
     action: 'Import',
     isDangerous: true,
-    async run({ vhost, file }) {
-      await check(file, vhost);
+    async run({ vhost, file }, form) {
+      const content = await parseFile(file);
+      checkScope(content, vhost);
+      const differences = vhost ? describeDifferences(content, await get(path('vhosts', vhost))) : [];
+      if (differences.length) requireConsent(form, differences.join(' '));
       const answer = await send('POST', path('definitions', vhost || undefined), file).catch((error) => {
         if (error.isOutcomeUnknown) throw error;
         throw new Error(`${error.message}\nValid entries of the file may have been imported.`);
@@ -75,8 +78,8 @@ function importFile(place) {
   });
 }
 
-/** Like RabbitMQ, the API accepts any JSON object, and puts the objects of all virtual hosts into the chosen one. */
-async function check(file, vhost) {
+/** Like RabbitMQ, the API accepts any JSON object. */
+async function parseFile(file) {
   let content;
   try {
     content = JSON.parse(await file.text());
@@ -85,6 +88,11 @@ async function check(file, vhost) {
   }
   if (!LISTS.some((list) => content?.[list]))
     throw new Error(`${file.name} has no definitions. Choose an export of Warren or RabbitMQ.`);
+  return content;
+}
+
+/** Like RabbitMQ, the API puts the objects of all virtual hosts into the chosen one. */
+function checkScope(content, vhost) {
   const foreign = LISTS.flatMap((list) => content[list]).find((entry) => entry?.vhost && entry.vhost !== vhost);
   if (vhost && foreign) {
     throw new Error(`The file has objects of the virtual host ${foreign.vhost}. Import it into the whole broker.`);
@@ -95,4 +103,19 @@ async function check(file, vhost) {
   if (!vhost && VHOST_LISTS.flatMap((list) => content[list] ?? []).some((entry) => !entry?.vhost)) {
     throw new Error('The file has objects that name no virtual host. Choose one for them.');
   }
+}
+
+/** Returns a sentence for each way in which the `target` differs from the virtual host of an export. */
+function describeDifferences({ original_vhost_name: original, metadata }, target) {
+  const sentences = [];
+  if (original && original !== target.name)
+    sentences.push(`The file is an export of ${original}, not of ${target.name}.`);
+  const type = metadata?.default_queue_type;
+  // RabbitMQ exports the word undefined for a virtual host without a default.
+  if (type && type !== 'undefined' && type !== target.default_queue_type) {
+    sentences.push(
+      `The file has the default queue type ${type}, but ${target.name} keeps ${target.default_queue_type}. Declarations without a type can then fail, so change that virtual host first.`,
+    );
+  }
+  return sentences;
 }

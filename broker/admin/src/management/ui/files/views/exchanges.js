@@ -154,7 +154,11 @@ function remove({ vhost, name, type }, bindings, owner) {
     title: `Delete the exchange ${name}?`,
     vhost,
     owner,
-    consequence: `This also deletes ${counted(bindings, 'binding')}${delayed}. Its own publishers get an error. Messages that come through other exchanges, or as dead letters, can be lost without an error. ${END_OF_BINDING}`,
+    consequence: `This also deletes ${counted(bindings, 'binding')}${delayed}. Its own publishers get an error.`,
+    sideEffects: [
+      'Messages that come through other exchanges, or as dead letters, can be lost without an error.',
+      END_OF_BINDING,
+    ],
     action: 'Delete the exchange',
     isDangerous: true,
     async run() {

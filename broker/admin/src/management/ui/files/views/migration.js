@@ -3,7 +3,7 @@
 import { get, send } from '../api.js';
 import { ask } from '../dialog.js';
 import { filled, folded, numberField, row, textArea, textField } from '../fields.js';
-import { count, counted, duration } from '../format.js';
+import { count, counted, duration, listed } from '../format.js';
 import {
   actions,
   button,
@@ -24,7 +24,7 @@ import { problemList } from './problems.js';
 const TARGET = 'warren/migration';
 
 const SERVING = {
-  source: 'The source serves the clients.',
+  source: 'The clients have to use the source.',
   neither: 'Clients wait while the backlog moves.',
   destination: 'This broker serves the clients.',
 };
@@ -44,7 +44,7 @@ export const migration = {
   load: (_, signal) => get(TARGET, {}, signal),
   render: (status, place) => [
     heading('Migration', place.user.has('administrator') && stepButtons(status)),
-    planned && planSection(planned),
+    planned && planSection(planned, status),
     status && progress(status, place),
     !status &&
       !planned &&
@@ -61,14 +61,17 @@ export async function loadCopiedVhosts(signal) {
 
 export function copyNotice(vhosts) {
   if (!vhosts.length) return null;
-  const names = vhosts.length > 3 ? counted(vhosts.length, 'virtual host') : vhosts.join(', ');
-  return `A migration copies the definitions and users of ${names} from another broker. Change them there: it overwrites changes here.`;
+  const names = listed(vhosts, 'virtual host');
+  return `A migration has copied the definitions and users of ${names} from another broker. Change them there: a switch overwrites changes here.`;
 }
 
 function stepButtons(status) {
   const steps = status ? NEXT_STEPS[status.step] : [];
   if (!steps.length) return button('Plan a migration', plan, { class: 'primary' });
-  return actions(steps.map((label) => button(label, () => requestStep(label, status))));
+  return actions(
+    steps.map((label) => button(label, () => requestStep(label, status))),
+    button('Change the login', () => changeLogin(status)),
+  );
 }
 
 function progress({ source, vhosts, step, phase, serving, problem, complete, losses, warnings, queues }, place) {
@@ -99,43 +102,68 @@ function progress({ source, vhosts, step, phase, serving, problem, complete, los
   ];
 }
 
+/** The address of the source, and the login for it. `known`: the values at the start, except the password. */
+function sourceFields(known = {}) {
+  return [
+    textField('Management URL of the source', 'management_uri', {
+      value: known.management_uri,
+      required: true,
+      placeholder: 'http://old-rabbitmq:15672',
+      help: 'The switch must not change where this address leads.',
+    }),
+    row(
+      textField('Administrator', 'username', { value: known.username, required: true }),
+      textField('Password', 'password', { required: true, type: 'password', autocomplete: 'new-password' }),
+    ),
+    folded(
+      'AMQP port and TLS',
+      textField('AMQP URI', 'amqp_uri', { value: known.amqp_uri, placeholder: 'amqps://old-rabbitmq:5671' }),
+      textArea('CA certificates in PEM', 'ca_certificates', { value: known.ca_certificates, rows: 2 }),
+    ),
+  ];
+}
+
+function readSource({ management_uri: address, ...values }, vhosts) {
+  // An address from the browser's bar ends with a view, such as #/queues.
+  return { ...filled(values), management_uri: address.split('#')[0], vhosts };
+}
+
 function plan() {
   ask({
     title: 'Plan a migration',
     consequence: 'The plan changes no broker.',
     fields: [
-      textField('Management URL of the source', 'management_uri', {
-        required: true,
-        placeholder: 'http://old-rabbitmq:15672',
-        help: 'The switch must not change where this address leads.',
+      sourceFields(planned?.source),
+      textArea('Virtual hosts', 'vhosts', {
+        value: planned?.source.vhosts.join('\n'),
+        rows: 2,
+        help: 'One in each line. An empty field selects all.',
       }),
-      row(
-        textField('Administrator', 'username', { required: true }),
-        textField('Password', 'password', { required: true, type: 'password', autocomplete: 'new-password' }),
-      ),
-      textArea('Virtual hosts', 'vhosts', { rows: 2, help: 'One in each line. An empty field selects all.' }),
-      folded(
-        'AMQP port and TLS',
-        textField('AMQP URI', 'amqp_uri', { placeholder: 'amqps://old-rabbitmq:5671' }),
-        textArea('CA certificates in PEM', 'ca_certificates', { rows: 2 }),
-      ),
     ],
     action: 'Plan',
-    async run({ management_uri: address, vhosts, ...values }) {
-      // An address from the browser's bar ends with a view, such as #/queues.
-      const source = {
-        ...filled(values),
-        management_uri: address.split('#')[0],
-        vhosts: vhosts.split('\n').filter(Boolean),
-      };
+    async run({ vhosts, ...values }) {
+      const source = readSource(values, vhosts.split('\n').filter(Boolean));
       planned = { source, plan: await send('POST', `${TARGET}/plan`, source) };
     },
   });
 }
 
-function planSection({ source, plan: { product, vhosts, users, seconds, warnings, blockers } }) {
+function changeLogin({ revision, step, source: address, partial, vhosts }) {
+  ask({
+    title: 'Change the login for the source',
+    consequence: `This replaces the address, the login and the settings for AMQP and TLS, and repeats the step ${step}.`,
+    fields: sourceFields({ management_uri: address }),
+    action: 'Save',
+    async run(values) {
+      await send('PUT', TARGET, { revision, step, source: readSource(values, partial ? vhosts : []) });
+      return 'The login is saved.';
+    },
+  });
+}
+
+function planSection({ source, plan: { product, vhosts, users, seconds, warnings, blockers } }, status) {
   const columns = ['Exchanges', 'Queues', 'Bindings', 'Policies', 'Messages', 'Connections'];
-  const prepareButton = button('Prepare', () => prepare(source, vhosts), { disabled: blockers.length > 0 });
+  const prepareButton = button('Prepare', () => prepare(source, vhosts, status), { disabled: blockers.length > 0 });
   return section(
     [`Plan for ${product} at ${source.management_uri}`, prepareButton],
     problemList(blockers, 'blocker'),
@@ -148,15 +176,17 @@ function planSection({ source, plan: { product, vhosts, users, seconds, warnings
   );
 }
 
-function prepare(source, vhosts) {
+function prepare(source, vhosts, status) {
+  const isReplacement = status && status.step !== 'finish';
   ask({
     title: 'Prepare the migration?',
     consequence:
       'This broker copies the definitions and follows their changes. The copy refuses clients, and the source stays unchanged.',
+    sideEffects: isReplacement ? [`This replaces the migration of ${status.vhosts.join(', ')}.`] : [],
     fields: pairs({ 'Virtual hosts': vhosts.map(({ name }) => name).join(', ') }),
     action: 'Prepare',
     async run() {
-      await send('PUT', TARGET, { step: 'prepare', source });
+      await send('PUT', TARGET, { revision: status?.revision ?? '', step: 'prepare', source });
       planned = null;
     },
   });
@@ -165,6 +195,8 @@ function prepare(source, vhosts) {
 function consequence(step, status) {
   if (step === 'switch')
     return 'The source locks its clients out, and the backlog moves here. Point their address at this broker.';
+  if (step === 'undo' && status.step === 'prepare')
+    return 'This broker no longer follows the definitions of the source. Finish then deletes its copy.';
   if (step === 'undo')
     return 'This broker locks the clients out, and the backlog moves back. Point their address at the source.';
   const losses = status.losses.length ? ' You accept the reported losses.' : '';
@@ -187,7 +219,11 @@ function requestStep(label, status) {
     action: label,
     isDangerous: true,
     async run({ pause }) {
-      await send('PUT', TARGET, { step, max_pause_seconds: pause ? Number(pause) : undefined });
+      await send('PUT', TARGET, {
+        revision: status.revision,
+        step,
+        max_pause_seconds: pause ? Number(pause) : undefined,
+      });
     },
   });
 }

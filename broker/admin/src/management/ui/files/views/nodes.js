@@ -21,7 +21,7 @@ export const nodes = {
     ]);
     return { list: withRoles(all, members, overview.product_version), listeners: overview.listeners, problems };
   },
-  render: ({ list, listeners, problems }, { user, cluster }) => [
+  render: ({ list, listeners, problems }, { user, cluster, alarms }) => [
     heading(
       'Nodes',
       user.has('administrator') &&
@@ -31,10 +31,13 @@ export const nodes = {
         ),
     ),
     problemList(problems),
-    table(['Node', 'Role', 'Version', 'State', '#Memory', '#Disk free', '#Open files', '#Uptime'], list.map(nodeRow)),
+    table(
+      ['Node', 'Role', 'Version', 'State', '#Memory', '#Disk free', '#Open files', '#Uptime'],
+      list.map((node) => nodeRow(node, alarms)),
+    ),
     hint(
       list.length > 1
-        ? 'The leader serves all queues. Followers store a copy of its log, and forward their clients to it.'
+        ? 'The leader serves all queues. Followers store a copy of its log, and forward their clients to it. A leader that gives up its role restarts, which resets its uptime.'
         : 'This broker has no replicas.',
     ),
     section(
@@ -59,13 +62,13 @@ function withRoles([leader, ...others], members, release) {
   return [{ ...own, ...leader, release, answers: true }, ...followers];
 }
 
-function nodeRow(node) {
+function nodeRow(node, alarms) {
   const hasResources = 'uptime' in node;
   return [
     [element('span', { class: 'name' }, node.name), node.address && hint(node.address)],
     node.role,
     node.release ?? 'unknown',
-    state(node),
+    state(node, alarms),
     hasResources && [bytes(node.mem_used), hint(`of ${bytes(node.mem_limit)}`)],
     hasResources && [bytes(node.disk_free), hint(`alarm at ${bytes(node.disk_free_limit)}`)],
     hasResources && [count(node.fd_used), hint(`of ${count(node.fd_total)}`)],
@@ -73,9 +76,13 @@ function nodeRow(node) {
   ];
 }
 
-function state(node) {
+function state(node, alarms) {
   if (!node.answers) return marked('critical', 'Does not answer');
   if (node.mem_alarm) return marked('critical', 'Memory alarm');
+  // The leader also has the alarm that a follower causes.
+  const cause = alarms.find(({ resource }) => resource === 'disk')?.node;
+  if (cause === node.name) return marked('critical', 'Disk alarm');
+  if (cause && node.role === 'leader') return marked('critical', 'Blocks publishers');
   if (node.disk_free_alarm) return marked('critical', 'Disk alarm');
   if (node.problems?.length) return marked('warning', counted(node.problems.length, 'problem'));
   if (node.lag > 0) return marked('notice', `${counted(node.lag, 'record')} behind`);
@@ -94,7 +101,9 @@ function rename(current) {
 function handOver() {
   ask({
     title: 'Let another node lead?',
-    consequence: `The clients of all virtual hosts have to reconnect, and you will have to log in again. ${END_OF_CONNECTION}`,
+    consequence:
+      'The clients of all virtual hosts have to reconnect, and you will have to log in again. All queues that are not durable are deleted with their messages.',
+    sideEffects: END_OF_CONNECTION,
     action: 'Change the leader',
     isDangerous: true,
     run: () => send('PUT', 'warren/hand-over').then(() => 'The change is requested.'),

@@ -21,7 +21,7 @@ let history = { at: [] };
 
 export const overview = {
   title: 'Overview',
-  async load({ user, vhost, vhosts }, signal) {
+  async load({ user, vhost, vhosts, alarms }, signal) {
     const isMonitor = user.has('monitoring');
     const [totals, queues, scaled, problems, nodes] = await Promise.all([
       get('overview', {}, signal),
@@ -32,7 +32,7 @@ export const overview = {
       isMonitor && readHistory(signal),
     ]);
     problems.push(...vhosts.filter(({ name }) => !vhost || name === vhost).flatMap(vhostProblems));
-    return { totals, queues, scaled, problems, node: nodes[0], alarms: await loadAlarms(nodes, signal) };
+    return { totals, queues, scaled, problems, node: nodes[0], alarms: await loadAlarms(alarms, nodes, signal) };
   },
   render: ({ totals, queues, scaled, problems, node, alarms }, place) => [
     alarmList(alarms),

@@ -2,7 +2,7 @@
 
 import { find, get, path, requireUnchanged, send } from '../api.js';
 import { loadOwners } from '../declared.js';
-import { ask } from '../dialog.js';
+import { ask, requireConsent } from '../dialog.js';
 import { element } from '../elements.js';
 import { objectField, textField, vhostField } from '../fields.js';
 import { actions, button, dangerButton, exactText, hint, link, section, table, valueText } from '../layout.js';
@@ -96,14 +96,17 @@ function set(kind, known, place) {
       kind.patterns.map(([label, name, help]) => textField(label, name, { value: known[name] ?? '.*', help })),
     ],
     action: 'Save',
-    async run(values) {
+    async run(values, form) {
       const { vhost, user, exchange, configure, write, read } = { ...known, ...values };
       const target = path(kind.collection, vhost, user);
+      // The API returns the topic permissions for all exchanges in one list.
+      const current = [await find(target)].flat().find((entry) => entry?.exchange === exchange);
+      const fields = kind.patterns.map(([, name]) => name);
       if ('write' in known) {
-        // The API returns the topic permissions for all exchanges in one list.
-        const current = [await find(target)].flat().find((entry) => entry?.exchange === exchange);
-        const fields = kind.patterns.map(([, name]) => name);
         requireUnchanged(current, known, fields);
+      } else if (current && fields.some((name) => current[name] !== values[name])) {
+        const present = fields.map((name) => `${name} “${current[name]}”`).join(', ');
+        requireConsent(form, `This replaces the ${describe(kind, current)} in ${vhost}: ${present}.`);
       }
       await send('PUT', target, { exchange, configure, write, read });
       return 'The permissions are saved.';

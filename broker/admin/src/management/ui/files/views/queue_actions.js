@@ -205,7 +205,8 @@ function remove({ name, target, owner, messages, consumers }) {
   return {
     title: `Delete the queue ${name}?`,
     owner,
-    consequence: `This deletes the queue with its bindings and ${counted(messages, 'message')} for good, and all that have arrived since they were counted.${rest} ${END_OF_BINDING}`,
+    consequence: `This deletes the queue with its bindings and ${counted(messages, 'message')} for good, and all that have arrived since they were counted.${rest}`,
+    sideEffects: [END_OF_BINDING],
     action: 'Delete the queue',
     isDangerous: true,
     async run(_, form) {

@@ -32,13 +32,17 @@ const STATES = {
   running: ['fine', 'Running'],
   starting: ['notice', 'Connecting'],
   blocked: ['warning', 'Blocked'],
-  terminated: ['critical', 'Stopped'],
+  terminated: ['critical', 'Failed'],
 };
 
 const SETTINGS = [
   ['src-exchange-key', 'String', 'The binding key for a source exchange.'],
   ['dest-exchange-key', 'String', 'Replaces the routing key for a destination exchange.'],
-  ['src-delete-after', 'String', 'With queue-length, the shovel moves the present messages and deletes itself.'],
+  [
+    'src-delete-after',
+    'String',
+    'The shovel deletes itself after this number of messages. queue-length stands for the present ones.',
+  ],
   ['src-prefetch-count', 'Number', 'Maximum number of messages on their way.'],
   ['reconnect-delay', 'Number', 'Seconds between two attempts to connect.'],
 ];
@@ -121,7 +125,11 @@ function endFields(label, side) {
 function add(place) {
   ask({
     title: 'Add a shovel',
-    consequence: `Another broker needs a URI such as amqp://user:password@host/vhost. Messages are lost if the destination drops them, as an exchange without bindings or a full queue can. ${AUTO_DELETE_SOURCE}`,
+    consequence: 'Another broker needs a URI such as amqp://user:password@host/vhost.',
+    sideEffects: [
+      'Messages are lost if the destination drops them, as an exchange without bindings or a full queue can.',
+      AUTO_DELETE_SOURCE,
+    ],
     fields: [
       row(nameField(), vhostField(place)),
       endFields('Source', 'src'),
@@ -131,6 +139,8 @@ function add(place) {
     action: 'Add',
     async run({ vhost, name, ...ends }, form) {
       const value = readArguments(form);
+      // Its other values are words, so its field has the type String.
+      if (/^\d{1,15}$/.test(value['src-delete-after'])) value['src-delete-after'] = Number(value['src-delete-after']);
       for (const side of ['src', 'dest']) {
         value[`${side}-uri`] = ends[`${side}-uri`] || `amqp:///${path(vhost)}`;
         value[`${side}-${ends[`${side}-kind`]}`] = ends[`${side}-name`];
@@ -151,19 +161,32 @@ function isCircle(definition) {
   return ['uri', 'queue', 'exchange'].every(isSame) && !changesKey;
 }
 
-function consequenceOfStop(definition) {
-  if (!('src-queue' in definition)) return 'Messages that it has not moved are deleted with its temporary queue.';
-  if (!isConfirmed(definition)) {
-    return `${AUTO_DELETE_SOURCE} Messages that it has taken and not moved can be lost, because of its ack-mode.`;
+function effectsOfStop(definition) {
+  if (!('src-queue' in definition)) {
+    return { consequence: 'Messages that it has not moved are deleted with its temporary queue.' };
   }
-  return `${AUTO_DELETE_SOURCE} Otherwise, messages that it has not moved return to the source queue, whose length limit or TTL can then drop them. A quorum queue on another host also counts a failed delivery towards its limit. If the shovel is blocked, unblock its destination first.`;
+  if (!isConfirmed(definition)) {
+    return {
+      consequence: 'Messages that it has taken and not moved can be lost, because of its ack-mode.',
+      sideEffects: [AUTO_DELETE_SOURCE],
+    };
+  }
+  return {
+    consequence:
+      'Messages that it has not moved return to the source queue. If the shovel is blocked, unblock its destination first.',
+    sideEffects: [
+      AUTO_DELETE_SOURCE,
+      'The length limit or the TTL of the source queue can drop returned messages.',
+      'A quorum queue on another host counts a failed delivery towards its limit.',
+    ],
+  };
 }
 
 function restart({ vhost, name, definition }, target) {
   ask({
     title: `Restart the shovel ${name}?`,
     vhost,
-    consequence: consequenceOfStop(definition),
+    ...effectsOfStop(definition),
     action: 'Restart',
     isDangerous: true,
     run: () => send('DELETE', `${target}/restart`).then(() => `${name} connects again.`),
@@ -174,7 +197,7 @@ function remove({ vhost, name, definition }, target) {
   ask({
     title: `Delete the shovel ${name}?`,
     vhost,
-    consequence: consequenceOfStop(definition),
+    ...effectsOfStop(definition),
     action: 'Delete the shovel',
     isDangerous: true,
     run: () => send('DELETE', target).then(() => `${name} is deleted.`),

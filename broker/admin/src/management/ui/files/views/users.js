@@ -169,7 +169,8 @@ function remove({ name, owner, isSelf }) {
   ask({
     title: `Delete the user ${name}?`,
     owner,
-    consequence: `The user loses its permissions and connections in all virtual hosts. Its shovels are deleted, except those that it has added as an administrator. ${END_OF_CONNECTION}${isSelf ? ' This is your own user.' : ''}`,
+    consequence: `The user loses its permissions and connections in all virtual hosts.${isSelf ? ' This is your own user.' : ''}`,
+    sideEffects: ['Its shovels are deleted, except those that it has added as an administrator.', ...END_OF_CONNECTION],
     action: 'Delete the user',
     isDangerous: true,
     async run() {

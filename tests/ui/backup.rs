@@ -1,0 +1,78 @@
+//! The restore of messages from the backup.
+
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
+use tempfile::TempDir;
+use warren_testkit::{HANG, wait_until};
+
+use super::UiSession;
+
+/// A broker whose queue `orders` has lost three messages in a purge.
+struct Accident {
+    ui: UiSession,
+    /// A moment before the purge.
+    moment: String,
+    _bucket: TempDir,
+}
+
+impl Accident {
+    fn cause() -> Result<Self> {
+        let bucket = tempfile::tempdir()?;
+        let config = format!(
+            "[backup]\ndestination = 'file://{}'\ninterval_seconds = 1\n",
+            bucket.path().display()
+        );
+        let mut ui = UiSession::start_with(&config)?;
+        ui.client.declare_queue("orders", true, false)?;
+        ui.go("#/queues/%2F/orders")?;
+        for payload in ["one", "two", "three"] {
+            ui.submit("Publish", &[("Payload", payload)])?;
+        }
+        let mut backup = json!({});
+        wait_until(HANG, || {
+            backup = ui.broker.api("/api/warren/backup")?["backup"].take();
+            Ok(backup["complete"] == true)
+        })?;
+        ui.submit("Purge", &[])?;
+        ensure!(ui.ready("orders")? == 0);
+        Ok(Self {
+            ui,
+            moment: backup["latest"].as_str().context("a moment")?.to_owned(),
+            _bucket: bucket,
+        })
+    }
+
+    fn restore(&self) -> Result<()> {
+        self.ui.go("#/backup")?;
+        let fields = [("Queue", "orders"), ("Moment", &self.moment)];
+        self.ui.submit("Restore messages", &fields)
+    }
+
+    fn limit_length(&self, messages: u32) -> Result<()> {
+        let policy = json!({"pattern": "^orders$", "definition": {"max-length": messages}});
+        self.ui.broker.put("/api/policies/%2F/short", &policy)?;
+        Ok(())
+    }
+}
+
+#[test]
+fn purged_messages_return_from_the_backup() -> Result<()> {
+    let mut accident = Accident::cause()?;
+    accident.restore()?;
+    accident.ui.browser.wait_for("are restored.")?;
+    assert_eq!(accident.ui.ready("orders")?, 3);
+    accident.ui.check_appearance()
+}
+
+#[test]
+fn failed_restore_continues_without_duplicates() -> Result<()> {
+    let mut accident = Accident::cause()?;
+    accident.limit_length(2)?;
+    accident.restore()?;
+    accident.ui.browser.wait_for("reached its length limit")?;
+    accident.limit_length(100)?;
+    accident.ui.submit("Continue", &[])?;
+    accident.ui.browser.wait_for("are restored.")?;
+    assert_eq!(accident.ui.ready("orders")?, 3);
+    Ok(())
+}

@@ -1,0 +1,100 @@
+//! The migration from another broker.
+
+use anyhow::Result;
+use serde_json::json;
+use warren_testkit::{Broker, DataDirectory, HANG, wait_until};
+
+use super::UiSession;
+
+const MIGRATION: &str = "/api/warren/migration";
+
+const CHANGED: &str = "read its status, and decide again";
+
+/// Starts a source with the virtual hosts `shop` and `staging`, and a UI that shows the plan for `shop`.
+fn plan(directory: &DataDirectory) -> Result<(Broker, UiSession)> {
+    let source = Broker::start(directory)?;
+    source.put("/api/vhosts/shop", &json!({}))?;
+    source.put("/api/vhosts/staging", &json!({}))?;
+    source.put("/api/queues/shop/orders", &json!({"durable": true}))?;
+    let ui = UiSession::start()?;
+    ui.go("#/migration")?;
+    let url = format!("http://{}", source.management);
+    ui.submit(
+        "Plan a migration",
+        &[
+            ("Management URL", &url),
+            ("Administrator", "guest"),
+            ("Password", "guest"),
+            ("Virtual hosts", "shop"),
+        ],
+    )?;
+    Ok((source, ui))
+}
+
+fn complete_step(ui: &UiSession, step: &str) -> Result<()> {
+    ui.submit(step, &[])?;
+    ui.browser
+        .wait_for(&format!("The step {} is complete.", step.to_lowercase()))
+}
+
+#[test]
+fn virtual_host_migrates_from_another_broker() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let (_source, ui) = plan(&directory)?;
+    complete_step(&ui, "Prepare")?;
+    ui.browser
+        .wait_for("has copied the definitions and users of shop")?;
+    complete_step(&ui, "Switch")?;
+    complete_step(&ui, "Finish")?;
+    ui.broker.api("/api/queues/shop/orders")?;
+    ui.check_appearance()
+}
+
+#[test]
+fn open_dialog_does_not_switch_other_virtual_hosts() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let (source, ui) = plan(&directory)?;
+    complete_step(&ui, "Prepare")?;
+    ui.browser.click("Switch")?;
+    let other = json!({
+        "management_uri": format!("http://{}", source.management),
+        "username": "guest",
+        "password": "guest",
+        "vhosts": ["staging"],
+    });
+    ui.broker
+        .put(MIGRATION, &json!({"step": "prepare", "source": other}))?;
+    ui.confirm(&[])?;
+    ui.browser.wait_for(CHANGED)?;
+    assert_eq!(ui.broker.api(MIGRATION)?["step"], "prepare");
+    Ok(())
+}
+
+#[test]
+fn dialog_that_deletes_the_copy_does_not_finish_a_switch() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let (_source, ui) = plan(&directory)?;
+    complete_step(&ui, "Prepare")?;
+    complete_step(&ui, "Undo")?;
+    ui.browser.click("Finish")?;
+    ui.broker.put(MIGRATION, &json!({"step": "switch"}))?;
+    wait_until(HANG, || Ok(ui.broker.api(MIGRATION)?["complete"] == true))?;
+    ui.confirm(&[])?;
+    ui.browser.wait_for(CHANGED)?;
+    assert_eq!(ui.broker.api(MIGRATION)?["step"], "switch");
+    Ok(())
+}
+
+#[test]
+fn migration_continues_with_a_new_password_of_the_source() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let (source, ui) = plan(&directory)?;
+    complete_step(&ui, "Prepare")?;
+    complete_step(&ui, "Switch")?;
+    let user = json!({"password": "rotated", "tags": "administrator"});
+    source.put("/api/users/guest", &user)?;
+    let login = [("Administrator", "guest"), ("Password", "rotated")];
+    ui.submit("Change the login", &login)?;
+    wait_until(HANG, || Ok(ui.broker.api(MIGRATION)?["complete"] == true))?;
+    complete_step(&ui, "Finish")
+}
