@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use tempfile::TempDir;
-use warren_testkit::{HANG, wait_until};
+use warren_testkit::{HANG, request_as, wait_until};
 
 use super::UiSession;
 
@@ -74,5 +74,27 @@ fn failed_restore_continues_without_duplicates() -> Result<()> {
     accident.ui.submit("Continue", &[])?;
     accident.ui.browser.wait_for("are restored.")?;
     assert_eq!(accident.ui.ready("orders")?, 3);
+    Ok(())
+}
+
+#[test]
+fn refused_continuation_is_refused_again() -> Result<()> {
+    const RESTORE: &str = "/api/warren/backup/queue-restore";
+    let mut accident = Accident::cause()?;
+    let ui = &mut accident.ui;
+    let request = json!({"vhost": "/", "time": accident.moment, "skip": 1, "total": 4});
+    let (status, first) = request_as(
+        "guest:guest",
+        ui.broker.management,
+        "POST",
+        RESTORE,
+        Some(&request),
+    )?;
+    ensure!(status == 200, "{first}");
+    ui.go("#/backup")?;
+    ui.submit("Continue", &[])?;
+    wait_until(HANG, || Ok(ui.broker.api(RESTORE)?["state"] != "running"))?;
+    assert_eq!(ui.broker.api(RESTORE)?["state"], "failed");
+    assert_eq!(ui.ready("orders")?, 0);
     Ok(())
 }

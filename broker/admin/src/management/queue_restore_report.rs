@@ -78,7 +78,7 @@ impl Report {
             reason: None,
             time: None,
             handled: request.skip,
-            total: None,
+            total: request.total,
             queues: Vec::new(),
             lost: Vec::new(),
             omitted_bindings: Vec::new(),

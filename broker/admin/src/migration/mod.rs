@@ -361,7 +361,7 @@ impl StepRequest {
         };
         ensure!(
             *expected == state.map(State::revision).unwrap_or_default(),
-            "the migration has another step, source, selection of virtual hosts or loss meanwhile; read its status, and decide again"
+            "the migration has changed meanwhile; read its status, and decide again"
         );
         Ok(())
     }

@@ -45,7 +45,7 @@ impl Cluster {
     }
 }
 
-/// A follower that is low on disk space stops nothing. As the leader, it would block all publishers.
+/// Returns whether a member would accept publishes as the leader. Only the leader's own disk alarm always blocks them.
 fn would_accept_publishes(member: &MemberReport) -> bool {
     let resources = member.resources.as_ref();
     member.stores_messages() && !resources.is_some_and(NodeResources::has_disk_alarm)

@@ -15,7 +15,7 @@ use super::wire::{self, LeaderStatus, Purpose};
 use super::{ClusterHandle, LocalNode};
 use crate::alarms::disk::FollowerVolume;
 use crate::consensus::Consensus;
-use crate::observability::problems::Problem;
+use crate::observability::problems::{Problem, ProblemKind};
 use crate::statistics::resources::NodeResources;
 
 /// Time between two questions to the leader.
@@ -89,6 +89,14 @@ impl MemberReport {
     pub fn stores_messages(&self) -> bool {
         let is_stuck = self.problems.iter().any(|problem| problem.lacks_messages);
         self.answers && self.is_proven && !is_stuck
+    }
+
+    /// Returns whether the node is a follower that can get all records, which it needs to take over.
+    pub fn can_lead(&self) -> bool {
+        let is_stuck = ProblemKind::OF_FOLLOWERS
+            .iter()
+            .any(|kind| self.problems.iter().any(|it| it.kind == kind.name()));
+        self.role == MemberRole::Follower && self.answers && self.is_proven && !is_stuck
     }
 
     /// Returns the name of another node in RabbitMQ's format `program@host`. Without a host name in

@@ -106,7 +106,7 @@ impl ProblemKind {
     ];
 
     /// Problems of a follower that does not store new messages. They end when it leads.
-    const OF_FOLLOWERS: [Self; 8] = [
+    pub(crate) const OF_FOLLOWERS: [Self; 8] = [
         Self::NodeStopped,
         Self::NoLeader,
         Self::QuorumLost,

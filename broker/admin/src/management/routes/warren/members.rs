@@ -107,9 +107,9 @@ async fn limit(request: ApiRequest) -> ApiResult {
 fn hand_over(request: &ApiRequest) -> ApiResult {
     let leader = leader(request)?;
     let members = leader.members();
-    if !members.iter().any(can_lead) {
+    if !members.iter().any(MemberReport::can_lead) {
         let reason =
-            "no other node can lead the cluster now, because none answers and stores new messages"
+            "no other node can lead the cluster now, because none answers and copies its log"
                 .to_owned();
         return Err(ApiError::new(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -119,10 +119,6 @@ fn hand_over(request: &ApiRequest) -> ApiResult {
     }
     leader.hand_over_request.notify_one();
     Ok(ApiResponse::Done)
-}
-
-fn can_lead(member: &MemberReport) -> bool {
-    member.role == MemberRole::Follower && member.stores_messages()
 }
 
 fn leader(request: &ApiRequest) -> Result<&Arc<LocalNode>, ApiError> {

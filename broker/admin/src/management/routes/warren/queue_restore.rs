@@ -215,7 +215,6 @@ impl Restore {
             .map(|it| stored.messages(it).count() as u64)
             .collect();
         let total = lengths.iter().sum();
-        self.report(|report| report.total = Some(total));
         if let Some(expected) = self.selection.total {
             ensure!(
                 total == expected,
@@ -223,6 +222,8 @@ impl Restore {
                  changed. Begin again with --append"
             );
         }
+        // `handled` only fits the expected total, so a refused restore must keep that one in its report.
+        self.report(|report| report.total = Some(total));
         let mut rest = self.selection.skip;
         ensure!(
             rest <= total,

@@ -156,17 +156,24 @@ function diagnoseRestore({ state, reason, time, handled, total, queues, lost }) 
     return {
       severity: 'notice',
       explanation: `The restore runs, and has handled ${progress}.`,
-      remedy: 'Alarms and the limits of its virtual host pause it. To stop it, close the connection named restore.',
+      remedy:
+        'Alarms and the limits of its virtual host can pause it. While it publishes, you can stop it by closing the connection named restore.',
     };
   }
   if (state === 'unknown') {
     return {
       severity: 'critical',
       explanation: 'The restore may be incomplete, because the broker has restarted or has another leader.',
-      remedy: `This browser last saw it at ${progress}, and it may have handled all since then. Check its queues. A new restore with Append duplicates the messages that have arrived.`,
+      remedy: `When this browser last checked, the restore had handled ${progress}. It may have ended afterwards, so check its queues. A new restore with Append duplicates the messages that have arrived.`,
     };
   }
-  if (state === 'failed') return { severity: 'critical', explanation: `The restore has failed: ${reason}` };
+  if (state === 'failed') {
+    return {
+      severity: 'critical',
+      explanation: `The restore has failed: ${reason}`,
+      remedy: handled > 0 && `It has handled ${progress}.`,
+    };
+  }
   if (lost.length || queues.some(({ damaged }) => damaged > 0)) {
     return {
       severity: 'critical',

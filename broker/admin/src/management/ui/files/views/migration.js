@@ -103,7 +103,7 @@ function progress({ source, vhosts, step, phase, serving, problem, complete, los
 }
 
 /** The address of the source, and the login for it. `known`: the values at the start, except the password. */
-function sourceFields(known = {}) {
+function loginFields(known = {}) {
   return [
     textField('Management URL of the source', 'management_uri', {
       value: known.management_uri,
@@ -115,11 +115,13 @@ function sourceFields(known = {}) {
       textField('Administrator', 'username', { value: known.username, required: true }),
       textField('Password', 'password', { required: true, type: 'password', autocomplete: 'new-password' }),
     ),
-    folded(
-      'AMQP port and TLS',
-      textField('AMQP URI', 'amqp_uri', { value: known.amqp_uri, placeholder: 'amqps://old-rabbitmq:5671' }),
-      textArea('CA certificates in PEM', 'ca_certificates', { value: known.ca_certificates, rows: 2 }),
-    ),
+  ];
+}
+
+function amqpFields(known = {}) {
+  return [
+    textField('AMQP URI', 'amqp_uri', { value: known.amqp_uri, placeholder: 'amqps://old-rabbitmq:5671' }),
+    textArea('CA certificates in PEM', 'ca_certificates', { value: known.ca_certificates, rows: 2 }),
   ];
 }
 
@@ -133,12 +135,13 @@ function plan() {
     title: 'Plan a migration',
     consequence: 'The plan changes no broker.',
     fields: [
-      sourceFields(planned?.source),
+      loginFields(planned?.source),
       textArea('Virtual hosts', 'vhosts', {
         value: planned?.source.vhosts.join('\n'),
         rows: 2,
         help: 'One in each line. An empty field selects all.',
       }),
+      folded('AMQP port and TLS', amqpFields(planned?.source)),
     ],
     action: 'Plan',
     async run({ vhosts, ...values }) {
@@ -151,8 +154,8 @@ function plan() {
 function changeLogin({ revision, step, source: address, partial, vhosts }) {
   ask({
     title: 'Change the login for the source',
-    consequence: `This replaces the address, the login and the settings for AMQP and TLS, and repeats the step ${step}.`,
-    fields: sourceFields({ management_uri: address }),
+    consequence: `This replaces all these settings, and repeats the step ${step}. If the plan had an AMQP URI or CA certificates, enter them again.`,
+    fields: [loginFields({ management_uri: address }), amqpFields()],
     action: 'Save',
     async run(values) {
       await send('PUT', TARGET, { revision, step, source: readSource(values, partial ? vhosts : []) });
