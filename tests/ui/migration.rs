@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use serde_json::json;
-use warren_testkit::{Broker, DataDirectory, HANG, wait_until};
+use warren_testkit::{Broker, DataDirectory, HANG, request_as, wait_until};
 
 use super::UiSession;
 
@@ -97,4 +97,41 @@ fn migration_continues_with_a_new_password_of_the_source() -> Result<()> {
     ui.submit("Change the login", &login)?;
     wait_until(HANG, || Ok(ui.broker.api(MIGRATION)?["complete"] == true))?;
     complete_step(&ui, "Finish")
+}
+
+#[test]
+fn finish_after_an_undo_does_not_delete_its_own_user() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let (source, ui) = plan(&directory)?;
+    let user = json!({"password": "secret", "tags": "administrator"});
+    source.put("/api/users/admin", &user)?;
+    let all = json!({"configure": ".*", "write": ".*", "read": ".*"});
+    source.put("/api/permissions/shop/admin", &all)?;
+    complete_step(&ui, "Prepare")?;
+    complete_step(&ui, "Undo")?;
+    let finish = json!({"step": "finish"});
+    let (status, answer) = request_as(
+        "admin:secret",
+        ui.broker.management,
+        "PUT",
+        MIGRATION,
+        Some(&finish),
+    )?;
+    assert_eq!(status, 400, "{answer}");
+    ui.broker.api("/api/users/admin")?;
+    Ok(())
+}
+
+#[test]
+fn export_of_a_locked_source_is_not_imported() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let (source, ui) = plan(&directory)?;
+    complete_step(&ui, "Prepare")?;
+    complete_step(&ui, "Switch")?;
+    let file = tempfile::NamedTempFile::with_suffix(".json")?;
+    std::fs::write(file.path(), source.api("/api/definitions")?.to_string())?;
+    ui.go("#/definitions")?;
+    ui.browser.click("Import definitions")?;
+    ui.confirm(&[("File", &file.path().to_string_lossy())])?;
+    ui.browser.wait_for("a migration has locked")
 }

@@ -21,7 +21,8 @@ const COUNT_TIME: Duration = Duration::from_secs(12);
 const CHECK_PAUSE: Duration = Duration::from_millis(250);
 
 impl Run<'_> {
-    pub(super) async fn finish(&mut self) -> Result<()> {
+    /// `user`: the user who has requested the step.
+    pub(super) async fn finish(&mut self, user: &str) -> Result<()> {
         match self.state.phase {
             Phase::Prepared => {
                 bail!("the source still serves; switch first, or undo to abandon the migration")
@@ -32,7 +33,10 @@ impl Run<'_> {
             Phase::Returning | Phase::Reopening => {
                 bail!("the undo is not complete: {}", self.remainder())
             }
-            Phase::Undone => self.remove_copy().await,
+            Phase::Undone => {
+                self.check_keeps_user(user)?;
+                self.remove_copy().await
+            }
             Phase::Finished => Ok(()),
             Phase::Switched => {
                 self.check_source_is_empty().await?;
@@ -202,6 +206,19 @@ impl Run<'_> {
         self.report = Report::default();
         self.memory.snapshot = None;
         self.store().await
+    }
+
+    /// Fails if the removal of the copy would delete this user, who may be the last administrator.
+    fn check_keeps_user(&self, user: &str) -> Result<()> {
+        let has_other_access = self
+            .access_outside_of_copy()
+            .into_iter()
+            .any(|(name, _)| &*name == user);
+        ensure!(
+            has_other_access || !self.state.copied_users.contains(user),
+            "this step deletes the copied users, and your user '{user}' is one of them; add another administrator, and request the step as that user"
+        );
+        Ok(())
     }
 
     /// Deletes the copied objects and users, and the migration itself.

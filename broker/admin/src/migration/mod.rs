@@ -208,7 +208,7 @@ impl Migration {
             Step::Switch => run.switch().await,
             Step::Undo => run.undo().await,
             Step::Finish if request.force => run.finish_by_force().await,
-            Step::Finish => run.finish().await,
+            Step::Finish => run.finish(user).await,
         };
         if result.is_ok() {
             run.memory.retry_at_once();

@@ -100,12 +100,16 @@ impl<'a> Run<'a> {
     /// reach another broker.
     pub(super) async fn change_source(&mut self, before: &Settings) -> Result<()> {
         if !before.names_same_message_queue(&self.state.settings) {
+            let mover = self.state.mover();
             self.source
-                .get(&path("users", &[&self.state.mover()]))
+                .get(&path("users", &[&mover]))
                 .await
-                .context(
-                    "the new address or login does not lead to the source of this migration",
-                )?;
+                .with_context(|| {
+                    format!(
+                        "the new address and login do not show the user '{mover}', by which this migration recognises its source. \
+                         Check them; if that user was deleted, add it there with any password"
+                    )
+                })?;
         }
         self.state.amqp_uri = self.find_amqp_uri(&self.source.overview().await?)?;
         Ok(())

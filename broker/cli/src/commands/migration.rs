@@ -62,7 +62,7 @@ pub enum Migration {
     Switch(Handover),
     /// Lock the clients out of this node, move the backlog back, and admit the clients at the source.
     Undo(Handover),
-    /// Check that the source is empty, and forget its password. After an undo, delete the copy instead.
+    /// Check that the source is empty, and end its use. After an undo, delete the copy instead.
     Finish {
         /// Admit the clients here and forget the source without a check, for example because it is lost. Its messages stay there.
         #[arg(long)]
@@ -360,7 +360,9 @@ fn phase_text(status: &Value) -> &'static str {
         "reopening" => "The source is about to admit its clients again.",
         "undone" if !list(&status["losses"]).is_empty() => "The clients have to use the source.",
         "undone" => "The clients have to use the source, and no backlog is left to move back.",
-        "finished" => "This broker serves, and has forgotten the login for the source.",
+        "finished" => {
+            "This broker serves, and no longer uses the source. Change the password of its administrator."
+        }
         _ => "",
     }
 }

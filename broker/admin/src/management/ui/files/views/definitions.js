@@ -10,6 +10,9 @@ const GLOBAL_LISTS = ['vhosts', 'users', 'permissions', 'topic_permissions', 'gl
 const VHOST_LISTS = ['parameters', 'policies', 'queues', 'exchanges', 'bindings'];
 const LISTS = [...GLOBAL_LISTS, ...VHOST_LISTS];
 
+/** The user that a migration has at its source between the switch and the finish. */
+const MOVER = /^warren-migration-/;
+
 export const definitions = {
   title: 'Definitions',
   needs: 'administrator',
@@ -56,7 +59,8 @@ function importFile(place) {
   ask({
     title: 'Import definitions',
     consequence:
-      'The file replaces users, permissions and policies with the same names, and the limits of virtual hosts. The limits of a policy can delete messages.',
+      'The file replaces users, permissions and policies with the same names, and the limits of users and virtual hosts. The limits of a policy can delete messages.',
+    sideEffects: ['Its shovels start at once, and take messages from their sources, also from those on other brokers.'],
     fields: [
       textField('File', 'file', { type: 'file', accept: '.json,application/json', required: true }),
       scopeField(place, 'Choose one only for the export of a single virtual host.'),
@@ -88,6 +92,11 @@ async function parseFile(file) {
   }
   if (!LISTS.some((list) => content?.[list]))
     throw new Error(`${file.name} has no definitions. Choose an export of Warren or RabbitMQ.`);
+  if ([content.users].flat().some((user) => MOVER.test(user?.name))) {
+    throw new Error(
+      `${file.name} is from a broker that a migration has locked, so it would lock the clients out here, too. Use an export from before the switch. If that migration has ended, remove its user warren-migration-… from the file.`,
+    );
+  }
   return content;
 }
 

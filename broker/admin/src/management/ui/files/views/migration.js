@@ -62,7 +62,7 @@ export async function loadCopiedVhosts(signal) {
 export function copyNotice(vhosts) {
   if (!vhosts.length) return null;
   const names = listed(vhosts, 'virtual host');
-  return `A migration has copied the definitions and users of ${names} from another broker. Change them there: a switch overwrites changes here.`;
+  return `A migration has copied the definitions and users of ${names} from another broker. Change them there: it overwrites changes here, at the latest in the switch.`;
 }
 
 function stepButtons(status) {
@@ -203,8 +203,8 @@ function consequence(step, status) {
   if (step === 'undo')
     return 'This broker locks the clients out, and the backlog moves back. Point their address at the source.';
   const losses = status.losses.length ? ' You accept the reported losses.' : '';
-  if (status.step === 'undo') return `This deletes the copy of the virtual hosts on this broker.${losses}`;
-  return `This broker checks that the source is empty, and forgets its password. No undo is possible afterwards.${losses}`;
+  if (status.step === 'undo') return `This deletes the copied virtual hosts and users on this broker.${losses}`;
+  return `This broker checks that the source is empty, and no longer uses it. No undo is possible afterwards. Then change the password of the source’s administrator, because older files and backups of this broker contain it.${losses}`;
 }
 
 function requestStep(label, status) {

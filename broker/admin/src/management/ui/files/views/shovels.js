@@ -58,6 +58,7 @@ export const shovels = {
       searchField(place),
       place.user.has('policymaker') && button('Add a shovel', () => add(place), { class: 'primary' }),
     ),
+    hint('This list has only the virtual hosts in which you have permissions, also if you are an administrator.'),
     page.items.length
       ? table(
           ['Shovel', 'From', 'To', 'State', '#Moved', 'Actions'],
@@ -65,7 +66,6 @@ export const shovels = {
         )
       : noneFound('shovels', place, ADVICE),
     pager(page, place),
-    hint('This list has only the virtual hosts in which you have permissions.'),
   ],
 };
 
@@ -125,7 +125,8 @@ function endFields(label, side) {
 function add(place) {
   ask({
     title: 'Add a shovel',
-    consequence: 'Another broker needs a URI such as amqp://user:password@host/vhost.',
+    consequence:
+      'Another broker needs a URI such as amqp://user:password@host/vhost. A source exchange needs src-exchange-key, such as # for all messages of a topic exchange.',
     sideEffects: [
       'Messages are lost if the destination drops them, as an exchange without bindings or a full queue can.',
       AUTO_DELETE_SOURCE,
