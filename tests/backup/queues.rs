@@ -465,6 +465,36 @@ fn restore_continues_only_with_the_same_messages_and_their_queue() -> Result<()>
 }
 
 #[test]
+fn messages_of_a_queue_that_is_declared_again_do_not_count_as_handled() -> Result<()> {
+    const RESTORE: &str = "/api/warren/backup/queue-restore";
+    const LIMIT: &str = "/api/vhost-limits/%2F/max-stored-bytes";
+    let store = Store::in_directory()?;
+    let node = Node::start(&store.backup())?;
+    let broker = &node.broker;
+    let mut publisher = Publisher::connect(broker.address)?;
+    publisher.publish("orders", 0..3_000, 200)?;
+    publisher.publish("other", 0..1, 200)?;
+    let before = archived(broker)?;
+    // The full virtual host pauses the restore.
+    broker.put(LIMIT, &json!({"value": 1}))?;
+    wait_until(HANG, || {
+        Ok(broker.api("/api/vhosts/%2F")?["publishers_blocked"] == true)
+    })?;
+    let request = json!({"vhost": "/", "queue": "orders", "time": before["latest"], "skip": 10});
+    call(broker, "POST", RESTORE, &request)?;
+    wait_until(HANG, || Ok(broker.api(RESTORE)?["queues"] != json!([])))?;
+
+    call(broker, "DELETE", "/api/queues/%2F/orders", &json!({}))?;
+    broker.put("/api/queues/%2F/orders", &json!({"durable": true}))?;
+    broker.put(LIMIT, &json!({"value": 1 << 30}))?;
+    wait_until(HANG, || Ok(broker.api(RESTORE)?["state"] != "running"))?;
+    let report = broker.api(RESTORE)?;
+    assert_eq!(report["state"], "failed", "{report}");
+    assert_eq!(report["handled"], 0, "{report}");
+    Ok(())
+}
+
+#[test]
 fn deleted_exchanges_come_back_with_the_bindings_that_lead_to_the_queue() -> Result<()> {
     let store = Store::in_directory()?;
     let node = Node::start(&store.backup())?;

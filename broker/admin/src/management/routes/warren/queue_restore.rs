@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use axum::http::StatusCode;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
@@ -77,6 +77,8 @@ const MEMORY_RETRY: Duration = Duration::from_millis(200);
 
 /// Maximum time for which a memory alarm pauses the restore.
 const MEMORY_PATIENCE: Duration = Duration::from_secs(15);
+
+const DELETED: &str = "it was deleted with its restored messages, which no longer count as handled";
 
 fn show(request: &ApiRequest) -> ApiResult {
     let last_restore = request.handles.queue_restore.lock();
@@ -176,9 +178,17 @@ impl Restore {
         for queue in &queues {
             self.check_expired(&stored, queue, moment.time())?;
         }
+        let mut in_earlier_queues = 0;
         for (queue, skip) in queues.iter().zip(skipped) {
-            self.publish(&stored, queue, moment.time(), skip)
-                .with_context(|| format!("queue '{}' is incomplete", queue.name))?;
+            let id = self.running_id(queue);
+            let mut result = self.publish(&stored, queue, moment.time(), skip);
+            // A deletion also causes other errors, such as refused messages or a closed connection.
+            if result.is_err() && self.running_id(queue) != id {
+                self.report(|report| report.handled = in_earlier_queues);
+                result = Err(anyhow!(DELETED));
+            }
+            result.with_context(|| format!("queue '{}' is incomplete", queue.name))?;
+            in_earlier_queues += stored.messages(queue).count() as u64;
         }
         Ok(())
     }
@@ -445,18 +455,13 @@ impl Restore {
                 sent += 1;
                 bytes += message.size();
             }
-            let confirms = self.unless_memory_stays_full(client.receive_confirms())?;
-            // A deletion can also end the connection, so it is checked first.
-            ensure!(
-                self.running_id(queue) == id,
-                "it was deleted with its restored messages. Restore it again without --skip"
-            );
-            let refused = match confirms {
+            let refused = match self.unless_memory_stays_full(client.receive_confirms())? {
                 Err(ClientError::Lost) => {
                     bail!("the broker has closed the connection of the restore")
                 }
                 refusals => refusals?.count(),
             };
+            ensure!(self.running_id(queue) == id, DELETED);
             // A repeated restore has to begin before these messages.
             ensure!(
                 refused == 0,

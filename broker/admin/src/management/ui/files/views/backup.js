@@ -1,6 +1,6 @@
 // The state of the backup, and the restore of queues from it.
 
-import { find, get, getUnchanged, send, storageKey } from '../api.js';
+import { find, get, requireUnchanged, send, storageKey } from '../api.js';
 import { argumentList } from '../arguments.js';
 import { ask } from '../dialog.js';
 import { checkbox, textField } from '../fields.js';
@@ -22,8 +22,8 @@ import { problemList } from './problems.js';
 
 const RESTORE = 'warren/backup/queue-restore';
 
-/** Key of the last report of a running restore. The broker forgets its report at a restart. */
-const RUNNING_KEY = storageKey('restore');
+/** Key of the last report of a running or failed restore. The broker forgets its report at a restart. */
+const INCOMPLETE_KEY = storageKey('restore');
 
 export const backup = {
   title: 'Backup',
@@ -66,17 +66,18 @@ async function loadRestore(signal) {
     remember(report);
     return report;
   }
-  const running = JSON.parse(localStorage.getItem(RUNNING_KEY));
-  return running && { ...running, state: 'unknown', queues: [], lost: [], omitted_bindings: [] };
+  const last = JSON.parse(localStorage.getItem(INCOMPLETE_KEY));
+  return last && { ...last, state: 'unknown', queues: [], lost: [], omitted_bindings: [] };
 }
 
-function remember({ state, vhost, handled, total }) {
-  if (state === 'running') localStorage.setItem(RUNNING_KEY, JSON.stringify({ vhost, handled, total }));
+function remember({ state, vhost, request, handled, total }) {
+  const isIncomplete = state === 'running' || (state === 'failed' && handled > 0);
+  if (isIncomplete) localStorage.setItem(INCOMPLETE_KEY, JSON.stringify({ vhost, request, handled, total }));
   else forget();
 }
 
 function forget() {
-  localStorage.removeItem(RUNNING_KEY);
+  localStorage.removeItem(INCOMPLETE_KEY);
 }
 
 function diagnose(state, problems) {
@@ -147,7 +148,7 @@ function restoreSection(report, place) {
 }
 
 function canContinue({ state, handled, total }) {
-  return state === 'failed' && handled > 0 && total !== null;
+  return ['failed', 'unknown'].includes(state) && handled > 0 && total !== null;
 }
 
 function diagnoseRestore({ state, reason, time, handled, total, queues, lost }) {
@@ -164,7 +165,7 @@ function diagnoseRestore({ state, reason, time, handled, total, queues, lost }) 
     return {
       severity: 'critical',
       explanation: 'The restore may be incomplete, because the broker has restarted or has another leader.',
-      remedy: `When this browser last checked, the restore had handled ${progress}. It may have ended afterwards, so check its queues. A new restore with Append duplicates the messages that have arrived.`,
+      remedy: `When this browser last checked, the restore had handled ${progress}. It may have ended afterwards, so check its queues.`,
     };
   }
   if (state === 'failed') {
@@ -243,11 +244,17 @@ function continueRestore(report) {
     title: `Continue the restore of ${request.queue ?? 'all queues'}?`,
     vhost,
     consequence: `This skips the ${counted(handled, 'message')} that the restore has handled. If they were purged or deleted meanwhile, cancel, and begin a new restore.`,
-    sideEffects: ['Up to 1,000 messages can arrive twice.'],
+    sideEffects: [
+      report.state === 'unknown'
+        ? 'All messages that it has restored since this count arrive twice.'
+        : 'Up to 1,000 messages can arrive twice.',
+    ],
+    fields: pairs({ Moment: request.time }),
     action: 'Continue the restore',
     isDangerous: true,
     async run() {
-      await getUnchanged(RESTORE, report, ['id']);
+      // After a restart, neither has an id.
+      requireUnchanged((await find(RESTORE)) ?? {}, report, ['id']);
       remember(await send('POST', RESTORE, { ...request, skip: handled, total }));
     },
   });
