@@ -9,6 +9,8 @@ use crate::setup::{
     take_messages, wait_for,
 };
 
+const RESTORE: &str = "/api/warren/backup/queue-restore";
+
 fn call(broker: &Broker, method: &str, path: &str, body: &Value) -> Result<Value> {
     let (status, answer) = request_as("guest:guest", broker.management, method, path, Some(body))?;
     anyhow::ensure!(status < 300, "{method} {path}: {status} {answer}");
@@ -464,33 +466,47 @@ fn restore_continues_only_with_the_same_messages_and_their_queue() -> Result<()>
     Ok(())
 }
 
-#[test]
-fn messages_of_a_queue_that_is_declared_again_do_not_count_as_handled() -> Result<()> {
-    const RESTORE: &str = "/api/warren/backup/queue-restore";
+/// Restores 10 messages of `invoices` and 3,000 of `orders`, and skips the first 20. Meanwhile, an application deletes this queue
+/// and declares it again. Returns the report.
+fn replace_during_a_restore(queue: &str) -> Result<Value> {
     const LIMIT: &str = "/api/vhost-limits/%2F/max-stored-bytes";
     let store = Store::in_directory()?;
     let node = Node::start(&store.backup())?;
     let broker = &node.broker;
     let mut publisher = Publisher::connect(broker.address)?;
+    publisher.publish("invoices", 0..10, 200)?;
     publisher.publish("orders", 0..3_000, 200)?;
-    publisher.publish("other", 0..1, 200)?;
     let before = archived(broker)?;
     // The full virtual host pauses the restore.
     broker.put(LIMIT, &json!({"value": 1}))?;
     wait_until(HANG, || {
         Ok(broker.api("/api/vhosts/%2F")?["publishers_blocked"] == true)
     })?;
-    let request = json!({"vhost": "/", "queue": "orders", "time": before["latest"], "skip": 10});
+    let request = json!({"vhost": "/", "time": before["latest"], "skip": 20});
     call(broker, "POST", RESTORE, &request)?;
     wait_until(HANG, || Ok(broker.api(RESTORE)?["queues"] != json!([])))?;
 
-    call(broker, "DELETE", "/api/queues/%2F/orders", &json!({}))?;
-    broker.put("/api/queues/%2F/orders", &json!({"durable": true}))?;
+    let path = format!("/api/queues/%2F/{queue}");
+    call(broker, "DELETE", &path, &json!({}))?;
+    broker.put(&path, &json!({"durable": true}))?;
     broker.put(LIMIT, &json!({"value": 1 << 30}))?;
     wait_until(HANG, || Ok(broker.api(RESTORE)?["state"] != "running"))?;
-    let report = broker.api(RESTORE)?;
+    broker.api(RESTORE)
+}
+
+#[test]
+fn messages_of_a_queue_that_is_declared_again_do_not_count_as_handled() -> Result<()> {
+    let report = replace_during_a_restore("orders")?;
     assert_eq!(report["state"], "failed", "{report}");
-    assert_eq!(report["handled"], 0, "{report}");
+    assert_eq!(report["handled"], 10, "{report}");
+    Ok(())
+}
+
+#[test]
+fn restore_fails_if_an_earlier_queue_was_deleted_meanwhile() -> Result<()> {
+    let report = replace_during_a_restore("invoices")?;
+    let reason = report["reason"].as_str().unwrap_or_default();
+    assert!(reason.contains("restored messages: 'invoices'"), "{report}");
     Ok(())
 }
 

@@ -122,7 +122,7 @@ impl QueueRestore {
         self.print(&report)?;
         if let Some(reason) = report["reason"].as_str() {
             let hint = match report["handled"].as_u64().unwrap_or_default() {
-                handled if handled == self.skip => ERRORS.to_owned(),
+                handled if handled == self.skip || report["total"] == handled => ERRORS.to_owned(),
                 handled => format!(
                     "to continue, repeat the command with --skip {handled} --total {}, unless the restored messages were deleted meanwhile",
                     report["total"]

@@ -178,18 +178,46 @@ impl Restore {
         for queue in &queues {
             self.check_expired(&stored, queue, moment.time())?;
         }
+        self.publish_all(&stored, &queues, moment.time(), &skipped)
+    }
+
+    /// Publishes the messages of all queues. `skipped`: the number of messages to omit at the start of each.
+    fn publish_all(
+        &self,
+        stored: &StoredQueues<'_>,
+        queues: &[Arc<QueueRecord>],
+        time: u64,
+        skipped: &[u64],
+    ) -> anyhow::Result<()> {
         let mut in_earlier_queues = 0;
-        for (queue, skip) in queues.iter().zip(skipped) {
+        let mut filled = Vec::new();
+        for (queue, &skip) in queues.iter().zip(skipped) {
             let id = self.running_id(queue);
-            let mut result = self.publish(&stored, queue, moment.time(), skip);
+            let mut result = self.publish(stored, queue, time, skip);
             // A deletion also causes other errors, such as refused messages or a closed connection.
             if result.is_err() && self.running_id(queue) != id {
                 self.report(|report| report.handled = in_earlier_queues);
                 result = Err(anyhow!(DELETED));
             }
             result.with_context(|| format!("queue '{}' is incomplete", queue.name))?;
-            in_earlier_queues += stored.messages(queue).count() as u64;
+            let length = stored.messages(queue).count() as u64;
+            in_earlier_queues += length;
+            if length > 0 {
+                filled.push((queue, id));
+            }
         }
+        // A queue can expire while later ones are restored.
+        let deleted: Vec<_> = filled
+            .into_iter()
+            .filter(|(queue, id)| self.running_id(queue) != *id)
+            .map(|(queue, _)| format!("'{}'", queue.name))
+            .collect();
+        ensure!(
+            deleted.is_empty(),
+            "these queues were deleted or have expired with their restored messages: {}. Restore them one by one; all \
+             others are complete",
+            deleted.join(", ")
+        );
         Ok(())
     }
 

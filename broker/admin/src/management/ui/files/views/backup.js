@@ -12,6 +12,7 @@ import {
   empty,
   exactText,
   heading,
+  hint,
   pageOf,
   pager,
   pairs,
@@ -42,7 +43,7 @@ export const backup = {
       mayChange &&
         actions(
           button('Upload a full copy', fullCopy),
-          button('Restore messages', () => restore(state, place)),
+          button('Restore messages', () => restore(state, report, place)),
         ),
     ),
     problemList(problems),
@@ -140,15 +141,20 @@ function restoreSection(report, place) {
     problemList(report.omitted_bindings.map(describeBinding), 'omitted binding', 'warning'),
     page.items.length > 0 &&
       table(
-        ['Queue', '#Restored', '#Damaged'],
+        ['Queue', '#Confirmed', '#Damaged'],
         page.items.map(({ name, restored, damaged }) => [exactText(name), count(restored), count(damaged)]),
+      ),
+    page.items.length > 0 &&
+      hint(
+        'The table counts only this run. While it runs and after a failure, up to 1,000 further messages can have arrived.',
       ),
     pager(page, place),
   );
 }
 
-function canContinue({ state, handled, total }) {
-  return ['failed', 'unknown'].includes(state) && handled > 0 && total !== null;
+function canContinue({ state, handled, total, queues }) {
+  const hasBegun = handled > 0 || queues.length > 0;
+  return ['failed', 'unknown'].includes(state) && hasBegun && total !== null && handled < total;
 }
 
 function diagnoseRestore({ state, reason, time, handled, total, queues, lost }) {
@@ -172,7 +178,7 @@ function diagnoseRestore({ state, reason, time, handled, total, queues, lost }) 
     return {
       severity: 'critical',
       explanation: `The restore has failed: ${reason}`,
-      remedy: handled > 0 && `It has handled ${progress}.`,
+      remedy: (handled > 0 || queues.length > 0) && `It has handled ${progress}.`,
     };
   }
   if (lost.length || queues.some(({ damaged }) => damaged > 0)) {
@@ -203,13 +209,15 @@ function fullCopy() {
   });
 }
 
-function restore({ earliest, latest }, place) {
+function restore({ earliest, latest }, last, place) {
+  const replacement = last && canContinue(last) ? ['You can then no longer continue the last restore here.'] : [];
   ask({
     title: 'Restore messages',
     consequence:
       'The broker publishes the messages again that queues had at a moment, also those that were consumed later.',
     sideEffects: [
-      'The backup of a single broker has no transient messages.',
+      ...replacement,
+      'The backup has only durable queues. That of a single broker has no transient messages.',
       'Deleted queues return with their bindings, also if the restore then fails.',
       'A deleted virtual host gets its policies and limits, and users with the same names get their permissions. Its shovels do not return.',
     ],
@@ -232,7 +240,13 @@ function restore({ earliest, latest }, place) {
     action: 'Restore',
     isDangerous: true,
     async run({ vhost, queue, time, append, renew }) {
-      const selection = { vhost, queue: queue || null, time, append: Boolean(append), renew_ttl: Boolean(renew) };
+      const selection = {
+        vhost,
+        queue: queue || null,
+        time: time.trim(),
+        append: Boolean(append),
+        renew_ttl: Boolean(renew),
+      };
       remember(await send('POST', RESTORE, selection));
     },
   });
@@ -255,7 +269,7 @@ function continueRestore(report) {
     async run() {
       // After a restart, neither has an id.
       requireUnchanged((await find(RESTORE)) ?? {}, report, ['id']);
-      remember(await send('POST', RESTORE, { ...request, skip: handled, total }));
+      remember(await send('POST', RESTORE, { ...request, append: true, skip: handled, total }));
     },
   });
 }
