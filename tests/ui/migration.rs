@@ -123,15 +123,16 @@ fn finish_after_an_undo_does_not_delete_its_own_user() -> Result<()> {
 }
 
 #[test]
-fn export_of_a_locked_source_is_not_imported() -> Result<()> {
+fn import_of_a_locked_source_needs_a_confirmation() -> Result<()> {
     let directory = DataDirectory::new()?;
     let (source, ui) = plan(&directory)?;
     complete_step(&ui, "Prepare")?;
     complete_step(&ui, "Switch")?;
+    complete_step(&ui, "Finish")?;
     let file = tempfile::NamedTempFile::with_suffix(".json")?;
     std::fs::write(file.path(), source.api("/api/definitions")?.to_string())?;
     ui.go("#/definitions")?;
     ui.browser.click("Import definitions")?;
     ui.confirm(&[("File", &file.path().to_string_lossy())])?;
-    ui.browser.wait_for("a migration has locked")
+    ui.browser.wait_for("sets max-connections to 0")
 }

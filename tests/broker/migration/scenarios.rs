@@ -759,6 +759,31 @@ fn undo_is_refused_while_objects_have_other_settings_at_the_source() -> Result<(
 }
 
 #[test]
+fn users_of_this_broker_lose_the_access_that_the_source_revokes() -> Result<()> {
+    migrate(|old, broker| {
+        let new = Addresses::of(broker);
+        for user in ["revoked", "deleted", "kept"] {
+            add_user(new, user, &[])?;
+            add_user(old, user, &["%2F"])?;
+        }
+        add_user(new, "own", &["%2F"])?;
+        old.prepare(broker)?;
+        old.call("DELETE", "permissions/%2F/revoked", Value::Null)?;
+        old.call("DELETE", "users/deleted", Value::Null)?;
+        step(broker, "switch")?;
+        for (user, has_access) in [
+            ("revoked", false),
+            ("deleted", false),
+            ("kept", true),
+            ("own", true),
+        ] {
+            assert_eq!(admits(new, user, "/"), has_access, "{user}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn undo_admits_the_other_users_after_one_was_deleted() -> Result<()> {
     migrate(|old, broker| {
         add_user(old, "former", &["%2F"])?;

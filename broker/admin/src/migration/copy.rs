@@ -142,7 +142,8 @@ impl Run<'_> {
                 self.state.copied_users.insert(user.name.to_string());
             }
         }
-        // Otherwise a new user would count as one of this broker after a restart.
+        self.record_granted_access(source);
+        // Otherwise a new user or permission would count as one of this broker after a restart.
         self.store().await?;
         let topology = self.topology();
         let mut definitions = snapshot.definitions(&self.source).await?;
@@ -169,7 +170,21 @@ impl Run<'_> {
         self.state
             .copied_users
             .retain(|name| source.user(name).is_some());
+        let at_source = access(source);
+        self.state
+            .granted_access
+            .retain(|it| at_source.contains(it));
         self.store().await
+    }
+
+    /// Remembers the virtual hosts that users of this broker are about to get, so that they lose them with the source's permission.
+    fn record_granted_access(&mut self, source: &Topology) {
+        let topology = self.topology();
+        for (user, vhost) in &access(source) - &access(&topology) {
+            if topology.user(&user).is_some() && !self.state.copied_users.contains(&user) {
+                self.state.granted_access.insert((user, vhost));
+            }
+        }
     }
 
     /// Returns each copied user with each of its virtual hosts that is not part of the migration.
@@ -184,7 +199,7 @@ impl Run<'_> {
             .collect()
     }
 
-    /// Removes the permissions that copied users have lost at the source.
+    /// Removes the copied permissions that the source no longer has.
     pub(super) async fn remove_permissions(&self, source: &Topology) -> Result<()> {
         let topology = self.topology();
         let mut changes = Vec::new();
@@ -223,7 +238,10 @@ impl Run<'_> {
     }
 
     fn copies_permissions(&self, user: &str, vhost: &str) -> bool {
-        self.state.copied_users.contains(user) && self.state.vhosts.contains(vhost)
+        let pair = (user.to_owned(), vhost.to_owned());
+        let is_copied =
+            self.state.copied_users.contains(user) || self.state.granted_access.contains(&pair);
+        is_copied && self.state.vhosts.contains(vhost)
     }
 
     async fn import(&self, definitions: Definitions) -> Result<()> {
@@ -237,6 +255,14 @@ impl Run<'_> {
         );
         Ok(())
     }
+}
+
+/// Returns each user with each virtual host in which it has permissions.
+fn access(topology: &Topology) -> BTreeSet<(String, String)> {
+    topology
+        .permissions()
+        .map(|it| (it.user.to_string(), it.vhost.to_string()))
+        .collect()
 }
 
 /// Returns the user that an action of definitions changes.

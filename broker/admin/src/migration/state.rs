@@ -117,6 +117,8 @@ pub(super) struct State {
     pub(super) paused_at_ms: u64,
     /// The users that the migration has created in this broker. It changes no others.
     pub(super) copied_users: BTreeSet<String>,
+    /// The other users of this broker that have got a virtual host from the migration, each with this virtual host.
+    pub(super) granted_access: BTreeSet<(String, String)>,
     /// The virtual hosts that the migration has created in this broker. It deletes no others.
     pub(super) created_vhosts: BTreeSet<String>,
     pub(super) warnings: Vec<String>,

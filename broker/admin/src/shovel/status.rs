@@ -43,7 +43,7 @@ struct Stall {
 /// A series of failed attempts.
 #[derive(Debug, Clone)]
 struct Failure {
-    /// Reason of the first attempt.
+    /// Reason of the last failed attempt.
     reason: String,
     since: Instant,
     /// Start of the current attempt, if it runs.
@@ -149,7 +149,10 @@ impl Status {
             (State::Running(_), Some(failure)) => {
                 failure.running_since.get_or_insert_with(Instant::now);
             }
-            (State::Terminated(_), Some(failure)) => failure.running_since = None,
+            (State::Terminated(reason), Some(failure)) => {
+                failure.reason.clone_from(reason);
+                failure.running_since = None;
+            }
             (State::Terminated(reason), None) => {
                 *failure = Some(Failure {
                     reason: reason.clone(),
@@ -216,5 +219,20 @@ impl Running {
             remaining: transfer.remaining(),
             blockage,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lasting_failure_has_the_reason_of_the_last_attempt() {
+        let status = Status::new();
+        for reason in ["wrong password", "no permission"] {
+            status.update_failure(&State::Terminated(reason.to_owned()));
+        }
+        let reason = status.lasting_failure(Duration::ZERO);
+        assert_eq!(reason.as_deref(), Some("no permission"));
     }
 }

@@ -10,8 +10,8 @@ const GLOBAL_LISTS = ['vhosts', 'users', 'permissions', 'topic_permissions', 'gl
 const VHOST_LISTS = ['parameters', 'policies', 'queues', 'exchanges', 'bindings'];
 const LISTS = [...GLOBAL_LISTS, ...VHOST_LISTS];
 
-/** The user that a migration has at its source between the switch and the finish. */
-const MOVER = /^warren-migration-/;
+const LOCKOUT =
+  'The file sets max-connections to 0, which refuses all new clients of a user or a virtual host. A migration leaves this limit at its source, so use an export from before the switch.';
 
 export const definitions = {
   title: 'Definitions',
@@ -59,7 +59,7 @@ function importFile(place) {
   ask({
     title: 'Import definitions',
     consequence:
-      'The file replaces users, permissions and policies with the same names, and the limits of users and virtual hosts. The limits of a policy can delete messages.',
+      'The file replaces users, permissions, policies and shovels with the same names, and the limits of users and virtual hosts. The limits of a policy can delete messages.',
     sideEffects: ['Its shovels start at once, and take messages from their sources, also from those on other brokers.'],
     fields: [
       textField('File', 'file', { type: 'file', accept: '.json,application/json', required: true }),
@@ -70,8 +70,9 @@ function importFile(place) {
     async run({ vhost, file }, form) {
       const content = await parseFile(file);
       checkScope(content, vhost);
-      const differences = vhost ? describeDifferences(content, await get(path('vhosts', vhost))) : [];
-      if (differences.length) requireConsent(form, differences.join(' '));
+      const risks = vhost ? describeDifferences(content, await get(path('vhosts', vhost))) : [];
+      if (hasConnectionLimitZero(content)) risks.push(LOCKOUT);
+      if (risks.length) requireConsent(form, risks.join(' '));
       const answer = await send('POST', path('definitions', vhost || undefined), file).catch((error) => {
         if (error.isOutcomeUnknown) throw error;
         throw new Error(`${error.message}\nValid entries of the file may have been imported.`);
@@ -92,11 +93,6 @@ async function parseFile(file) {
   }
   if (!LISTS.some((list) => content?.[list]))
     throw new Error(`${file.name} has no definitions. Choose an export of Warren or RabbitMQ.`);
-  if ([content.users].flat().some((user) => MOVER.test(user?.name))) {
-    throw new Error(
-      `${file.name} is from a broker that a migration has locked, so it would lock the clients out here, too. Use an export from before the switch. If that migration has ended, remove its user warren-migration-… from the file.`,
-    );
-  }
   return content;
 }
 
@@ -127,4 +123,9 @@ function describeDifferences({ original_vhost_name: original, metadata }, target
     );
   }
   return sentences;
+}
+
+/** Limits have several places in a file, and are objects or lists of pairs. */
+function hasConnectionLimitZero(content) {
+  return /"max-connections"[:,]0\b/.test(JSON.stringify(content));
 }

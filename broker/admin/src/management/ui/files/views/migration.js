@@ -62,7 +62,7 @@ export async function loadCopiedVhosts(signal) {
 export function copyNotice(vhosts) {
   if (!vhosts.length) return null;
   const names = listed(vhosts, 'virtual host');
-  return `A migration has copied the definitions and users of ${names} from another broker. Change them there: it overwrites changes here, at the latest in the switch.`;
+  return `A migration has copied the definitions and users of ${names} from another broker. Change them there: it can overwrite changes here until the switch.`;
 }
 
 function stepButtons(status) {
