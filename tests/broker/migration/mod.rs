@@ -325,14 +325,21 @@ fn alarm_of_the_source_prevents_a_switch_while_it_has_clients() -> Result<()> {
 fn plan_names_users_that_cannot_connect() -> Result<()> {
     let (_old_directory, source) = broker()?;
     let (_directory, new) = broker()?;
-    source.put("/api/users/app", &json!({"password": "secret", "tags": ""}))?;
-    source.put("/api/user-limits/app/max-connections", &json!({"value": 0}))?;
+    let user = json!({"password": "secret", "tags": ""});
+    for name in ["app", "own"] {
+        source.put(&format!("/api/users/{name}"), &user)?;
+        let limit = format!("/api/user-limits/{name}/max-connections");
+        source.put(&limit, &json!({"value": 0}))?;
+    }
+    new.put("/api/users/own", &user)?;
     Addresses::of(&source).prepare(&new)?;
     let warnings = new.api(steps::MIGRATION)?["warnings"].to_string();
-    ensure!(
-        warnings.contains("'app' have max-connections 0"),
-        "{warnings}"
-    );
+    for expected in [
+        "users 'app' have max-connections 0",
+        "'own' has other tags or limits",
+    ] {
+        ensure!(warnings.contains(expected), "{warnings}");
+    }
     Ok(())
 }
 

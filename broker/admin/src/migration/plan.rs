@@ -102,7 +102,7 @@ impl Run<'_> {
         if self.state.settings.message_queue.is_none() {
             plan.check_tls(&connections);
         }
-        plan.check_locked_users(snapshot);
+        self.check_locked_users(snapshot, &mut plan);
         plan.check_passive_declarations(snapshot, &overview);
         plan.check_failed_queues();
         if !connections.is_empty() && self.source.has_alarm().await? {
@@ -294,6 +294,23 @@ impl Run<'_> {
                     "this broker has its own user '{name}', which keeps its password and tags; applications with the source's user need this password"
                 ));
             }
+            if own.is_some_and(|own| own.tags != user.tags || own.limits != user.limits) {
+                plan.warnings.push(format!(
+                    "the user '{name}' has other tags or limits at the source, and keeps those of this broker; if the source has restricted it, do the same here"
+                ));
+            }
+        }
+    }
+
+    fn check_locked_users(&self, snapshot: &Snapshot, plan: &mut Plan) {
+        let locked: BTreeSet<_> = snapshot
+            .topology
+            .users()
+            .filter(|it| it.limits.max_connections == Some(0) && self.copies_user(&it.name))
+            .map(|it| &it.name)
+            .collect();
+        if !locked.is_empty() {
+            plan.warnings.push(format!("the users {} have max-connections 0, so this broker will refuse them too. If an earlier migration has left this limit, clear it at the source", names(locked)));
         }
     }
 }
@@ -365,17 +382,6 @@ impl Plan {
             .collect();
         if !failed.is_empty() {
             self.warnings.push(format!("the queues {} do not answer, so their messages are not counted, and clients would wait for them in a switch; repair or delete them", names(failed)));
-        }
-    }
-
-    fn check_locked_users(&mut self, snapshot: &Snapshot) {
-        let users = snapshot.topology.users();
-        let locked: BTreeSet<_> = users
-            .filter(|it| it.limits.max_connections == Some(0))
-            .map(|it| &it.name)
-            .collect();
-        if !locked.is_empty() {
-            self.warnings.push(format!("the users {} have max-connections 0, so this broker will refuse them too. If an earlier migration has left this limit, clear it at the source", names(locked)));
         }
     }
 

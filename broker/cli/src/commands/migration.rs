@@ -361,7 +361,7 @@ fn phase_text(status: &Value) -> &'static str {
         "undone" if !list(&status["losses"]).is_empty() => "The clients have to use the source.",
         "undone" => "The clients have to use the source, and no backlog is left to move back.",
         "finished" => {
-            "This broker serves, and no longer uses the source. Change the password of its administrator."
+            "This broker serves, and no longer uses the source. Change the password of its administrator there, and here if that user was copied."
         }
         _ => "",
     }

@@ -262,6 +262,7 @@ function continueRestore(report) {
       report.state === 'unknown'
         ? 'All messages that it has restored since this count arrive twice.'
         : 'Up to 1,000 messages can arrive twice.',
+      'As with Append, the remaining queues get their messages also if they are not empty.',
     ],
     fields: pairs({ Moment: request.time }),
     action: 'Continue the restore',

@@ -204,7 +204,7 @@ function consequence(step, status) {
     return 'This broker locks the clients out, and the backlog moves back. Point their address at the source.';
   const losses = status.losses.length ? ' You accept the reported losses.' : '';
   if (status.step === 'undo') return `This deletes the copied virtual hosts and users on this broker.${losses}`;
-  return `This broker checks that the source is empty, and no longer uses it. No undo is possible afterwards. Then change the password of the source’s administrator, because older files and backups of this broker contain it.${losses}`;
+  return `This broker checks that the source is empty, and no longer uses it. No undo is possible afterwards. Then change the password of the source’s administrator on both brokers, because this one can have a copy of that user. Older files and backups of this broker contain the password.${losses}`;
 }
 
 function requestStep(label, status) {
