@@ -59,7 +59,7 @@ function importFile(place) {
   ask({
     title: 'Import definitions',
     consequence:
-      'The file replaces users, permissions, policies and shovels with the same names, and the limits of users and virtual hosts. The limits of a policy can delete messages.',
+      'The file replaces users, permissions, policies and shovels with the same names. It can also change the limits of users and virtual hosts. The limits of a policy can delete messages.',
     sideEffects: ['Its shovels start at once, and take messages from their sources, also from those on other brokers.'],
     fields: [
       textField('File', 'file', { type: 'file', accept: '.json,application/json', required: true }),

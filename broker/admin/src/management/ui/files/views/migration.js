@@ -29,6 +29,9 @@ const SERVING = {
   destination: 'This broker serves the clients.',
 };
 
+const USERS_ARE_COPIED =
+  'Copied users get their passwords, tags and permissions from the source again. Those that you have deleted here return.';
+
 /** The steps that can follow each step. */
 const NEXT_STEPS = { prepare: ['Switch', 'Undo'], switch: ['Undo', 'Finish'], undo: ['Switch', 'Finish'], finish: [] };
 
@@ -184,7 +187,7 @@ function prepare(source, vhosts, status) {
   ask({
     title: 'Prepare the migration?',
     consequence:
-      'This broker copies the definitions and follows their changes. The copy refuses clients, and the source stays unchanged.',
+      'This broker copies the definitions and follows their changes. The copy refuses clients, and the source stays unchanged. Copied users keep their tags, so administrators can use this UI at once.',
     sideEffects: isReplacement ? [`This replaces the migration of ${status.vhosts.join(', ')}.`] : [],
     fields: pairs({ 'Virtual hosts': vhosts.map(({ name }) => name).join(', ') }),
     action: 'Prepare',
@@ -203,7 +206,8 @@ function consequence(step, status) {
   if (step === 'undo')
     return 'This broker locks the clients out, and the backlog moves back. Point their address at the source.';
   const losses = status.losses.length ? ' You accept the reported losses.' : '';
-  if (status.step === 'undo') return `This deletes the copied virtual hosts and users on this broker.${losses}`;
+  if (status.step === 'undo')
+    return `This deletes the copied virtual hosts on this broker, and the copied users that have no other virtual host here.${losses}`;
   return `This broker checks that the source is empty, and no longer uses it. No undo is possible afterwards. Then change the password of the source’s administrator on both brokers, because this one can have a copy of that user. Older files and backups of this broker contain the password.${losses}`;
 }
 
@@ -212,6 +216,7 @@ function requestStep(label, status) {
   ask({
     title: `Request the step ${step}?`,
     consequence: consequence(step, status),
+    sideEffects: step === 'switch' ? [USERS_ARE_COPIED] : [],
     fields: [
       pairs({ Source: status.source, 'Virtual hosts': status.vhosts.join(', ') }),
       step !== 'finish' &&
