@@ -10,12 +10,16 @@ const MIGRATION: &str = "/api/warren/migration";
 
 const CHANGED: &str = "read its status, and decide again";
 
-/// Starts a source with the virtual hosts `shop` and `staging`, and a UI that shows the plan for `shop`.
+/// Starts a source with the virtual hosts `shop` and `staging` and the user `admin`, and a UI that shows the plan for `shop`.
 fn plan(directory: &DataDirectory) -> Result<(Broker, UiSession)> {
     let source = Broker::start(directory)?;
     source.put("/api/vhosts/shop", &json!({}))?;
     source.put("/api/vhosts/staging", &json!({}))?;
     source.put("/api/queues/shop/orders", &json!({"durable": true}))?;
+    let user = json!({"password": "secret", "tags": "administrator"});
+    source.put("/api/users/admin", &user)?;
+    let all = json!({"configure": ".*", "write": ".*", "read": ".*"});
+    source.put("/api/permissions/shop/admin", &all)?;
     let ui = UiSession::start()?;
     ui.go("#/migration")?;
     let url = format!("http://{}", source.management);
@@ -41,6 +45,10 @@ fn complete_step(ui: &UiSession, step: &str) -> Result<()> {
 fn virtual_host_migrates_from_another_broker() -> Result<()> {
     let directory = DataDirectory::new()?;
     let (_source, ui) = plan(&directory)?;
+    ui.browser
+        .click_at("//summary[. = '1 user will be copied']")?;
+    ui.browser
+        .wait_at("//details[@open]//tr[td = 'admin' and td = 'administrator']")?;
     complete_step(&ui, "Prepare")?;
     ui.browser
         .wait_for("has copied the definitions and users of shop")?;
@@ -102,11 +110,7 @@ fn migration_continues_with_a_new_password_of_the_source() -> Result<()> {
 #[test]
 fn finish_after_an_undo_does_not_delete_its_own_user() -> Result<()> {
     let directory = DataDirectory::new()?;
-    let (source, ui) = plan(&directory)?;
-    let user = json!({"password": "secret", "tags": "administrator"});
-    source.put("/api/users/admin", &user)?;
-    let all = json!({"configure": ".*", "write": ".*", "read": ".*"});
-    source.put("/api/permissions/shop/admin", &all)?;
+    let (_source, ui) = plan(&directory)?;
     complete_step(&ui, "Prepare")?;
     complete_step(&ui, "Undo")?;
     let finish = json!({"step": "finish"});

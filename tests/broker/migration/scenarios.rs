@@ -784,6 +784,75 @@ fn users_of_this_broker_lose_the_access_that_the_source_revokes() -> Result<()> 
 }
 
 #[test]
+fn users_of_this_broker_keep_their_own_permissions() -> Result<()> {
+    migrate(|old, broker| {
+        let new = Addresses::of(broker);
+        add_user(new, "own", &["%2F"])?;
+        add_user(old, "own", &[])?;
+        let path = "permissions/%2F/own";
+        let before = new.get(path)?;
+        let all = json!({"configure": ".*", "write": ".*", "read": ".*"});
+        old.put(path, all)?;
+        old.prepare(broker)?;
+        assert_eq!(new.get(path)?, before);
+        let warnings = broker.api(MIGRATION)?["warnings"].to_string();
+        ensure!(
+            warnings.contains("users 'own in /' keep their permissions"),
+            "{warnings}"
+        );
+
+        new.call("DELETE", path, Value::Null)?;
+        step(broker, "switch")?;
+        assert_eq!(new.get(path)?["read"], ".*");
+        Ok(())
+    })
+}
+
+#[test]
+fn source_does_not_replace_the_password_of_a_user_with_another_virtual_host() -> Result<()> {
+    migrate(|old, broker| {
+        let new = Addresses::of(broker);
+        add_user(old, "app", &["%2F"])?;
+        old.prepare(broker)?;
+        step(broker, "switch")?;
+        new.put("vhosts/other", json!({}))?;
+        add_user(new, "app", &["other"])?;
+        new.put("users/app", json!({"password": "rotated", "tags": ""}))?;
+        step(broker, "undo")?;
+        step(broker, "switch")?;
+        for vhost in ["/", "other"] {
+            ensure!(!admits(new, "app", vhost), "{vhost}");
+            Connection::open_as(new.amqp, "app", "rotated", vhost)?.close()?;
+        }
+        let warnings = broker.api(MIGRATION)?["warnings"].to_string();
+        ensure!(
+            warnings.contains("users 'app' have got other virtual hosts"),
+            "{warnings}"
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn user_that_the_source_deletes_stays_as_long_as_it_has_another_virtual_host() -> Result<()> {
+    migrate(|old, broker| {
+        let new = Addresses::of(broker);
+        add_user(old, "app", &["%2F"])?;
+        old.prepare(broker)?;
+        new.put("vhosts/other", json!({}))?;
+        add_user(new, "app", &["other"])?;
+        old.call("DELETE", "users/app", Value::Null)?;
+        step(broker, "prepare")?;
+        ensure!(admits(new, "app", "other") && new.get("permissions/%2F/app").is_err());
+
+        new.call("DELETE", "permissions/other/app", Value::Null)?;
+        step(broker, "prepare")?;
+        ensure!(new.get("users/app").is_err());
+        Ok(())
+    })
+}
+
+#[test]
 fn undo_admits_the_other_users_after_one_was_deleted() -> Result<()> {
     migrate(|old, broker| {
         add_user(old, "former", &["%2F"])?;

@@ -233,11 +233,6 @@ impl Run<'_> {
         self.delete_returned_streams().await?;
         let empty = Snapshot::empty()?;
         self.copy_objects(&empty).await?;
-        // Users that have got other virtual hosts in this broker lose only the copied permissions.
-        self.remove_permissions(&empty.topology).await?;
-        for (user, _) in self.access_outside_of_copy() {
-            self.state.copied_users.remove(&*user);
-        }
         self.copy_users(&empty).await?;
         self.delete_former_vhosts(&empty).await?;
         self.administer("/", Administration::SetMigration(None))

@@ -7,7 +7,7 @@
 //! | modules | contain |
 //! | --- | --- |
 //! | [`plan`], [`prepare`], [`switch`], [`undo`], [`finish`] | the steps |
-//! | [`snapshot`], [`difference`], [`policies`], [`copy`], [`copy_back`] | the definitions |
+//! | [`snapshot`], [`difference`], [`policies`], [`copy`], [`users`], [`copy_back`] | the definitions |
 //! | [`lockout`], [`links`] | the clients of the source, and its shovels and federation links |
 //! | [`backlog`], [`movers`] | the messages |
 //! | [`outage`], [`deletions`], [`ledger`] | the nodes of the source that are down, and the objects and messages that it loses |
@@ -38,6 +38,7 @@ mod status;
 mod switch;
 mod teams;
 mod undo;
+mod users;
 
 use std::sync::Arc;
 use std::time::Duration;

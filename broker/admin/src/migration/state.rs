@@ -115,7 +115,7 @@ pub(super) struct State {
     pub(super) max_pause_seconds: u32,
     /// Start of this wait, in milliseconds since the Unix epoch.
     pub(super) paused_at_ms: u64,
-    /// The users that the migration has created in this broker. It changes no others.
+    /// The users that the migration has created in this broker. It changes no others; see [`super::users`].
     pub(super) copied_users: BTreeSet<String>,
     /// The other users of this broker that have got a virtual host from the migration, each with this virtual host.
     pub(super) granted_access: BTreeSet<(String, String)>,

@@ -235,10 +235,10 @@ impl Node {
                 "connections",
             ];
             lines = format!(
-                "Virtual hosts of {}:\n{}\nUsers to copy: {}\nTime for the backlog: about {} s\n{}{}\n{UNDO_NOTE}\n",
+                "Virtual hosts of {}:\n{}\n{}\nTime for the backlog: about {} s\n{}{}\n{UNDO_NOTE}\n",
                 text(&plan["product"]),
                 table(&columns, list(&plan["vhosts"])),
-                plan["users"],
+                users_to_copy(list(&plan["users"])),
                 plan["seconds"],
                 section("Warnings", &plan["warnings"]),
                 section("Blockers", &plan["blockers"]),
@@ -323,6 +323,13 @@ impl Node {
         )
         .into())
     }
+}
+
+fn users_to_copy(users: &[Value]) -> String {
+    if users.is_empty() {
+        return "No user is copied.\n".to_owned();
+    }
+    format!("Users to copy:\n{}", table(&["name", "tags"], users))
 }
 
 fn status_text(status: &Value) -> String {

@@ -2,6 +2,7 @@
 
 import { get, send } from '../api.js';
 import { ask } from '../dialog.js';
+import { element } from '../elements.js';
 import { filled, folded, numberField, row, textArea, textField } from '../fields.js';
 import { count, counted, duration, listed } from '../format.js';
 import {
@@ -30,7 +31,7 @@ const SERVING = {
 };
 
 const USERS_ARE_COPIED =
-  'Copied users get their passwords, tags and permissions from the source again. Those that you have deleted here return.';
+  'Copied users get their permissions from the source again, and those that you have deleted here return. Unless they have other virtual hosts here, they also get its passwords and tags.';
 
 /** The steps that can follow each step. */
 const NEXT_STEPS = { prepare: ['Switch', 'Undo'], switch: ['Undo', 'Finish'], undo: ['Switch', 'Finish'], finish: [] };
@@ -178,7 +179,19 @@ function planSection({ source, plan: { product, vhosts, users, seconds, warnings
       ['Virtual host', ...columns.map((label) => `#${label}`)],
       vhosts.map((vhost) => [exactText(vhost.name), ...columns.map((label) => count(vhost[label.toLowerCase()]))]),
     ),
-    hint(`${counted(users, 'user')} will be copied. The backlog needs about ${duration(seconds)}.`),
+    hint(`The backlog needs about ${duration(seconds)}.`),
+    copiedUsers(users),
+  );
+}
+
+function copiedUsers(users) {
+  if (!users.length) return hint('No user will be copied.');
+  const rows = users.map(({ name, tags }) => [exactText(name), tags.join(', ')]);
+  return element(
+    'details',
+    {},
+    element('summary', {}, `${counted(users.length, 'user')} will be copied`),
+    table(['User', 'Tags'], rows),
   );
 }
 
@@ -216,7 +229,7 @@ function requestStep(label, status) {
   ask({
     title: `Request the step ${step}?`,
     consequence: consequence(step, status),
-    sideEffects: step === 'switch' ? [USERS_ARE_COPIED] : [],
+    sideEffects: step === 'switch' && ['prepared', 'undone'].includes(status.phase) ? [USERS_ARE_COPIED] : [],
     fields: [
       pairs({ Source: status.source, 'Virtual hosts': status.vhosts.join(', ') }),
       step !== 'finish' &&
