@@ -658,8 +658,14 @@ fn messages_that_disappear_at_the_source_after_a_failure_are_a_loss() -> Result<
             status.to_string().matches("disappeared").count() == 2,
             "{status}"
         );
+        let has_problem = || -> Result<bool> {
+            let problems = broker.api("/api/warren/problems")?;
+            Ok(problems.to_string().contains("migration_loss"))
+        };
+        wait_until(HANG, has_problem)?;
         step(broker, "undo")?;
         assert_eq!(broker.api(MIGRATION)?["losses"], status["losses"]);
+        ensure!(has_problem()?);
         for name in ["switch", "finish"] {
             step(broker, name)?;
             let status = broker.api(MIGRATION)?;
@@ -670,7 +676,7 @@ fn messages_that_disappear_at_the_source_after_a_failure_are_a_loss() -> Result<
                 "{status}"
             );
         }
-        Ok(())
+        wait_until(HANG, || Ok(!has_problem()?))
     })
 }
 

@@ -236,6 +236,7 @@ impl Migration {
         let mut healthy_at = Instant::now();
         loop {
             let pause = Box::pin(self.pass()).await;
+            self.publish_losses();
             let failure = self.report.lock().failure();
             match failure {
                 None => {
@@ -260,6 +261,20 @@ impl Migration {
                 }
             }
         }
+    }
+
+    /// Reports the losses as a problem of the node, so that they reach people who do not read the status.
+    fn publish_losses(&self) {
+        let problems = &self.handles.problems;
+        let losses = self.state().map(|it| it.switch.losses).unwrap_or_default();
+        let Some(first) = losses.first() else {
+            return problems.clear(ProblemKind::MigrationLoss);
+        };
+        let message = format!(
+            "the migration reports lost messages; `warren-broker migration status` lists them, and the step finish accepts the loss. \
+             First report: {first}"
+        );
+        problems.set(ProblemKind::MigrationLoss, message);
     }
 
     /// Runs a pass, and returns the pause before the next one. `None`: only a request brings more work.

@@ -64,6 +64,8 @@ pub enum ProblemKind {
     ShovelFailed,
     /// A migration has been unable to complete its step for some time.
     MigrationFailed,
+    /// A migration has lost messages, and no later step has accepted that.
+    MigrationLoss,
     /// The definitions file is not loaded, or only in part.
     DefinitionsIncomplete,
     /// The server certificate, a revocation list or the last CA for clients has expired.
@@ -75,7 +77,7 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    const ALL: [Self; 27] = [
+    const ALL: [Self; 28] = [
         Self::RepairFailed,
         Self::FilesMissing,
         Self::SecondCluster,
@@ -99,6 +101,7 @@ impl ProblemKind {
         Self::RestoreFailed,
         Self::ShovelFailed,
         Self::MigrationFailed,
+        Self::MigrationLoss,
         Self::DefinitionsIncomplete,
         Self::TlsExpired,
         Self::TlsReloadFailed,
@@ -146,6 +149,7 @@ impl ProblemKind {
             Self::RestoreFailed => "restore_failed",
             Self::ShovelFailed => "shovel_failed",
             Self::MigrationFailed => "migration_failed",
+            Self::MigrationLoss => "migration_loss",
             Self::DefinitionsIncomplete => "definitions_incomplete",
             Self::TlsExpired => "tls_expired",
             Self::TlsReloadFailed => "tls_reload_failed",
