@@ -59,6 +59,31 @@ fn virtual_host_migrates_from_another_broker() -> Result<()> {
 }
 
 #[test]
+fn maximum_pause_changes_during_the_switch() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let (source, ui) = plan(&directory)?;
+    let message = json!({"routing_key": "orders", "properties": {}, "payload": "1", "payload_encoding": "string"});
+    let publish = "/api/exchanges/shop/amq.default/publish";
+    let (status, answer) = request_as(
+        "admin:secret",
+        source.management,
+        "POST",
+        publish,
+        Some(&message),
+    )?;
+    assert_eq!(status, 200, "{answer}");
+    complete_step(&ui, "Prepare")?;
+    // The limit stops the movers.
+    let limit = "/api/vhost-limits/shop/max-published-bytes-per-second";
+    ui.broker.put(limit, &json!({"value": 0}))?;
+    ui.submit("Switch", &[("Maximum pause", "3600")])?;
+    ui.browser
+        .wait_for("Clients wait while the backlog moves.")?;
+    ui.submit("Repeat the switch", &[("Maximum pause", "0")])?;
+    ui.browser.wait_for("This broker serves the clients.")
+}
+
+#[test]
 fn open_dialog_does_not_switch_other_virtual_hosts() -> Result<()> {
     let directory = DataDirectory::new()?;
     let (source, ui) = plan(&directory)?;

@@ -72,7 +72,10 @@ export function copyNotice(vhosts) {
 function stepButtons(status) {
   const steps = status ? NEXT_STEPS[status.step] : [];
   if (!steps.length) return button('Plan a migration', plan, { class: 'primary' });
+  // A repetition changes the maximum pause, and tries the queues again that have failed.
+  const current = { switch: 'Switch', undo: 'Undo' }[status.step];
   return actions(
+    current && !status.complete && button(`Repeat the ${status.step}`, () => requestStep(current, status)),
     steps.map((label) => button(label, () => requestStep(label, status))),
     button('Change the login', () => changeLogin(status)),
   );
