@@ -195,6 +195,9 @@ pub(crate) struct BrokerProblem {
     /// Node with the problem, such as `warren@orders-2`.
     #[serde(default)]
     pub(crate) node: String,
+    /// Kind of the problem, such as `volume_full`.
+    #[serde(default)]
+    pub(crate) kind: String,
     /// A sentence with the reason and the remedy.
     pub(crate) message: String,
     /// True if the broker does not store new messages meanwhile.

@@ -271,8 +271,8 @@ impl Migration {
             return problems.clear(ProblemKind::MigrationLoss);
         };
         let message = format!(
-            "the migration reports lost messages; `warren-broker migration status` lists them, and the step finish accepts the loss. \
-             First report: {first}"
+            "the migration has lost messages, which `warren-broker migration status` lists; restore or resend them. This problem \
+             stays until the migration ends or begins again. First report: {first}"
         );
         problems.set(ProblemKind::MigrationLoss, message);
     }

@@ -1,14 +1,13 @@
 //! The plan of a migration: the objects that move, and the differences that applications will notice. It changes no broker.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use warren_amqp::{ReplyCode, Table, Value};
 use warren_core::queue::QueueKind;
-use warren_core::topology::{ExchangeKind, QueueRecord, UserRecord, Vhost};
+use warren_core::topology::{ExchangeKind, QueueRecord, Vhost};
 
 use super::difference::{Difference, is_copied, is_declared};
 use super::lockout::{Permissions, connection_limits, users_of_other_vhosts};
@@ -35,8 +34,8 @@ pub(crate) struct Plan {
     /// Name and version of the source.
     product: String,
     vhosts: Vec<VhostPlan>,
-    /// The users that are copied.
-    users: Vec<UserPlan>,
+    /// Number of users that are copied.
+    users: usize,
     /// Estimated time for the backlog.
     seconds: u64,
     /// The reasons for which `prepare` and `switch` are refused.
@@ -60,22 +59,6 @@ struct VhostPlan {
     connections: usize,
 }
 
-/// A user of the source. Its copy has the same tags, which apply to all of this broker.
-#[derive(Debug, Serialize)]
-struct UserPlan {
-    name: String,
-    tags: Vec<String>,
-}
-
-impl UserPlan {
-    fn of(user: &UserRecord) -> Self {
-        Self {
-            name: user.name.to_string(),
-            tags: user.tags.iter().map(ToString::to_string).collect(),
-        }
-    }
-}
-
 impl Run<'_> {
     /// Returns the plan for the source, whose definitions are `snapshot`.
     pub(super) async fn plan(&self, snapshot: &Snapshot, tries_amqp: bool) -> Result<Plan> {
@@ -90,10 +73,13 @@ impl Run<'_> {
         connections
             .retain(|it| snapshot.vhosts.contains(&it.vhost) && !it.user.starts_with(MOVER_PREFIX));
         let messages: u64 = queues.iter().filter_map(|it| it.messages).sum();
-        let users = self.users_to_copy(snapshot);
         let mut plan = Plan {
             product: format!("{} {}", overview.product_name, overview.product_version),
-            users: users.iter().map(|it| UserPlan::of(it)).collect(),
+            users: snapshot
+                .topology
+                .users()
+                .filter(|it| self.copies_user(&it.name))
+                .count(),
             seconds: messages.div_ceil(MESSAGES_PER_SECOND),
             amqp_uri: self.find_amqp_uri(&overview)?,
             queues,
@@ -111,15 +97,12 @@ impl Run<'_> {
         self.check_resources(snapshot, &mut plan).await?;
         let conflicts = PolicyConflicts::find(&snapshot.topology, &self.source, snapshot).await?;
         plan.blockers.extend(conflicts.into_texts());
-        plan.warnings.extend(self.other_vhosts_warning(snapshot));
-        plan.warnings
-            .extend(self.own_permissions_warning(&snapshot.topology));
-        self.check_own_users(snapshot, &users, &mut plan);
+        self.check_own_users(snapshot, &mut plan);
         plan.check_connections(snapshot, &connections);
         if self.state.settings.message_queue.is_none() {
             plan.check_tls(&connections);
         }
-        plan.check_locked_users(&users);
+        self.check_locked_users(snapshot, &mut plan);
         plan.check_passive_declarations(snapshot, &overview);
         plan.check_failed_queues();
         if !connections.is_empty() && self.source.has_alarm().await? {
@@ -292,15 +275,13 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Checks the users of the source that are not among the `copied` ones.
-    fn check_own_users(&self, snapshot: &Snapshot, copied: &[&Arc<UserRecord>], plan: &mut Plan) {
-        let copied: BTreeSet<_> = copied.iter().map(|it| &it.name).collect();
+    fn check_own_users(&self, snapshot: &Snapshot, plan: &mut Plan) {
         let topology = self.topology();
         let node_user = self.handles.importer.authentication.node_user(&topology);
         for user in snapshot
             .topology
             .users()
-            .filter(|it| !copied.contains(&it.name))
+            .filter(|it| !self.copies_user(&it.name))
         {
             let name = &*user.name;
             let own = topology.user(name);
@@ -318,6 +299,18 @@ impl Run<'_> {
                     "the user '{name}' has other tags or limits at the source, and keeps those of this broker; if the source has restricted it, do the same here"
                 ));
             }
+        }
+    }
+
+    fn check_locked_users(&self, snapshot: &Snapshot, plan: &mut Plan) {
+        let locked: BTreeSet<_> = snapshot
+            .topology
+            .users()
+            .filter(|it| it.limits.max_connections == Some(0) && self.copies_user(&it.name))
+            .map(|it| &it.name)
+            .collect();
+        if !locked.is_empty() {
+            plan.warnings.push(format!("the users {} have max-connections 0, so this broker will refuse them too. If an earlier migration has left this limit, clear it at the source", names(locked)));
         }
     }
 }
@@ -339,17 +332,6 @@ impl Plan {
             connections: connections.iter().filter(|it| it.vhost == name).count(),
             name,
         });
-    }
-
-    fn check_locked_users(&mut self, copied: &[&Arc<UserRecord>]) {
-        let locked: Vec<_> = copied
-            .iter()
-            .filter(|it| it.limits.max_connections == Some(0))
-            .map(|it| &it.name)
-            .collect();
-        if !locked.is_empty() {
-            self.warnings.push(format!("the users {} have max-connections 0, so this broker will refuse them too. If an earlier migration has left this limit, clear it at the source", names(locked)));
-        }
     }
 
     fn check_connections(&mut self, snapshot: &Snapshot, connections: &[SourceConnection]) {

@@ -154,6 +154,7 @@ mod tests {
         };
         let full = BrokerProblem {
             node: String::new(),
+            kind: "volume_full".to_owned(),
             message: "the volume is full".to_owned(),
             lacks_messages: true,
         };

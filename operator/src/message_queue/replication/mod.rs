@@ -306,6 +306,7 @@ mod tests {
         let mut stuck = members(3);
         stuck[0].problems.push(BrokerProblem {
             node: String::new(),
+            kind: "copy_failed".to_owned(),
             message: "it cannot copy new messages".to_owned(),
             lacks_messages: true,
         });

@@ -367,18 +367,24 @@ fn degraded(
     declarations: &[Condition],
     ready_replicas: i32,
 ) -> Condition {
+    // The loss of a migration can be reported for days.
+    let (losses, broker_problems): (Vec<_>, Vec<_>) = input
+        .broker_problems
+        .iter()
+        .partition(|it| it.kind == "migration_loss");
     let problem = tls::overdue(input)
         .or_else(|| leader::overdue(input, progress.blocker.as_ref()))
         .or_else(|| progress.blocker.clone())
         .or_else(|| alarms::problem(input))
-        .or_else(|| broker_problem(input))
+        .or_else(|| broker_problem(&broker_problems))
         .or_else(|| members::disconnected(input))
         .or_else(|| volume::problem(input.queue, input.expansion))
         .or_else(|| tls::problem(input))
         .or_else(|| input.omission.clone())
         .or_else(|| declarations::problem(declarations));
+    let migration = migration::problem(input).or_else(|| broker_problem(&losses));
     // The last two have other causes than the first, which must not hide them.
-    let mut problems = [problem, migration::problem(input), locked_out(input)]
+    let mut problems = [problem, migration, locked_out(input)]
         .into_iter()
         .flatten();
     if let Some(problem) = problems.next().or_else(|| consumers::problem(input)) {
@@ -400,9 +406,9 @@ fn degraded(
 const BROKER_PROBLEMS_LENGTH_MAX: usize = 16 << 10;
 
 /// The problems that the brokers report, with their remedies.
-fn broker_problem(input: &StatusInput<'_>) -> Option<Problem> {
+fn broker_problem(problems: &[&BrokerProblem]) -> Option<Problem> {
     let mut messages = Vec::new();
-    for BrokerProblem { node, message, .. } in &input.broker_problems {
+    for BrokerProblem { node, message, .. } in problems {
         let pod = node.strip_prefix("warren@").unwrap_or(node);
         messages.push(format!("{pod}: {message}"));
     }

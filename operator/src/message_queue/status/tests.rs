@@ -654,6 +654,7 @@ fn a_problem_of_a_broker_degrades_the_message_queue() {
     let set = set(3, 3, 3);
     let problem = |node: &str, message: &str| BrokerProblem {
         node: node.to_owned(),
+        kind: "volume_full".to_owned(),
         message: message.to_owned(),
         lacks_messages: true,
     };
@@ -679,6 +680,31 @@ fn a_problem_of_a_broker_degrades_the_message_queue() {
         degraded.message.len() < 32 << 10,
         "Kubernetes would reject it"
     );
+}
+
+#[test]
+fn a_loss_of_a_migration_hides_no_other_problem() {
+    let queue = queue(3);
+    let set = set(3, 3, 3);
+    let loss = BrokerProblem {
+        node: "warren@hello-0".to_owned(),
+        kind: "migration_loss".to_owned(),
+        message: "messages are lost".to_owned(),
+        lacks_messages: false,
+    };
+    let omission = Problem {
+        reason: Reason::InvalidSpec,
+        message: "a setting is left out".to_owned(),
+    };
+    let status = compute(&StatusInput {
+        stateful_set: Some(&set),
+        broker_problems: vec![loss],
+        omission: Some(omission),
+        ..StatusInput::of(&queue)
+    });
+    let message = &find(&status, DEGRADED).unwrap().message;
+    assert!(message.starts_with("a setting is left out"), "{message}");
+    assert!(message.contains("hello-0: messages are lost"), "{message}");
 }
 
 #[test]
