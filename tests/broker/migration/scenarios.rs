@@ -793,9 +793,11 @@ fn users_of_this_broker_lose_the_access_that_the_source_revokes() -> Result<()> 
 fn users_of_this_broker_keep_their_own_permissions() -> Result<()> {
     migrate(|old, broker| {
         let new = Addresses::of(broker);
-        add_user(new, "own", &["%2F"])?;
-        add_user(old, "own", &[])?;
-        let path = "permissions/%2F/own";
+        for user in ["narrow", "revoked"] {
+            add_user(new, user, &["%2F"])?;
+            add_user(old, user, &[])?;
+        }
+        let path = "permissions/%2F/narrow";
         let before = new.get(path)?;
         let all = json!({"configure": ".*", "write": ".*", "read": ".*"});
         old.put(path, all)?;
@@ -803,7 +805,7 @@ fn users_of_this_broker_keep_their_own_permissions() -> Result<()> {
         assert_eq!(new.get(path)?, before);
         let warnings = broker.api(MIGRATION)?["warnings"].to_string();
         ensure!(
-            warnings.contains("users 'own in /' keep their permissions"),
+            warnings.contains("users 'narrow in /', 'revoked in /' keep their permissions"),
             "{warnings}"
         );
 
@@ -815,41 +817,51 @@ fn users_of_this_broker_keep_their_own_permissions() -> Result<()> {
 }
 
 #[test]
-fn source_does_not_replace_the_password_of_a_user_with_another_virtual_host() -> Result<()> {
+fn second_switch_restores_no_replaced_password() -> Result<()> {
     migrate(|old, broker| {
         let new = Addresses::of(broker);
-        add_user(old, "app", &["%2F"])?;
+        let users = [("changed-here", new), ("changed-at-source", old)];
+        for (user, _) in users {
+            add_user(old, user, &["%2F"])?;
+        }
         old.prepare(broker)?;
         step(broker, "switch")?;
-        new.put("vhosts/other", json!({}))?;
-        add_user(new, "app", &["other"])?;
-        new.put("users/app", json!({"password": "rotated", "tags": ""}))?;
+        for (user, place) in users {
+            let login = json!({"password": "rotated", "tags": "monitoring"});
+            place.put(&format!("users/{user}"), login)?;
+        }
         step(broker, "undo")?;
         step(broker, "switch")?;
-        for vhost in ["/", "other"] {
-            ensure!(!admits(new, "app", vhost), "{vhost}");
-            Connection::open_as(new.amqp, "app", "rotated", vhost)?.close()?;
+        for (user, _) in users {
+            ensure!(!admits(new, user, "/"), "{user}");
+            Connection::open_as(new.amqp, user, "rotated", "/")?.close()?;
+            let path = format!("users/{user}");
+            assert_eq!(new.get(&path)?["tags"], old.get(&path)?["tags"], "{user}");
         }
-        let warnings = broker.api(MIGRATION)?["warnings"].to_string();
-        ensure!(
-            warnings.contains("users 'app' have got other virtual hosts"),
-            "{warnings}"
-        );
         Ok(())
     })
 }
 
 #[test]
-fn user_that_the_source_deletes_stays_as_long_as_it_has_another_virtual_host() -> Result<()> {
+fn user_that_the_source_deletes_keeps_only_its_other_virtual_hosts() -> Result<()> {
     migrate(|old, broker| {
         let new = Addresses::of(broker);
         add_user(old, "app", &["%2F"])?;
+        let login = json!({"password": "secret", "tags": "administrator"});
+        old.put("users/app", login)?;
         old.prepare(broker)?;
         new.put("vhosts/other", json!({}))?;
-        add_user(new, "app", &["other"])?;
+        let all = json!({"configure": ".*", "write": ".*", "read": ".*"});
+        new.put("permissions/other/app", all)?;
         old.call("DELETE", "users/app", Value::Null)?;
         step(broker, "prepare")?;
         ensure!(admits(new, "app", "other") && new.get("permissions/%2F/app").is_err());
+        assert_eq!(new.get("users/app")?["tags"], json!([]));
+        let warnings = broker.api(MIGRATION)?["warnings"].to_string();
+        ensure!(
+            warnings.contains("no longer has the copied users 'app'"),
+            "{warnings}"
+        );
 
         new.call("DELETE", "permissions/other/app", Value::Null)?;
         step(broker, "prepare")?;

@@ -208,15 +208,11 @@ impl Run<'_> {
         self.store().await
     }
 
-    /// Fails if the removal of the copy would delete this user, who may be the last administrator.
+    /// Fails if the removal of the copy would delete this user or its tags. It may be the last administrator.
     fn check_keeps_user(&self, user: &str) -> Result<()> {
-        let has_other_access = self
-            .access_outside_of_copy()
-            .into_iter()
-            .any(|(name, _)| &*name == user);
         ensure!(
-            has_other_access || !self.state.copied_users.contains(user),
-            "this step deletes the copied users, and your user '{user}' is one of them; add another administrator, and request the step as that user"
+            !self.state.copied_users.contains(user),
+            "this step deletes the copied users or their tags, and your user '{user}' is one of them; add another administrator, and request the step as that user"
         );
         Ok(())
     }

@@ -34,8 +34,8 @@ pub(crate) struct Plan {
     /// Name and version of the source.
     product: String,
     vhosts: Vec<VhostPlan>,
-    /// Number of users that are copied.
-    users: usize,
+    /// The users that are copied.
+    users: Vec<UserPlan>,
     /// Estimated time for the backlog.
     seconds: u64,
     /// The reasons for which `prepare` and `switch` are refused.
@@ -59,6 +59,13 @@ struct VhostPlan {
     connections: usize,
 }
 
+/// A user of the source. Its copy has the same tags, which apply to all of this broker.
+#[derive(Debug, Serialize)]
+struct UserPlan {
+    name: String,
+    tags: Vec<String>,
+}
+
 impl Run<'_> {
     /// Returns the plan for the source, whose definitions are `snapshot`.
     pub(super) async fn plan(&self, snapshot: &Snapshot, tries_amqp: bool) -> Result<Plan> {
@@ -79,7 +86,11 @@ impl Run<'_> {
                 .topology
                 .users()
                 .filter(|it| self.copies_user(&it.name))
-                .count(),
+                .map(|it| UserPlan {
+                    name: it.name.to_string(),
+                    tags: it.tags.iter().map(ToString::to_string).collect(),
+                })
+                .collect(),
             seconds: messages.div_ceil(MESSAGES_PER_SECOND),
             amqp_uri: self.find_amqp_uri(&overview)?,
             queues,
@@ -97,6 +108,8 @@ impl Run<'_> {
         self.check_resources(snapshot, &mut plan).await?;
         let conflicts = PolicyConflicts::find(&snapshot.topology, &self.source, snapshot).await?;
         plan.blockers.extend(conflicts.into_texts());
+        plan.warnings.extend(self.former_users_warning(snapshot));
+        plan.warnings.extend(self.own_permissions_warning(snapshot));
         self.check_own_users(snapshot, &mut plan);
         plan.check_connections(snapshot, &connections);
         if self.state.settings.message_queue.is_none() {

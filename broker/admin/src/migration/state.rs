@@ -115,8 +115,10 @@ pub(super) struct State {
     pub(super) max_pause_seconds: u32,
     /// Start of this wait, in milliseconds since the Unix epoch.
     pub(super) paused_at_ms: u64,
-    /// The users that the migration has created in this broker. It changes no others; see [`super::users`].
+    /// The users that the migration has created in this broker. It changes no others.
     pub(super) copied_users: BTreeSet<String>,
+    /// Digests of the password hashes that these users had at the source when they were last copied.
+    pub(super) copied_passwords: BTreeMap<String, u64>,
     /// The other users of this broker that have got a virtual host from the migration, each with this virtual host.
     pub(super) granted_access: BTreeSet<(String, String)>,
     /// The virtual hosts that the migration has created in this broker. It deletes no others.

@@ -1,31 +1,35 @@
 //! Copies the users of the source with their permissions.
 //!
-//! The migration changes only the users and the permissions that it has created. A copied user that has got a virtual host outside
-//! of the migration keeps its password, tags and limits, so that the source can neither open nor close this virtual host.
+//! The migration changes only the users and the permissions that it has created. They follow the source, with two exceptions:
+//!
+//! - A password is copied again only after a change at the source. Otherwise a second switch would restore a password that an
+//!   administrator has replaced here.
+//! - A user that has got a virtual host outside of the migration is not deleted, because its applications use this broker.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::Result;
-use warren_core::topology::{Action, Administration, Topology, UserRecord};
+use sha2::{Digest, Sha256};
+use warren_core::topology::{
+    Action, Administration, PermissionsRecord, TopicPermissionsRecord, Topology, UserRecord,
+};
 use warren_node::authentication::GUEST;
 
 use super::run::Run;
 use super::snapshot::Snapshot;
 use super::status::names;
 
-impl Run<'_> {
-    /// Returns the users of the source that the migration may create and change.
-    pub(super) fn users_to_copy<'a>(&self, snapshot: &'a Snapshot) -> Vec<&'a Arc<UserRecord>> {
-        let kept = self.users_with_other_vhosts(snapshot);
-        snapshot
-            .topology
-            .users()
-            .filter(|it| self.is_new_or_copied(&it.name) && !kept.contains(&it.name))
-            .collect()
-    }
+/// The rights of a user in a virtual host.
+#[derive(PartialEq)]
+struct Rights<'a> {
+    permissions: &'a PermissionsRecord,
+    topic_permissions: Vec<&'a TopicPermissionsRecord>,
+}
 
-    fn is_new_or_copied(&self, name: &str) -> bool {
+impl Run<'_> {
+    /// Returns whether the migration may create and change the user with this name.
+    pub(super) fn copies_user(&self, name: &str) -> bool {
         if self.is_user_of_source_platform(name) {
             return false;
         }
@@ -47,23 +51,55 @@ impl Run<'_> {
             .collect()
     }
 
-    /// Returns the copied users that have a virtual host outside of the migration. A plan can add those of `snapshot` to it.
-    pub(super) fn users_with_other_vhosts(&self, snapshot: &Snapshot) -> BTreeSet<Arc<str>> {
-        self.access_outside_of_copy()
-            .into_iter()
-            .filter(|(_, vhost)| !snapshot.vhosts.contains(&**vhost))
-            .map(|(user, _)| user)
-            .collect()
-    }
-
-    /// Copies the users with their permissions. The other users of this broker get only the virtual hosts that they lack.
+    /// Copies the users with their permissions. The broker's own users get only the virtual hosts that they lack.
     pub(super) async fn copy_users(&mut self, snapshot: &Snapshot) -> Result<()> {
-        let users = self.users_to_copy(snapshot);
-        let copied: BTreeSet<String> = users.iter().map(|it| it.name.to_string()).collect();
-        self.state.copied_users.extend(copied.iter().cloned());
-        self.record_granted_access(&snapshot.topology);
+        let source = &snapshot.topology;
+        let users: Vec<_> = source
+            .users()
+            .filter(|it| self.copies_user(&it.name))
+            .collect();
+        self.state
+            .copied_users
+            .extend(users.iter().map(|it| it.name.to_string()));
+        self.record_granted_access(source);
         // Otherwise a new user or permission would count as one of this broker after a restart.
         self.store().await?;
+        self.import_users(snapshot).await?;
+        self.remove_permissions(source).await?;
+        for user in users {
+            self.state
+                .copied_passwords
+                .insert(user.name.to_string(), password_digest(user));
+            self.set_tags(&user.name, &user.tags).await?;
+            let change = Administration::SetUserLimits {
+                user: user.name.to_string(),
+                limits: user.limits,
+            };
+            self.administer("/", change).await?;
+        }
+        self.remove_former_users(snapshot).await?;
+        let at_source = access(source);
+        self.state
+            .granted_access
+            .retain(|it| at_source.contains_key(it));
+        self.store().await
+    }
+
+    /// Remembers the virtual hosts that users of this broker are about to get, so that they lose them with the source's permission.
+    fn record_granted_access(&mut self, source: &Topology) {
+        let topology = self.topology();
+        let here = access(&topology);
+        for pair in access(source).into_keys() {
+            let (user, _) = &pair;
+            let is_own = topology.user(user).is_some() && !self.state.copied_users.contains(user);
+            if is_own && !here.contains_key(&pair) {
+                self.state.granted_access.insert(pair);
+            }
+        }
+    }
+
+    /// Imports the new users, the passwords that have changed at the source, and the permissions that follow it.
+    async fn import_users(&self, snapshot: &Snapshot) -> Result<()> {
         let topology = self.topology();
         let mut definitions = snapshot.definitions(&self.source).await?;
         definitions.list.retain(|definition| {
@@ -71,52 +107,59 @@ impl Run<'_> {
             let Some(user) = user_of(&request.action) else {
                 return false;
             };
-            if copied.contains(user) {
-                return true;
+            if topology.user(user).is_none() {
+                return self.state.copied_users.contains(user);
             }
-            sets_permissions(&request.action)
-                && topology.user(user).is_some()
-                && self.has_copied_access(user, &request.vhost)
+            if sets_permissions(&request.action) {
+                return self.has_copied_access(user, &request.vhost);
+            }
+            let digest = snapshot.topology.user(user).map(|it| password_digest(it));
+            self.state.copied_users.contains(user)
+                && digest.as_ref() != self.state.copied_passwords.get(user)
         });
         definitions.check_restrictions()?;
-        self.import(definitions).await?;
-        self.remove_permissions(&snapshot.topology).await?;
-        for user in users {
-            let change = Administration::SetUserLimits {
-                user: user.name.to_string(),
-                limits: user.limits,
-            };
-            self.administer("/", change).await?;
-        }
-        self.delete_former_users(snapshot).await?;
-        let at_source = access(&snapshot.topology);
-        self.state
-            .granted_access
-            .retain(|it| at_source.contains(it));
-        self.store().await
+        self.import(definitions).await
     }
 
-    /// Remembers the virtual hosts that users of this broker are about to get, so that they lose them with the source's permission.
-    fn record_granted_access(&mut self, source: &Topology) {
+    async fn set_tags(&self, name: &str, tags: &[Arc<str>]) -> Result<()> {
         let topology = self.topology();
-        for (user, vhost) in &access(source) - &access(&topology) {
-            if topology.user(&user).is_some() && !self.state.copied_users.contains(&user) {
-                self.state.granted_access.insert((user, vhost));
-            }
-        }
+        let Some(user) = topology.user(name).filter(|it| it.tags != tags) else {
+            return Ok(());
+        };
+        let change = Administration::PutUser {
+            name: name.to_owned(),
+            password: user.password.clone(),
+            previous_until_ms: None,
+            tags: tags.iter().map(ToString::to_string).collect(),
+        };
+        self.administer("/", change).await
     }
 
-    /// Deletes the copied users that `snapshot` lacks, unless they have other virtual hosts.
-    async fn delete_former_users(&mut self, snapshot: &Snapshot) -> Result<()> {
-        let kept = self.users_with_other_vhosts(snapshot);
+    /// Deletes the copied users that `snapshot` lacks. Those that stay lose their tags, which apply to the whole broker.
+    async fn remove_former_users(&mut self, snapshot: &Snapshot) -> Result<()> {
+        let staying = self.former_users_that_stay(snapshot);
         for name in self.state.copied_users.clone() {
-            if snapshot.topology.user(&name).is_none() && !kept.contains(name.as_str()) {
+            if staying.contains(name.as_str()) {
+                self.set_tags(&name, &[]).await?;
+            } else if snapshot.topology.user(&name).is_none() {
                 self.administer("/", Administration::DeleteUser { name: name.clone() })
                     .await?;
                 self.state.copied_users.remove(&name);
+                self.state.copied_passwords.remove(&name);
             }
         }
         Ok(())
+    }
+
+    /// Returns the copied users that `snapshot` lacks, and that have a virtual host outside of the migration.
+    fn former_users_that_stay(&self, snapshot: &Snapshot) -> BTreeSet<Arc<str>> {
+        self.access_outside_of_copy()
+            .into_iter()
+            // A plan can select virtual hosts that the migration does not have yet.
+            .filter(|(_, vhost)| !snapshot.vhosts.contains(&**vhost))
+            .map(|(user, _)| user)
+            .filter(|user| snapshot.topology.user(user).is_none())
+            .collect()
     }
 
     /// Removes the copied permissions that the source no longer has.
@@ -167,65 +210,68 @@ impl Run<'_> {
         self.state.copied_users.contains(user) || self.state.granted_access.contains(&pair)
     }
 
-    /// Returns a warning for the copied users that no longer follow the source.
-    pub(super) fn other_vhosts_warning(&self, snapshot: &Snapshot) -> Option<String> {
-        let users = self.users_with_other_vhosts(snapshot);
+    /// Returns a warning for the copied users that can still connect although the source has revoked their access.
+    pub(super) fn former_users_warning(&self, snapshot: &Snapshot) -> Option<String> {
+        let users = self.former_users_that_stay(snapshot);
         if users.is_empty() {
             return None;
         }
         Some(format!(
-            "the copied users {} have got other virtual hosts in this broker. So they keep their passwords, tags and limits, even \
-             if the source changes or deletes them; make such changes on both brokers",
+            "the source no longer has the copied users {} in the virtual hosts that move. They stay without tags, because they \
+             have other virtual hosts in this broker; delete them here if they must not connect",
             names(users)
         ))
     }
 
-    /// Returns a warning for the permissions of this broker that stay although the source has other ones.
-    pub(super) fn own_permissions_warning(&self, source: &Topology) -> Option<String> {
+    /// Returns a warning for the permissions of this broker that stay although the source has other ones, or none.
+    pub(super) fn own_permissions_warning(&self, snapshot: &Snapshot) -> Option<String> {
         let topology = self.topology();
-        let different: Vec<_> = (&access(source) & &access(&topology))
-            .into_iter()
-            .filter(|(user, vhost)| {
-                !self.has_copied_access(user, vhost)
-                    && !have_same_permissions(source, &topology, user, vhost)
-            })
-            .map(|(user, vhost)| format!("{user} in {vhost}"))
-            .collect();
+        let at_source = access(&snapshot.topology);
+        let mut different = Vec::new();
+        for (pair, rights) in access(&topology) {
+            let (user, vhost) = &pair;
+            let stays = snapshot.vhosts.contains(vhost) && !self.has_copied_access(user, vhost);
+            if stays && at_source.get(&pair) != Some(&rights) {
+                different.push(format!("{user} in {vhost}"));
+            }
+        }
         if different.is_empty() {
             return None;
         }
         Some(format!(
-            "the users {} keep their permissions and topic permissions of this broker, and have other ones at the source; to copy \
-             those, clear the permissions here before the switch",
+            "the users {} keep their permissions and topic permissions of this broker, and have other ones or none at the source; \
+             to follow the source, clear their permissions here before the switch",
             names(different)
         ))
     }
 }
 
-/// Returns whether a user has the same permissions and topic permissions for a virtual host in both topologies.
-fn have_same_permissions(one: &Topology, other: &Topology, user: &str, vhost: &str) -> bool {
-    let permissions = |topology: &Topology| {
-        topology
-            .permissions()
-            .find(|it| &*it.user == user && &*it.vhost == vhost)
-            .cloned()
-    };
-    let topic_permissions = |topology: &Topology| -> Vec<_> {
-        topology
-            .topic_permissions()
-            .filter(|it| &*it.user == user && &*it.vhost == vhost)
-            .cloned()
-            .collect()
-    };
-    permissions(one) == permissions(other) && topic_permissions(one) == topic_permissions(other)
+/// Returns the rights by user and virtual host. Topic permissions alone give no access.
+fn access(topology: &Topology) -> BTreeMap<(String, String), Rights<'_>> {
+    let mut access = BTreeMap::new();
+    for permissions in topology.permissions() {
+        let rights = Rights {
+            permissions,
+            topic_permissions: Vec::new(),
+        };
+        let pair = (permissions.user.to_string(), permissions.vhost.to_string());
+        access.insert(pair, rights);
+    }
+    for record in topology.topic_permissions() {
+        let pair = (record.user.to_string(), record.vhost.to_string());
+        if let Some(rights) = access.get_mut(&pair) {
+            rights.topic_permissions.push(record);
+        }
+    }
+    access
 }
 
-/// Returns each user with each virtual host in which it has permissions.
-fn access(topology: &Topology) -> BTreeSet<(String, String)> {
-    topology
-        .permissions()
-        .map(|it| (it.user.to_string(), it.vhost.to_string()))
-        .collect()
+/// Returns a number that changes with the password hash of a user.
+fn password_digest(user: &UserRecord) -> u64 {
+    let hash = user.password.as_ref().map_or(&[][..], |it| &it.bytes);
+    let mut first = [0; 8];
+    first.copy_from_slice(&Sha256::digest(hash)[..8]);
+    u64::from_be_bytes(first)
 }
 
 /// Returns the user that an action of definitions changes.

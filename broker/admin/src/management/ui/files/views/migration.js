@@ -31,7 +31,7 @@ const SERVING = {
 };
 
 const USERS_ARE_COPIED =
-  'Copied users get their permissions from the source again, and those that you have deleted here return. Unless they have other virtual hosts here, they also get its passwords and tags.';
+  'Copied users get their tags, limits and permissions from the source again. Those that you have deleted here return. A password that you have changed here stays, unless it has also changed at the source.';
 
 /** The steps that can follow each step. */
 const NEXT_STEPS = { prepare: ['Switch', 'Undo'], switch: ['Undo', 'Finish'], undo: ['Switch', 'Finish'], finish: [] };
@@ -223,7 +223,7 @@ function consequence(step, status) {
     return 'This broker locks the clients out, and the backlog moves back. Point their address at the source.';
   const losses = status.losses.length ? ' You accept the reported losses.' : '';
   if (status.step === 'undo')
-    return `This deletes the copied virtual hosts on this broker, and the copied users that have no other virtual host here.${losses}`;
+    return `This deletes the copied virtual hosts on this broker, and the copied users that have no other virtual host here. The remaining copied users lose their tags.${losses}`;
   return `This broker checks that the source is empty, and no longer uses it. No undo is possible afterwards. Then change the password of the source’s administrator on both brokers, because this one can have a copy of that user. Older files and backups of this broker contain the password.${losses}`;
 }
 
