@@ -871,6 +871,28 @@ fn user_that_the_source_deletes_keeps_only_its_other_virtual_hosts() -> Result<(
 }
 
 #[test]
+fn new_user_with_the_name_of_a_deleted_copy_belongs_to_this_broker() -> Result<()> {
+    migrate(|old, broker| {
+        let new = Addresses::of(broker);
+        let login = json!({"password": "former", "tags": "administrator"});
+        old.put("users/ops", login)?;
+        old.prepare(broker)?;
+        step(broker, "switch")?;
+        new.call("DELETE", "users/ops", Value::Null)?;
+        add_user(new, "ops", &[])?;
+        step(broker, "undo")?;
+        step(broker, "switch")?;
+        assert_eq!(new.get("users/ops")?["tags"], json!([]));
+        let warnings = broker.api(MIGRATION)?["warnings"].to_string();
+        ensure!(warnings.contains("its own user 'ops'"), "{warnings}");
+
+        step(broker, "undo")?;
+        broker.put(MIGRATION, &json!({"step": "finish"}))?;
+        new.get("users/ops").map(drop)
+    })
+}
+
+#[test]
 fn undo_admits_the_other_users_after_one_was_deleted() -> Result<()> {
     migrate(|old, broker| {
         add_user(old, "former", &["%2F"])?;

@@ -223,6 +223,22 @@ impl Migration {
         result
     }
 
+    /// Records the deletion of a user, so that a new one with this name counts as a user of this broker.
+    ///
+    /// # Errors
+    /// The node cannot store the change.
+    pub(crate) async fn record_deleted_user(&self, name: &str) -> Result<()> {
+        if !self.state().is_some_and(|state| state.knows_user(name)) {
+            return Ok(());
+        }
+        // A running pass would store its earlier state afterwards.
+        let mut memory = self.memory.lock().await;
+        match self.state() {
+            Some(state) => self.begin_run(state, &mut memory).store().await,
+            None => Ok(()),
+        }
+    }
+
     /// Repeats passes until the node stops.
     pub(crate) async fn run(self: Arc<Self>, stopping: Stopping) {
         let mut stopping = stopping.subscribe();
@@ -327,6 +343,7 @@ impl Migration {
 
     fn begin_run<'a>(&'a self, mut state: State, memory: &'a mut Memory) -> Run<'a> {
         state.cluster = Some(self.handles.parameters.cluster());
+        state.forget_deleted_users(&self.handles.topology.load());
         Run {
             handles: &self.handles,
             instance: self.instance,

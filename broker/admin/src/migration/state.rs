@@ -265,6 +265,19 @@ impl State {
         }
     }
 
+    /// Returns whether the migration has created this user, or has given it a virtual host.
+    pub(super) fn knows_user(&self, name: &str) -> bool {
+        self.copied_users.contains(name) || self.granted_access.iter().any(|(user, _)| user == name)
+    }
+
+    /// Forgets the users that this broker no longer has. A new user with the same name must not get their rights.
+    pub(super) fn forget_deleted_users(&mut self, topology: &Topology) {
+        let exists = |name: &str| topology.user(name).is_some();
+        self.copied_users.retain(|name| exists(name));
+        self.copied_passwords.retain(|name, _| exists(name));
+        self.granted_access.retain(|(name, _)| exists(name));
+    }
+
     /// Records that this state comes from a backup, which may lack later steps.
     pub(super) fn record_restore(&mut self) {
         if self.phase.is_source_unchanged() {

@@ -1,5 +1,7 @@
 //! Users.
 
+use std::sync::Arc;
+
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
@@ -354,9 +356,14 @@ async fn delete_one(request: &mut ApiRequest, name: String) -> Result<bool, ApiE
     }
     let is_there = request.topology.user(&name).is_some();
     request
-        .administer("/", Administration::DeleteUser { name })
+        .administer("/", Administration::DeleteUser { name: name.clone() })
         .await?;
-    Ok(is_there)
+    let migration = Arc::clone(&request.handles.migration);
+    // The task completes even if the client disconnects.
+    match tokio::spawn(async move { migration.record_deleted_user(&name).await }).await {
+        Ok(Ok(())) => Ok(is_there),
+        _ => Err(ApiError::stopping()),
+    }
 }
 
 #[derive(Deserialize)]
