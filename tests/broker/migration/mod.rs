@@ -322,6 +322,26 @@ fn alarm_of_the_source_prevents_a_switch_while_it_has_clients() -> Result<()> {
 }
 
 #[test]
+fn plan_names_the_settings_that_a_virtual_host_loses() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    source.put("/api/vhosts/%2F", &json!({"default_queue_type": "classic"}))?;
+    new.put("/api/vhosts/%2F", &json!({"default_queue_type": "quorum"}))?;
+    for limit in ["max-queues", "max-stored-bytes"] {
+        let path = format!("/api/vhost-limits/%2F/{limit}");
+        new.put(&path, &json!({"value": 9_000_000}))?;
+    }
+    let settings = Addresses::of(&source).as_source();
+    let plan = Addresses::of(&new).call("POST", "warren/migration/plan", settings)?;
+    let warnings = plan["warnings"].to_string();
+    ensure!(
+        warnings.contains("'/' has max-queues 9000000, the default queue type quorum in this"),
+        "{warnings}"
+    );
+    Ok(())
+}
+
+#[test]
 fn plan_names_users_that_cannot_connect() -> Result<()> {
     let (_old_directory, source) = broker()?;
     let (_directory, new) = broker()?;

@@ -114,11 +114,7 @@ impl Run<'_> {
             .vhost(vhost)
             .map(|it| it.record().limits)
             .unwrap_or_default();
-        let limits = VhostLimits {
-            max_connections: theirs.max_connections,
-            max_queues: theirs.max_queues,
-            ..ours
-        };
+        let limits = copied_limits(ours, theirs);
         self.administer(vhost, Administration::SetVhostLimits(limits))
             .await
     }
@@ -133,5 +129,16 @@ impl Run<'_> {
             definitions::report(&skipped).join("; ")
         );
         Ok(())
+    }
+}
+
+/// Returns the limits of a copied virtual host. RabbitMQ has no limits for bytes, so their absence removes none.
+pub(super) fn copied_limits(ours: VhostLimits, theirs: VhostLimits) -> VhostLimits {
+    VhostLimits {
+        max_stored_bytes: theirs.max_stored_bytes.or(ours.max_stored_bytes),
+        max_published_bytes_per_second: theirs
+            .max_published_bytes_per_second
+            .or(ours.max_published_bytes_per_second),
+        ..theirs
     }
 }

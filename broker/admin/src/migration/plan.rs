@@ -7,8 +7,9 @@ use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use warren_amqp::{ReplyCode, Table, Value};
 use warren_core::queue::QueueKind;
-use warren_core::topology::{ExchangeKind, QueueRecord, Vhost};
+use warren_core::topology::{ExchangeKind, QueueRecord, Vhost, VhostLimits, VhostRecord};
 
+use super::copy::copied_limits;
 use super::difference::{Difference, is_copied, is_declared};
 use super::lockout::{Permissions, connection_limits, users_of_other_vhosts};
 use super::movers::{CONNECTION_NAME, LengthLimit, in_time};
@@ -230,6 +231,9 @@ impl Run<'_> {
             let Some(vhost) = topology.vhost(name) else {
                 continue;
             };
+            if let Some(theirs) = snapshot.topology.vhost(name) {
+                plan.check_vhost_settings(vhost.record(), theirs.record());
+            }
             let own_objects = Difference::of(&topology, &snapshot.topology, name).names();
             let content = if connections.iter().any(|it| it.vhost() == name) {
                 "clients".to_owned()
@@ -345,6 +349,32 @@ impl Plan {
             connections: connections.iter().filter(|it| it.vhost == name).count(),
             name,
         });
+    }
+
+    /// Warns if the copy replaces settings that a virtual host has in this broker.
+    fn check_vhost_settings(&mut self, ours: &VhostRecord, theirs: &VhostRecord) {
+        let mut replaced = Vec::new();
+        let copied = copied_limits(ours.limits, theirs.limits).values();
+        for (index, limit) in ours.limits.values().into_iter().enumerate() {
+            if let Some(value) = limit
+                && limit != copied[index]
+            {
+                replaced.push(format!("{} {value}", VhostLimits::NAMES[index]));
+            }
+        }
+        if let (Some(own), Some(other)) = (&ours.default_queue_type, &theirs.default_queue_type)
+            && own != other
+        {
+            replaced.push(format!("the default queue type {own}"));
+        }
+        if !replaced.is_empty() {
+            self.warnings.push(format!(
+                "virtual host '{}' has {} in this broker. The copy has the settings of the source instead, and an undo does not \
+                 restore these; set them again after the migration",
+                ours.name,
+                replaced.join(", ")
+            ));
+        }
     }
 
     fn check_connections(&mut self, snapshot: &Snapshot, connections: &[SourceConnection]) {
