@@ -10,6 +10,9 @@ const MIGRATION: &str = "/api/warren/migration";
 
 const CHANGED: &str = "read its status, and decide again";
 
+/// Ctrl+A in the key codes of WebDriver.
+const SELECT_ALL: &str = "\u{e009}a\u{e000}";
+
 /// Starts a source with the virtual hosts `shop` and `staging` and the user `admin`, and a UI that shows the plan for `shop`.
 fn plan(directory: &DataDirectory) -> Result<(Broker, UiSession)> {
     let source = Broker::start(directory)?;
@@ -76,10 +79,12 @@ fn maximum_pause_changes_during_the_switch() -> Result<()> {
     // The limit stops the movers.
     let limit = "/api/vhost-limits/shop/max-published-bytes-per-second";
     ui.broker.put(limit, &json!({"value": 0}))?;
-    ui.submit("Switch", &[("Maximum pause", "3600")])?;
+    ui.submit("Switch", &[("Maximum pause", &format!("{SELECT_ALL}3600"))])?;
     ui.browser
         .wait_for("Clients wait while the backlog moves.")?;
-    ui.submit("Repeat the switch", &[("Maximum pause", "0")])?;
+    ui.browser.click("Repeat the switch")?;
+    ui.browser.wait_at("//dialog//input[@value = '3600']")?;
+    ui.complete(&[("Maximum pause", &format!("{SELECT_ALL}0"))])?;
     ui.browser.wait_for("This broker serves the clients.")
 }
 

@@ -117,6 +117,8 @@ pub(crate) struct Status {
     step: Step,
     phase: Phase,
     serving: Serving,
+    /// See [`State::max_pause_seconds`].
+    max_pause_seconds: u32,
     /// The step has reached its goal.
     complete: bool,
     problem: Option<String>,
@@ -145,6 +147,7 @@ impl Status {
             managed_by: state.managed_by,
             step,
             phase: state.phase,
+            max_pause_seconds: state.max_pause_seconds,
             complete: report.completed == Some(step)
                 || matches!(state.phase, Phase::Undone | Phase::Finished),
             problem: report.problem,

@@ -229,15 +229,18 @@ function consequence(step, status) {
 
 function requestStep(label, status) {
   const step = label.toLowerCase();
+  const movesMessages = step === 'switch' || (step === 'undo' && status.step !== 'prepare');
   ask({
     title: `Request the step ${step}?`,
     consequence: consequence(step, status),
     sideEffects: step === 'switch' && ['prepared', 'undone'].includes(status.phase) ? [USERS_ARE_COPIED] : [],
     fields: [
       pairs({ Source: status.source, 'Virtual hosts': status.vhosts.join(', ') }),
-      step !== 'finish' &&
+      movesMessages &&
         numberField('Maximum pause in seconds', 'pause', {
-          help: 'After this time, new messages can overtake old ones. Default: the last value, or 60.',
+          value: String(status.max_pause_seconds),
+          required: true,
+          help: 'After this time, new messages can overtake old ones.',
         }),
     ],
     action: label,
