@@ -47,6 +47,8 @@ fn transient_messages_that_a_restart_deletes_during_an_undo_are_a_loss() -> Resu
         let old = addresses(&server)?;
         let directory = DataDirectory::new()?;
         let new = Broker::start(&directory)?;
+        // RabbitMQ 3 can lose a queue that it gets just before a kill, so the undo must not be the one to declare it.
+        old.put("queues/%2F/jobs", json!({"durable": true}))?;
         old.prepare(&new)?;
         step(&new, "switch")?;
         fill_jobs(Addresses::of(&new))?;
