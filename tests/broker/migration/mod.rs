@@ -432,6 +432,29 @@ fn plan_names_a_connection_limit_without_room_for_the_movers() -> Result<()> {
 }
 
 #[test]
+fn movers_take_no_connection_from_the_limit_of_the_clients() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    fill_queue(source.address, "jobs", CLASSIC, (100, 10_000))?;
+    Addresses::of(&source).prepare(&new)?;
+    // The rate keeps a mover connected for 100 seconds.
+    let rate = "/api/vhost-limits/%2F/max-published-bytes-per-second";
+    new.put(rate, &json!({"value": 10_000}))?;
+    let switch = json!({"step": "switch", "max_pause_seconds": 0});
+    new.put(steps::MIGRATION, &switch)?;
+    wait_for(&new, |status| status["phase"] == "draining")?;
+    let limit = "/api/vhost-limits/%2F/max-connections";
+    new.put(limit, &json!({"value": 1}))?;
+    wait_until(HANG, || {
+        let connections = new.api("/api/connections?columns=user")?;
+        Ok(connections.to_string().contains("warren-migration"))
+    })?;
+    let _client = Connection::open(new.address)?;
+    ensure!(Connection::open(new.address).is_err());
+    Ok(())
+}
+
+#[test]
 fn shovels_that_stay_behind_are_named_by_an_undo_and_prevent_its_finish() -> Result<()> {
     let (_old_directory, source) = broker()?;
     let (_directory, new) = broker()?;

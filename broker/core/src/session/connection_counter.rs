@@ -1,7 +1,7 @@
 //! Limits of connections, channels and stored bytes.
 
 use crate::error::Exception;
-use crate::topology::{OpenConnections, Route, SubscriberCopies};
+use crate::topology::{Identity, OpenConnections, Route, SubscriberCopies};
 
 /// Publishes that need space in their virtual host. A message counts once for each of its queues.
 #[derive(Debug, Clone, Copy)]
@@ -47,7 +47,7 @@ pub trait ConnectionCounter {
     /// Returns the error of `check` without counting.
     fn open_connection(
         &mut self,
-        user: &str,
+        identity: &Identity,
         vhost: &str,
         check: &mut dyn FnMut(OpenConnections) -> Result<(), Exception>,
     ) -> Result<(), Exception>;
@@ -87,7 +87,7 @@ pub trait ConnectionCounter {
 impl ConnectionCounter for () {
     fn open_connection(
         &mut self,
-        _user: &str,
+        _identity: &Identity,
         _vhost: &str,
         check: &mut dyn FnMut(OpenConnections) -> Result<(), Exception>,
     ) -> Result<(), Exception> {

@@ -235,17 +235,15 @@ impl Session {
     ) -> Result<(), Exception> {
         let identity = &self.identity;
         let topology = context.topology;
-        context.connection_counter.open_connection(
-            identity.name(),
-            open.virtual_host,
-            &mut |others| {
+        context
+            .connection_counter
+            .open_connection(identity, open.virtual_host, &mut |others| {
                 self.vhost = topology
                     .may_open(identity, open.virtual_host, others)?
                     .name()
                     .clone();
                 Ok(())
-            },
-        )?;
+            })?;
         self.frame_max = self.negotiated_frame_max;
         self.start_heartbeats(context.now);
         self.state = State::Running;

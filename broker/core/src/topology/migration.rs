@@ -65,7 +65,7 @@ impl MigrationStage {
 
 impl Identity {
     /// Returns whether this is a connection that moves the messages of a migration.
-    pub(crate) fn is_migration(&self) -> bool {
+    pub fn is_migration(&self) -> bool {
         matches!(self, Self::Token(token) if token.is_migration)
     }
 }

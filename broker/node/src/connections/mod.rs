@@ -74,7 +74,8 @@ struct OpenCounts {
 pub(crate) struct OpenConnection {
     connections: Arc<Connections>,
     user: Arc<str>,
-    vhost: Arc<str>,
+    /// The virtual host against whose limit it counts.
+    vhost: Option<Arc<str>>,
     channels: usize,
     /// The user's rate limiter for received bytes.
     pub(crate) rate: Option<Arc<ByteRateLimiter>>,
@@ -319,25 +320,27 @@ impl Connections {
     }
 
     /// Counts a new connection of a user and a virtual host if `check` accepts the current counts.
-    /// The counts stay locked in between.
+    /// The counts stay locked in between. Without `vhost`, the connection counts only for its user.
     ///
     /// # Errors
     /// The error of `check`.
     pub(crate) fn open(
         connections: &Arc<Self>,
         user: &str,
-        vhost: &str,
+        vhost: Option<&str>,
         check: &mut dyn FnMut(OpenConnections) -> Result<(), Exception>,
     ) -> Result<OpenConnection, Exception> {
         let mut counts = connections.counts();
         check(OpenConnections {
             of_user: count_of(&counts.by_user, user),
-            in_vhost: count_of(&counts.by_vhost, vhost),
+            in_vhost: vhost.map_or(0, |name| count_of(&counts.by_vhost, name)),
         })?;
         let user = Arc::from(user);
-        let vhost = Arc::from(vhost);
+        let vhost = vhost.map(Arc::from);
         *counts.by_user.entry(Arc::clone(&user)).or_default() += 1;
-        *counts.by_vhost.entry(Arc::clone(&vhost)).or_default() += 1;
+        if let Some(vhost) = &vhost {
+            *counts.by_vhost.entry(Arc::clone(vhost)).or_default() += 1;
+        }
         let rate = connections
             .user_bytes_per_second
             .map(|per_second| counts.rate(&user, per_second));
@@ -411,7 +414,9 @@ impl Drop for OpenConnection {
     fn drop(&mut self) {
         let counts = &mut *self.connections.counts();
         decrease(&mut counts.by_user, &self.user, 1);
-        decrease(&mut counts.by_vhost, &self.vhost, 1);
+        if let Some(vhost) = &self.vhost {
+            decrease(&mut counts.by_vhost, vhost, 1);
+        }
         counts.set_channels(&self.user, self.channels, 0);
     }
 }
@@ -468,14 +473,14 @@ mod tests {
     fn open_connections_count_for_their_user_and_vhost_until_they_close() {
         let connections = Arc::new(Connections::default());
         let open = |user, vhost| {
-            Connections::open(&connections, user, vhost, &mut |_| Ok(())).expect("no limit")
+            Connections::open(&connections, user, Some(vhost), &mut |_| Ok(())).expect("no limit")
         };
         let mut first = open("alice", "a");
         let mut second = open("alice", "b");
         let third = open("bob", "b");
         let counts = |user, vhost| {
             let mut found = OpenConnections::default();
-            let refusal = Connections::open(&connections, user, vhost, &mut |open| {
+            let refusal = Connections::open(&connections, user, Some(vhost), &mut |open| {
                 found = open;
                 Err(refused())
             });
@@ -544,13 +549,13 @@ mod tests {
         let connections = Arc::new(Connections::default());
         let mut by_user = |open: OpenConnections| below_limit(open.of_user);
         let attempts = at_once(64, || {
-            Connections::open(&connections, "bob", "/", &mut by_user.clone())
+            Connections::open(&connections, "bob", Some("/"), &mut by_user.clone())
         });
         assert_eq!(attempts.iter().flatten().count(), LIMIT);
-        assert!(Connections::open(&connections, "bob", "/", &mut by_user).is_err());
+        assert!(Connections::open(&connections, "bob", Some("/"), &mut by_user).is_err());
         drop(attempts);
         assert!(
-            Connections::open(&connections, "bob", "/", &mut by_user).is_ok(),
+            Connections::open(&connections, "bob", Some("/"), &mut by_user).is_ok(),
             "closed connections no longer count"
         );
     }
@@ -559,8 +564,8 @@ mod tests {
     fn channel_limit_holds_for_channels_that_open_at_once() {
         let connections = Arc::new(Connections::default());
         let attempts = at_once(32, || {
-            let mut opened =
-                Connections::open(&connections, "bob", "/", &mut |_| Ok(())).expect("no limit");
+            let mut opened = Connections::open(&connections, "bob", Some("/"), &mut |_| Ok(()))
+                .expect("no limit");
             let channels = (0..4)
                 .take_while(|own| opened.open_channel(*own, &mut below_limit).is_ok())
                 .count();

@@ -8,7 +8,7 @@ use std::time::Instant;
 use warren_amqp::ReplyCode;
 use warren_core::Exception;
 use warren_core::session::{ConnectionCounter, Counts, Session, SpaceAnswer, SpaceRequest};
-use warren_core::topology::{OpenConnections, SubscriberCopies};
+use warren_core::topology::{Identity, OpenConnections, SubscriberCopies};
 use warren_platform::limits::READ_BYTES;
 
 use super::space::ConnectionSpace;
@@ -264,10 +264,17 @@ impl ConnectionAccounting {
 impl ConnectionCounter for ConnectionAccounting {
     fn open_connection(
         &mut self,
-        user: &str,
+        identity: &Identity,
         vhost: &str,
         check: &mut dyn FnMut(OpenConnections) -> Result<(), Exception>,
     ) -> Result<(), Exception> {
+        let user: &str = identity.name();
+        // The movers of a migration would take the last connections from the applications.
+        let limited_vhost = if identity.is_migration() {
+            None
+        } else {
+            Some(vhost)
+        };
         let alarms = &self.server.alarms;
         let mut check = |open: OpenConnections| {
             alarms
@@ -278,7 +285,7 @@ impl ConnectionCounter for ConnectionAccounting {
         self.opened = Some(Connections::open(
             &self.server.connections,
             user,
-            vhost,
+            limited_vhost,
             &mut check,
         )?);
         self.tls_charge = Some(alarms.charge_tls(self.tls_bytes));
