@@ -143,6 +143,7 @@ fn finish_after_an_undo_does_not_delete_its_own_user() -> Result<()> {
     let (_source, ui) = plan(&directory)?;
     complete_step(&ui, "Prepare")?;
     complete_step(&ui, "Undo")?;
+    ui.browser.wait_for("the copy does not follow changes")?;
     let finish = json!({"step": "finish"});
     let (status, answer) = request_as(
         "admin:secret",

@@ -589,6 +589,22 @@ fn abandoned_undo_names_the_queues_whose_order_changes() -> Result<()> {
 }
 
 #[test]
+fn switch_that_was_decided_during_an_undo_is_refused_after_its_end() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    let old = Addresses::of(&source);
+    old.prepare(&new)?;
+    step(&new, "switch")?;
+    steps::hold_undo(old, &new)?;
+    let revision = steps::release_undo(&new)?["revision"].clone();
+    old.call("DELETE", "queues/%2F/changed", json!(null))?;
+    wait_for(&new, |status| status["complete"] == true)?;
+    let reason = refusal(&new, &json!({"step": "switch", "revision": revision}))?;
+    ensure!(reason.contains("decide again"), "{reason}");
+    Ok(())
+}
+
+#[test]
 fn plan_names_the_users_that_connect_with_tls() -> Result<()> {
     let old_directory = DataDirectory::new()?;
     let files = PodFiles::new()?;

@@ -209,9 +209,11 @@ impl SwitchState {
 
 impl State {
     /// Returns a text that changes with the step, the source, the virtual hosts and the losses, but not with the progress.
+    /// It also changes at the end of an undo, after which a switch copies the users again.
     pub(super) fn revision(&self) -> String {
         let mut hasher = DefaultHasher::new();
         self.phase.step().hash(&mut hasher);
+        self.phase.is_source_unchanged().hash(&mut hasher);
         self.settings.management_uri.hash(&mut hasher);
         self.vhosts.hash(&mut hasher);
         self.switch.losses.hash(&mut hasher);

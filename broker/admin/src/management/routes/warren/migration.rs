@@ -26,7 +26,7 @@ pub(crate) const ROUTES: &[Route] = &[
         Access::Administrator,
         "Request a `step` of the migration: `prepare`, `switch`, `undo` or `finish`. The first one needs the `source`, as for the plan. \
          Optional: `max_pause_seconds`, and `force` for `finish`. With the `revision` of a status, or an empty one for none, \
-         the request fails if the step, the source, the virtual hosts or the losses have changed since then.",
+         the request fails if the step, the source, the virtual hosts or the losses have changed since then, or an undo has ended.",
         Async(|request| Box::pin(request_step(request))),
     )
     .with_timeout(IMPORT_TIMEOUT),

@@ -10,7 +10,7 @@ import { button, empty, icon, show } from './layout.js';
 import { leave, logIn, logOut } from './login.js';
 import { groupLinks, mainLinks, mayOpen, viewOf } from './navigation.js';
 import { loadActiveAlarms } from './views/alarms.js';
-import { copyNotice, loadCopiedVhosts } from './views/migration.js';
+import { loadCopyNotice } from './views/migration.js';
 
 /** Time between two refreshes in milliseconds. The broker samples its rates as often. */
 const REFRESH = 5000;
@@ -84,8 +84,8 @@ async function loadContext(signal) {
     loadActiveAlarms(signal),
   ]);
   const has = (tag) => tags.includes(tag) || tags.includes('administrator');
-  const copies = has('monitoring') ? await loadCopiedVhosts(signal) : [];
-  return { user: { name, has }, vhosts, cluster: cluster.name, alarms, copies };
+  const copyNotice = has('monitoring') ? await loadCopyNotice(signal) : null;
+  return { user: { name, has }, vhosts, cluster: cluster.name, alarms, copyNotice };
 }
 
 async function showView(at, signal) {
@@ -139,7 +139,7 @@ function frame(at, content) {
     ),
     element('p', { id: 'problem', class: 'banner', role: 'status' }),
     element('p', { class: 'banner', role: 'status' }, blockNotice(at)),
-    element('p', { class: 'banner calm', role: 'status' }, copyNotice(at.copies)),
+    element('p', { class: 'banner calm', role: 'status' }, at.copyNotice),
     // With its own id, a view does not inherit typed text from the previous one.
     element('main', {}, groupLinks(at), element('div', { id: `view/${at.path}`, class: 'view' }, content)),
   ];

@@ -57,16 +57,14 @@ export const migration = {
   ],
 };
 
-/** Returns the names of the virtual hosts that a migration copies from a source that still serves them. */
-export async function loadCopiedVhosts(signal) {
+/** Returns a notice about the virtual hosts that a migration has copied from a source that still serves them, or null. */
+export async function loadCopyNotice(signal) {
   const status = await get(TARGET, { columns: 'serving,step,vhosts' }, signal);
-  return status?.serving === 'source' && status.step !== 'finish' ? status.vhosts : [];
-}
-
-export function copyNotice(vhosts) {
-  if (!vhosts.length) return null;
-  const names = listed(vhosts, 'virtual host');
-  return `A migration has copied the definitions and users of ${names} from another broker. Change them there: it can overwrite changes here until the switch.`;
+  if (status?.serving !== 'source' || !status.vhosts.length) return null;
+  const copy = `A migration has copied the definitions and users of ${listed(status.vhosts, 'virtual host')} from another broker.`;
+  if (status.step === 'undo')
+    return `${copy} After the undo, the copy does not follow changes there, so revoke access on both brokers.`;
+  return `${copy} Change them there: it can overwrite changes here until the switch.`;
 }
 
 function stepButtons(status) {
