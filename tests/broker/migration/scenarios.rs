@@ -893,6 +893,30 @@ fn new_user_with_the_name_of_a_deleted_copy_belongs_to_this_broker() -> Result<(
 }
 
 #[test]
+fn undo_names_the_policies_that_the_source_loses() -> Result<()> {
+    migrate(|old, broker| {
+        let policy = |name, length| json!({"pattern": name, "definition": {"max-length": length}});
+        old.put("policies/%2F/kept", policy("kept", 1))?;
+        old.put("policies/%2F/raised", policy("raised", 1))?;
+        old.prepare(broker)?;
+        step(broker, "switch")?;
+        old.put("policies/%2F/raised", policy("raised", 77))?;
+        old.put("policies/%2F/added", policy("added", 1))?;
+        step(broker, "undo")?;
+        let warnings = broker.api(MIGRATION)?["warnings"].to_string();
+        for expected in [
+            "replaced the source's policy 'raised'",
+            ":77}",
+            "deleted the source's policy 'added'",
+        ] {
+            ensure!(warnings.contains(expected), "{warnings}");
+        }
+        ensure!(!warnings.contains("'kept'"), "{warnings}");
+        Ok(())
+    })
+}
+
+#[test]
 fn undo_admits_the_other_users_after_one_was_deleted() -> Result<()> {
     migrate(|old, broker| {
         add_user(old, "former", &["%2F"])?;

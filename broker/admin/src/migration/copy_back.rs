@@ -126,7 +126,7 @@ impl Run<'_> {
     /// Stops at the first refusal, and returns it. Policies have descending priorities, so a later one could take the place of the
     /// refused one, and drop messages that are still at the source.
     async fn copy_policies_back(
-        &self,
+        &mut self,
         added: &Difference,
         removed: &Difference,
         source: &Snapshot,
@@ -144,6 +144,7 @@ impl Run<'_> {
             let mut definition = theirs.map(|it| definition_of(it)).unwrap_or_default();
             definition.retain(|key, _| !source.is_of_warren && is_for_rabbitmq(key));
             definition.extend(ours);
+            let warning = theirs.and_then(|it| replacement_warning(it, policy, &definition));
             match self.set_policy_at_source(policy, definition).await {
                 Err(error) if has_status(&error, StatusCode::BAD_REQUEST) => {
                     return Ok(Some(format!(
@@ -151,6 +152,9 @@ impl Run<'_> {
                     )));
                 }
                 result => result?,
+            }
+            if let Some(warning) = warning {
+                self.state.warn(warning);
             }
         }
         Ok(None)
@@ -276,6 +280,36 @@ fn policy_path(policy: &Policy) -> String {
         "policies"
     };
     path(list, &[&policy.vhost, &policy.name])
+}
+
+/// Describes a policy of the source that an undo replaces with `policy` and `definition`. An administrator may have set it there
+/// since the switch. `None`: it stays as it is.
+fn replacement_warning(
+    theirs: &Policy,
+    policy: &Policy,
+    definition: &Map<String, Json>,
+) -> Option<String> {
+    let before = definition_of(theirs);
+    let selects_same = theirs.pattern == policy.pattern
+        && theirs.apply_to == policy.apply_to
+        && theirs.priority == policy.priority;
+    if selects_same && before == *definition {
+        return None;
+    }
+    let change = if definition.is_empty() {
+        "deleted"
+    } else {
+        "replaced"
+    };
+    Some(format!(
+        "the undo has {change} the source's policy '{}' in virtual host '{}', because it gives the source the policies of this \
+         broker. That policy had the pattern '{}', the priority {} and the definition {}; if you need it, set it again after the undo",
+        theirs.name,
+        theirs.vhost,
+        theirs.pattern.as_str(),
+        theirs.priority,
+        Json::Object(before)
+    ))
 }
 
 fn declare_exchange(record: &ExchangeRecord) -> ToServer<'_> {

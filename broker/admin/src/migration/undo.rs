@@ -23,6 +23,7 @@ use crate::shovel::{self, Definition};
 
 impl Run<'_> {
     pub(super) async fn undo(&mut self) -> Result<()> {
+        let earlier_warnings = self.state.warnings.len();
         match self.state.phase {
             Phase::Prepared => {
                 // A preparation can be abandoned without its source.
@@ -49,7 +50,7 @@ impl Run<'_> {
                 return self.store().await;
             }
         }
-        self.state.warnings.clear();
+        self.state.warnings.drain(..earlier_warnings);
         if self.state.phase == Phase::Returning && !self.state.switch.unmoved.is_empty() {
             let queues = self.state.switch.unmoved_names();
             self.state.warn(format!("the queues {queues} had not moved completely; messages that return go behind those that stayed at the source"));

@@ -218,7 +218,7 @@ function consequence(step, status) {
   if (step === 'undo' && status.step === 'prepare')
     return 'This broker no longer follows the definitions of the source. Finish then deletes its copy.';
   if (step === 'undo')
-    return 'This broker locks the clients out, and the backlog moves back. Point their address at the source.';
+    return 'This broker locks the clients out, and the backlog moves back. Point their address at the source. The policies and bindings of this broker can replace those of the source, even if you have changed them there.';
   const losses = status.losses.length ? ' You accept the reported losses.' : '';
   if (status.step === 'undo')
     return `This deletes the copied virtual hosts on this broker, and the copied users that have no other virtual host here. The remaining copied users lose their tags.${losses}`;
