@@ -73,25 +73,32 @@ pub enum Migration {
     },
     /// Print the phase and the queues that have not moved. Exits with 1 until the last step is complete.
     Status(Node),
-    /// Replace the address or the login of the source, in any phase.
+    /// Replace the address or the login of the source, in any phase. The virtual hosts stay the same.
     SetSource {
         /// The other broker.
         #[command(flatten)]
-        source: Source,
+        login: Login,
         /// This node.
         #[command(flatten)]
         node: Node,
     },
 }
 
-/// The arguments that name the source.
+/// The arguments that name the source and its virtual hosts.
 #[derive(Debug, Args)]
 pub struct Source {
-    /// URL of the source's management API. The switch must not change where it leads.
-    source: String,
     /// A virtual host to move; repeat the flag for several. Default: all.
     #[arg(long = "vhost", value_name = "NAME")]
     vhosts: Vec<String>,
+    #[command(flatten)]
+    login: Login,
+}
+
+/// The arguments with the addresses of the source, and the login for it.
+#[derive(Debug, Args)]
+pub struct Login {
+    /// URL of the source's management API. The switch must not change where it leads.
+    source: String,
     /// An administrator of the source.
     #[arg(long, value_name = "NAME", default_value = "guest")]
     source_user: String,
@@ -142,16 +149,20 @@ impl Migration {
                 node.print(&node.request(&json!({"step": "finish", "force": force}))?)
             }
             Self::Status(node) => node.print_and_check(&node.status()?),
-            Self::SetSource { source, node } => {
-                let body = json!({"step": node.status()?["step"], "source": source.to_json()?});
-                node.print(&node.request(&body)?)
-            }
+            Self::SetSource { login, node } => node.set_source(login),
         }
     }
 }
 
 impl Source {
     fn to_json(&self) -> Result<Value> {
+        self.login.to_json(&json!(self.vhosts))
+    }
+}
+
+impl Login {
+    /// Returns the settings of the source. `vhosts`: a list of names, which is empty for all virtual hosts.
+    fn to_json(&self, vhosts: &Value) -> Result<Value> {
         let password = match &self.source_password_file {
             Some(file) => read_text(file, "only the password")?,
             None => "guest".to_owned(),
@@ -166,7 +177,7 @@ impl Source {
             "username": self.source_user,
             "password": password,
             "ca_certificates": ca.transpose()?,
-            "vhosts": self.vhosts,
+            "vhosts": vhosts,
         }))
     }
 }
@@ -255,6 +266,21 @@ impl Node {
             "remove them, and plan again",
         )
         .into())
+    }
+
+    /// Repeats the current step with another login.
+    fn set_source(&self, login: &Login) -> Result<()> {
+        let status = self.status()?;
+        let vhosts = if status["partial"] == true {
+            &status["vhosts"]
+        } else {
+            &json!([])
+        };
+        self.print(&self.request(&json!({
+            "revision": status["revision"],
+            "step": status["step"],
+            "source": login.to_json(vhosts)?,
+        }))?)
     }
 
     /// Requests a step, and returns the status.
