@@ -21,8 +21,7 @@ pub const CHANNEL_MAX: u16 = 2_047;
 /// boundary.
 pub const SHORT_STRING_MAX: usize = 255;
 
-/// Limits of a field table, which [`crate::Table::validate`] checks. A table that exceeds them
-/// closes the connection with code 506.
+/// Limits of a field table, which [`crate::Table::validate`] checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TableLimits {
     /// Maximum number of nested levels of tables and arrays. The outermost table is level 1.

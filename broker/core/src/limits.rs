@@ -196,7 +196,7 @@ pub struct MessageLimits {
     /// Bytes of the body. The broker closes the channel with 406 when the header of a larger message
     /// arrives.
     pub body_bytes: u64,
-    /// Bytes of the table `headers`. The broker closes the connection with 506 beyond the limit.
+    /// Bytes of the table `headers`. The broker closes the channel with 406 beyond the limit.
     pub header_bytes: usize,
 }
 

@@ -563,6 +563,28 @@ fn refused_message_is_set_aside_without_reaching_its_delivery_limit() -> Result<
 }
 
 #[test]
+fn message_with_refused_headers_holds_up_no_other() -> Result<()> {
+    with_each_source(|old| {
+        let directory = DataDirectory::new()?;
+        let broker = Broker::start_with_config(&directory, "max_header_bytes = 4096")?;
+        fill_queue(old.amqp, "jobs", CLASSIC, (5, 10))?;
+        let headers = json!({"headers": {"trace": "x".repeat(5_000)}});
+        old.publish("amq.default", "jobs", headers)?;
+        publish_numbers(old.amqp, "jobs", 5..10, 10)?;
+        old.prepare(&broker)?;
+        broker.put(MIGRATION, &json!({"step": "switch"}))?;
+        wait_for(&broker, |status| status["phase"] == "switched")?;
+        check_numbers(&take_numbers(broker.address, "jobs")?, 10)?;
+        let reason = refusal(&broker, &json!({"step": "finish"}))?;
+        ensure!(
+            reason.contains("warren-set-aside.") && reason.contains("more than 4096"),
+            "{reason}"
+        );
+        Ok(())
+    })
+}
+
+#[test]
 fn repetitions_push_no_message_out_of_a_nearly_full_queue() -> Result<()> {
     migrate(|old, broker| {
         fill_queue(

@@ -65,7 +65,7 @@ pub struct Config {
     /// channel with 406. Default: 16777216 (16 MiB), as in RabbitMQ.
     pub max_message_bytes: u64,
     /// Maximum size of a message's headers in bytes, 4096 to 131072, which is the largest frame. A larger
-    /// table closes its connection with 506. Default: 131072.
+    /// table closes its channel with 406. Default: 131072.
     pub max_header_bytes: usize,
     /// Heartbeat interval that the broker proposes, in seconds. Clients may choose another one. 0 proposes no
     /// heartbeats. Default: 60, as in RabbitMQ.

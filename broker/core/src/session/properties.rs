@@ -59,7 +59,7 @@ impl<'a> CheckedProperties<'a> {
         let properties = header
             .properties
             .inspect(&warren_amqp::limits::headers(limits.header_bytes))
-            .map_err(malformed)?;
+            .map_err(refused_properties)?;
         let expiration = properties.expiration.map(parse_expiration).transpose()?;
         let copies = properties.headers.map_or(Ok(Copies::None), copies)?;
         if let Some(claimed) = properties.user_id
@@ -271,6 +271,17 @@ fn filter_value(headers: Table<'_>) -> Option<&[u8]> {
         Ok(Some(Value::LongString(value))) => Some(value),
         _ => None,
     }
+}
+
+/// Headers beyond a limit close only the channel, like a large body. Shovels and migrations can then distinguish such a
+/// message from a lack of memory, which has the code 506.
+#[cold]
+fn refused_properties(error: DecodeError) -> Exception {
+    if error.reply_code() != ReplyCode::ResourceError {
+        return malformed(error);
+    }
+    let text = format!("message headers exceed a limit: {error}");
+    Exception::channel(ReplyCode::PreconditionFailed, text)
 }
 
 #[cold]

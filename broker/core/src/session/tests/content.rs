@@ -5,7 +5,7 @@ use std::vec::Vec;
 
 use warren_amqp::content::{encode_body_frames, encode_header};
 use warren_amqp::{
-    BasicProperties, Frame, Table, TableBuilder, ToClient, ToServer, basic, channel, queue,
+    BasicProperties, Frame, Table, TableBuilder, ToClient, ToServer, Value, basic, channel, queue,
 };
 
 use super::test_broker::*;
@@ -158,8 +158,12 @@ fn publish_with_headers(bytes: usize) -> Vec<u8> {
     let headers = TableBuilder::build(|table| {
         table.put("trace", text.as_str());
     });
+    publish_with_table(&headers)
+}
+
+fn publish_with_table(headers: &[u8]) -> Vec<u8> {
     let properties = BasicProperties {
-        headers: Some(Table::new(&headers)),
+        headers: Some(Table::new(headers)),
         ..BasicProperties::default()
     };
     let mut publish = vec![];
@@ -179,7 +183,7 @@ fn headers_fill_a_frame() {
 }
 
 #[test]
-fn headers_above_the_limit_are_506() {
+fn headers_above_the_limit_are_406() {
     let mut broker = with_queue();
     let limits = MessageLimits {
         header_bytes: 5_000,
@@ -189,11 +193,22 @@ fn headers_above_the_limit_are_506() {
     broker.send_bytes(ME, &publish_with_headers(5_000));
     assert_eq!(broker.received(ME), []);
     broker.send_bytes(ME, &publish_with_headers(5_001));
-    let received = broker.received(ME);
-    let ToClient::ConnectionClose(close) = received[0].method() else {
-        panic!("{received:?}")
-    };
-    assert_eq!(close.reply_code, 506);
+    let text = "PRECONDITION_FAILED - message headers exceed a limit: field table: 5001 bytes, more than 5000";
+    broker.received(ME)[0].closes_channel(406, text, basic::Publish::ID);
+}
+
+#[test]
+fn headers_with_too_many_levels_are_406() {
+    let mut headers = Vec::new();
+    for _ in 0..16 {
+        headers = TableBuilder::build(|table| {
+            table.put("inner", Value::Table(Table::new(&headers)));
+        });
+    }
+    let mut broker = with_queue();
+    broker.send_bytes(ME, &publish_with_table(&headers));
+    let text = "PRECONDITION_FAILED - message headers exceed a limit: field table: nested deeper than 16 levels";
+    broker.received(ME)[0].closes_channel(406, text, basic::Publish::ID);
 }
 
 #[test]
