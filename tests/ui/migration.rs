@@ -89,6 +89,33 @@ fn maximum_pause_changes_during_the_switch() -> Result<()> {
 }
 
 #[test]
+fn switch_of_a_whole_broker_announces_its_new_virtual_hosts() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let (source, ui) = plan(&directory)?;
+    // The broker of the UI has a client in this virtual host.
+    let (status, answer) = request_as(
+        "guest:guest",
+        source.management,
+        "DELETE",
+        "/api/vhosts/%2F",
+        None,
+    )?;
+    assert_eq!(status, 204, "{answer}");
+    let all = json!({
+        "management_uri": format!("http://{}", source.management),
+        "username": "guest",
+        "password": "guest",
+    });
+    ui.broker
+        .put(MIGRATION, &json!({"step": "prepare", "source": all}))?;
+    ui.broker.put(MIGRATION, &json!({"step": "undo"}))?;
+    ui.browser.wait_for("The step undo is complete.")?;
+    ui.browser.click("Switch")?;
+    ui.browser
+        .wait_for("also those that it has got since the last copy")
+}
+
+#[test]
 fn open_dialog_does_not_switch_other_virtual_hosts() -> Result<()> {
     let directory = DataDirectory::new()?;
     let (source, ui) = plan(&directory)?;

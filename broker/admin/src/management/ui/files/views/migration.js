@@ -33,6 +33,8 @@ const SERVING = {
 const USERS_ARE_COPIED =
   'Copied users get their tags, limits and permissions from the source again. Those that you have deleted here return. A password that you have changed here stays, unless it has also changed at the source.';
 
+const ALL_VHOSTS_MOVE = 'All virtual hosts of the source move, also those that it has got since the last copy.';
+
 /** The steps that can follow each step. */
 const NEXT_STEPS = { prepare: ['Switch', 'Undo'], switch: ['Undo', 'Finish'], undo: ['Switch', 'Finish'], finish: [] };
 
@@ -86,14 +88,14 @@ function progress({ source, vhosts, step, phase, serving, problem, complete, los
   );
   let severity = complete ? 'fine' : 'notice';
   if (problem || losses.length) severity = 'critical';
-  const outcome = losses.length
-    ? 'Messages are lost.'
-    : `The step ${step} is ${complete ? 'complete' : 'not complete'}.`;
+  let outcome = `The step ${step} is ${complete ? 'complete' : 'not complete'}.`;
+  if (losses.length) outcome = complete ? 'Messages are lost.' : `Messages are lost. ${outcome}`;
   return [
     diagnosis({ severity, explanation: `${outcome} ${SERVING[serving]}`, remedy: problem }),
     pairs({ Source: source, 'Virtual hosts': vhosts.join(', '), Phase: phase }),
     problemList(losses, 'loss report'),
-    problemList(warnings, 'warning', 'warning'),
+    // The warnings about the running step follow those of the plan, so none is folded.
+    problemList(warnings, 'warning', 'warning', warnings.length),
     page.items.length > 0 &&
       table(
         ['Queue', 'State', '#Messages'],
@@ -225,13 +227,19 @@ function consequence(step, status) {
   return `This broker checks that the source is empty, and no longer uses it. No undo is possible afterwards. Then change the password of the source’s administrator on both brokers, because this one can have a copy of that user. Older files and backups of this broker contain the password.${losses}`;
 }
 
+function sideEffects(step, { phase, partial }) {
+  // A new switch begins with another copy of the definitions.
+  if (step !== 'switch' || !['prepared', 'undone'].includes(phase)) return [];
+  return partial ? [USERS_ARE_COPIED] : [ALL_VHOSTS_MOVE, USERS_ARE_COPIED];
+}
+
 function requestStep(label, status) {
   const step = label.toLowerCase();
   const movesMessages = step === 'switch' || (step === 'undo' && status.step !== 'prepare');
   ask({
     title: `Request the step ${step}?`,
     consequence: consequence(step, status),
-    sideEffects: step === 'switch' && ['prepared', 'undone'].includes(status.phase) ? [USERS_ARE_COPIED] : [],
+    sideEffects: sideEffects(step, status),
     fields: [
       pairs({ Source: status.source, 'Virtual hosts': status.vhosts.join(', ') }),
       movesMessages &&

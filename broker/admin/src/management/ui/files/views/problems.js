@@ -31,7 +31,7 @@ export function vhostProblems({ name, publishers_blocked: isBlocked, warnings })
   return problems;
 }
 
-export function problemList(problems, noun = 'problem', severity = 'critical') {
+export function problemList(problems, noun = 'problem', severity = 'critical', shown = SHOWN) {
   if (!problems.length) return null;
   const list = (items) =>
     element(
@@ -39,12 +39,12 @@ export function problemList(problems, noun = 'problem', severity = 'critical') {
       {},
       items.map((item) => element('li', {}, item)),
     );
-  const rest = problems.slice(SHOWN);
+  const rest = problems.slice(shown);
   return element(
     'section',
     { class: `alarm ${severity}` },
     element('h2', {}, marker(severity), counted(problems.length, noun)),
-    list(problems.slice(0, SHOWN)),
+    list(problems.slice(0, shown)),
     rest.length > 0 && element('details', {}, element('summary', {}, `${rest.length} more`), list(rest)),
   );
 }
