@@ -5,11 +5,13 @@ mod steps;
 mod teams;
 
 use std::process::Command;
+use std::thread;
 
 use anyhow::{Result, ensure};
 use serde_json::json;
 use warren_testkit::command::output_of;
 use warren_testkit::machine::reserved_port::ReservedPort;
+use warren_testkit::services::Switch;
 use warren_testkit::{Broker, Connection, DataDirectory, HANG, PodFiles, to_queue, wait_until};
 
 use steps::{
@@ -50,6 +52,57 @@ fn lost_source_prevents_an_undo_but_no_forced_finish() -> Result<()> {
         status["complete"] == false && status["serving"] == "destination"
     })?;
     new.put(steps::MIGRATION, &json!({"step": "finish", "force": true}))?;
+    check_numbers(&take_numbers(new.address, "jobs")?, 10).map(drop)
+}
+
+#[test]
+fn finish_warns_only_if_it_ends_before_it_has_closed_the_source() -> Result<()> {
+    for is_interrupted in [true, false] {
+        let (_old_directory, source) = broker()?;
+        let (directory, mut new) = broker()?;
+        let link = Switch::new(source.management)?;
+        let old = Addresses {
+            management: link.address,
+            amqp: source.address,
+        };
+        old.prepare(&new)?;
+        step(&new, "switch")?;
+        if is_interrupted {
+            link.stall_at("PUT /api/vhost-limits/");
+            let api = Addresses::of(&new);
+            let finish =
+                thread::spawn(move || api.put("warren/migration", json!({"step": "finish"})));
+            wait_until(HANG, || Ok(link.has_stalled()))?;
+            new.kill()?;
+            ensure!(finish.join().is_ok_and(|answer| answer.is_err()));
+            new = Broker::start(&directory)?;
+        } else {
+            step(&new, "finish")?;
+        }
+        let status = new.api(steps::MIGRATION)?;
+        let warnings = status["warnings"].to_string();
+        ensure!(status["phase"] == "finished", "{status}");
+        ensure!(
+            warnings.contains("may keep max-connections 0") == is_interrupted,
+            "{status}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn pause_of_a_queue_ends_with_the_undo() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    fill_queue(source.address, "jobs", CLASSIC, (10, 10))?;
+    Addresses::of(&source).prepare(&new)?;
+    step(&new, "switch")?;
+    new.put("/api/queues/%2F/jobs/pause", &json!({}))?;
+    step(&new, "undo")?;
+    let warnings = new.api(steps::MIGRATION)?["warnings"].to_string();
+    ensure!(warnings.contains("'jobs in /' were paused"), "{warnings}");
+    step(&new, "switch")?;
+    ensure!(new.api("/api/queues/%2F/jobs")?["state"] == "running");
     check_numbers(&take_numbers(new.address, "jobs")?, 10).map(drop)
 }
 
@@ -142,6 +195,30 @@ fn commands_perform_all_steps() -> Result<()> {
             output.status.success() == succeeds && text.contains(expected),
             "{command:?}: {text}"
         );
+    }
+    Ok(())
+}
+
+#[test]
+fn new_login_for_the_source_keeps_the_selection_of_virtual_hosts() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    source.put("/api/vhosts/shop", &json!({}))?;
+    source.put("/api/vhosts/billing", &json!({}))?;
+    let from = format!("http://{}", source.management);
+    for command in [
+        &["prepare", &from, "--vhost=shop"][..],
+        &["set-source", &from],
+        &["switch"],
+        &["set-source", &from],
+    ] {
+        output_of(
+            Broker::command(&["migration"])?
+                .args(command)
+                .arg(format!("--url=http://{}", new.management)),
+        )?;
+        let status = new.api(steps::MIGRATION)?;
+        ensure!(status["vhosts"] == json!(["shop"]), "{command:?}: {status}");
     }
     Ok(())
 }

@@ -40,32 +40,40 @@ impl Run<'_> {
             Phase::Finished => Ok(()),
             Phase::Switched => {
                 self.check_source_is_empty().await?;
-                if self.state.settings.message_queue.is_some() {
-                    return self.finish_teams().await;
-                }
-                let lockout = self.state.switch.lockout.clone();
-                self.remove_movers().await?;
-                self.forget_source().await?;
-                // The limit comes last, because it would keep the movers out if a restart continued the migration.
-                if let Err(error) = self.close_source_for_good(&lockout).await {
-                    self.state.warn(format!(
-                        "the source may admit new users to the virtual hosts, and the others may keep max-connections 0: {error:#}"
-                    ));
-                }
-                self.store().await
+                self.leave_source().await
             }
         }
     }
 
-    async fn finish_teams(&mut self) -> Result<()> {
+    /// Forgets the source, and then closes its virtual hosts, or deletes those of teams.
+    ///
+    /// In the other order, a migration that continued after a restart could no longer reach these virtual hosts.
+    async fn leave_source(&mut self) -> Result<()> {
         let mover = self.state.mover();
         let lockout = self.state.switch.lockout.clone();
+        let moves_teams = self.state.settings.message_queue.is_some();
+        let remainder = if moves_teams {
+            format!(
+                "the source may still have the virtual hosts, their users and the user '{mover}'; delete them there"
+            )
+        } else {
+            self.remove_movers().await?;
+            "the source may admit new users to the virtual hosts, and the others may keep max-connections 0; give this limit to \
+             the virtual hosts there instead"
+                .to_owned()
+        };
+        // If this node stops meanwhile, the next leader has no login to try again.
+        let warning = format!("{remainder}. Reason: the finish has not reached its end");
+        self.state.warnings.insert(0, warning);
         self.forget_source().await?;
-        // The deletion comes last, because a migration that continued after a restart would miss its source.
-        if let Err(error) = self.delete_teams_at_source(&mover, &lockout).await {
-            self.state.warn(format!(
-                "the source may still have the virtual hosts, their users and the user '{mover}'; delete them there: {error:#}"
-            ));
+        let result = if moves_teams {
+            self.delete_teams_at_source(&mover, &lockout).await
+        } else {
+            self.close_source_for_good(&lockout).await
+        };
+        self.state.warnings.remove(0);
+        if let Err(error) = result {
+            self.state.warn(format!("{remainder}. Reason: {error:#}"));
         }
         self.store().await
     }

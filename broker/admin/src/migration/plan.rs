@@ -308,7 +308,7 @@ impl Run<'_> {
                 plan.warnings.push(format!("the user '{name}' is not copied; if applications use it, create it in this broker"));
             } else if own.is_none_or(|own| own.password != user.password) {
                 plan.warnings.push(format!(
-                    "this broker has its own user '{name}', which keeps its password and tags; applications with the source's user need this password"
+                    "this broker has its own user '{name}', which keeps its password and tags; if the source's user has another password, change it in the applications"
                 ));
             }
             if own.is_some_and(|own| own.tags != user.tags || own.limits != user.limits) {

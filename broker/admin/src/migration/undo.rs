@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail, ensure};
 use warren_amqp::{ToServer, queue};
 use warren_core::queue::Contents;
-use warren_core::topology::{QueueRecord, Topology, Vhost};
+use warren_core::topology::{Administration, QueueRecord, Topology, Vhost};
 use warren_node::connections::ConnectionCommand;
 
 use super::backlog::{Backlog, Entry};
@@ -55,6 +55,9 @@ impl Run<'_> {
             let queues = self.state.switch.unmoved_names();
             self.state.warn(format!("the queues {queues} had not moved completely; messages that return go behind those that stayed at the source"));
         }
+        if self.state.phase != Phase::Undone {
+            self.warn_about_paused_queues();
+        }
         self.warn_about_own_shovels();
         self.warn_about_auto_delete_queues().await;
         for (user, vhost) in self.access_outside_of_copy() {
@@ -83,6 +86,38 @@ impl Run<'_> {
                 names(queues)
             ));
         }
+    }
+
+    fn own_paused_queues(&self) -> Vec<Arc<QueueRecord>> {
+        let topology = self.topology();
+        self.own_queues(&topology)
+            .into_iter()
+            .filter(|it| topology.is_paused(it.id))
+            .cloned()
+            .collect()
+    }
+
+    fn warn_about_paused_queues(&mut self) {
+        let queues = self.own_paused_queues();
+        if !queues.is_empty() {
+            self.state.warn(format!(
+                "the queues {} were paused when the undo began. It pauses none at the source, and resumes them here at its \
+                 end; stop their consumers if these must get no messages",
+                names(queues.iter().map(|it| format!("{} in {}", it.name, it.vhost)))
+            ));
+        }
+    }
+
+    /// Ends the pauses in the copy. The source delivers messages, and the next switch must not stop its consumers.
+    async fn resume_own_queues(&self) -> Result<()> {
+        for queue in self.own_paused_queues() {
+            let resume = Administration::PauseQueue {
+                name: queue.name.to_string(),
+                paused: false,
+            };
+            self.administer(&queue.vhost, resume).await?;
+        }
+        Ok(())
     }
 
     /// Returns the shovels of this broker that belong or publish to the virtual hosts, each as `NAME in VHOST`.
@@ -191,6 +226,7 @@ impl Run<'_> {
             self.store().await?;
             self.end_lockout().await?;
         } else if self.state.phase == Phase::Reopening && is_empty {
+            self.resume_own_queues().await?;
             self.remove_movers().await?;
             self.state.phase = Phase::Undone;
         }

@@ -2,8 +2,8 @@
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::thread;
 
 use anyhow::Result;
@@ -21,6 +21,21 @@ struct State {
     targets: Vec<SocketAddr>,
     open: Vec<Weak<TcpStream>>,
     forwarded_bytes: Arc<AtomicU64>,
+    stall: Arc<Stall>,
+}
+
+/// See [`Switch::stall_at`].
+#[derive(Default)]
+struct Stall {
+    start: OnceLock<&'static str>,
+    is_reached: AtomicBool,
+}
+
+impl Stall {
+    fn applies_to(&self, data: &[u8]) -> bool {
+        let start = self.start.get();
+        start.is_some_and(|it| data.starts_with(it.as_bytes()))
+    }
 }
 
 impl Switch {
@@ -58,6 +73,16 @@ impl Switch {
         lock(&self.state).forwarded_bytes.load(Ordering::Relaxed)
     }
 
+    /// Leaves the HTTP requests with this start without an answer. Only the first call has an effect.
+    pub fn stall_at(&self, start: &'static str) {
+        lock(&self.state).stall.start.get_or_init(|| start);
+    }
+
+    /// Returns whether a request for [`Self::stall_at`] has arrived.
+    pub fn has_stalled(&self) -> bool {
+        lock(&self.state).stall.is_reached.load(Ordering::Relaxed)
+    }
+
     /// Ends all connections, with the data that is on its way.
     pub fn cut(&self) {
         for stream in lock(&self.state)
@@ -80,11 +105,18 @@ impl State {
             to.set_nodelay(true).ok();
             self.open.push(Arc::downgrade(&from));
             let forwarded = Arc::clone(&self.forwarded_bytes);
+            let stall = Arc::clone(&self.stall);
             thread::spawn(move || {
                 let mut buffer = [0; 8 << 10];
-                while let Ok(length @ 1..) = (&*from).read(&mut buffer)
-                    && (&*to).write_all(&buffer[..length]).is_ok()
-                {
+                while let Ok(length @ 1..) = (&*from).read(&mut buffer) {
+                    let data = &buffer[..length];
+                    if stall.applies_to(data) {
+                        stall.is_reached.store(true, Ordering::Relaxed);
+                        continue;
+                    }
+                    if (&*to).write_all(data).is_err() {
+                        break;
+                    }
                     forwarded.fetch_add(length as u64, Ordering::Relaxed);
                 }
                 to.shutdown(Shutdown::Both).ok();
