@@ -585,6 +585,38 @@ fn message_with_refused_headers_holds_up_no_other() -> Result<()> {
 }
 
 #[test]
+fn empty_set_aside_queue_is_a_loss_only_if_it_had_a_message() -> Result<()> {
+    with_each_source(|old| {
+        let directory = DataDirectory::new()?;
+        let broker = Broker::start_with_config(&directory, "max_message_bytes = 1000")?;
+        fill_queue(old.amqp, "jobs", CLASSIC, (1, 2_000))?;
+        old.prepare(&broker)?;
+        broker.put(MIGRATION, &json!({"step": "switch"}))?;
+        let is_set_aside = |status: &Value| status["queues"][1]["state"] == "set-aside";
+        let status = wait_for(&broker, is_set_aside)?;
+        let filled = status["queues"][1]["name"].as_str().context("no name")?;
+
+        // A mover leaves such a queue if its link fails between the declaration and the publish.
+        let unused = filled.replace("jobs", "mails");
+        old.put(&format!("queues/%2F/{unused}"), json!({"durable": true}))?;
+        let status = wait_for(&broker, |status| {
+            status.to_string().contains("mails in /' was empty")
+        })?;
+        ensure!(status["losses"] == json!([]), "{status}");
+
+        let policy =
+            json!({"pattern": "jobs", "apply-to": "queues", "definition": {"message-ttl": 0}});
+        old.put("operator-policies/%2F/expire", policy)?;
+        wait_for(&broker, |status| {
+            status["losses"]
+                .to_string()
+                .contains("jobs in /' was empty")
+        })
+        .map(drop)
+    })
+}
+
+#[test]
 fn repetitions_push_no_message_out_of_a_nearly_full_queue() -> Result<()> {
     migrate(|old, broker| {
         fill_queue(

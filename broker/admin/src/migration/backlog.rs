@@ -297,19 +297,35 @@ impl Run<'_> {
                 entry.failure = Some(retry.reason.clone());
             }
         }
-        for Entry {
-            job,
-            listed,
-            failure,
-            ..
-        } in &entries
-        {
-            // A mover deletes such a queue when it has emptied it.
-            if job.is_set_aside() && job.is_done() && *listed == 0 && failure.is_none() {
-                self.state.report_loss(format!("the queue '{} in {}' is empty; its messages have probably expired or were purged, and are lost", job.queue, job.vhost));
-            }
+        for entry in entries.iter().filter(|it| it.job.is_set_aside()) {
+            self.check_set_aside_queue(entry);
         }
         Ok(Backlog { entries })
+    }
+
+    /// Reports a queue for messages that are set aside if it is empty. A mover deletes such a queue when it has emptied it.
+    fn check_set_aside_queue(&mut self, entry: &Entry) {
+        let filled = &mut self.memory.filled_set_aside;
+        if entry.had_messages {
+            filled.insert(entry.key());
+            return;
+        }
+        if entry.listed > 0 || entry.failure.is_some() {
+            return;
+        }
+        let fact = format!(
+            "the queue '{} in {}' was empty",
+            entry.job.queue, entry.job.vhost
+        );
+        if filled.contains(&entry.key()) {
+            self.state.report_loss(format!(
+                "{fact}; its messages have probably expired or were purged, and are lost"
+            ));
+        } else {
+            self.state.warn(format!(
+                "{fact}. An interrupted mover leaves it so, and loses no message; otherwise its messages have expired or were purged"
+            ));
+        }
     }
 
     /// Moves messages for [`MOVE_TIME`]. Short queues come first, so that a long one delays no other.
@@ -384,6 +400,7 @@ impl Run<'_> {
     /// Records where the messages of a job are, and warns of the effects that applications can notice.
     fn record_outcome(&mut self, entry: &Entry, outcome: &Outcome) {
         self.memory.ledger.record_move(&entry.job, outcome);
+        self.record_set_aside(&entry.job, outcome);
         // A mover that stops for an alarm of this broker takes no message.
         if outcome.error.is_some() && outcome.has_consumed {
             self.memory.ledger.record_failure();
@@ -416,6 +433,17 @@ impl Run<'_> {
                 "messages of '{destination} in {vhost}' may be out of order: some had returned to that quorum queue twice, and \
                  RabbitMQ puts them behind other returned ones. They have the header x-redelivered"
             ));
+        }
+    }
+
+    /// Records that a mover has filled or emptied a queue for messages that are set aside.
+    fn record_set_aside(&mut self, job: &Job, outcome: &Outcome) {
+        let filled = &mut self.memory.filled_set_aside;
+        let key = (job.from, job.vhost.clone(), job.set_aside.clone());
+        if outcome.refusal.is_some() && outcome.error.is_none() {
+            filled.insert(key);
+        } else if outcome.refusal.is_none() && job.is_set_aside() && job.is_done() {
+            filled.remove(&key);
         }
     }
 

@@ -1,6 +1,6 @@
 //! The context of a pass or a request, and its access to this broker.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
@@ -13,7 +13,7 @@ use warren_core::{ConnectionId, Exception, QueueId};
 
 use super::backlog::Retries;
 use super::ledger::Ledger;
-use super::movers::Brokers;
+use super::movers::{Brokers, Side};
 use super::settings::Settings;
 use super::snapshot::Snapshot;
 use super::source::{Source, path};
@@ -33,6 +33,8 @@ pub(super) struct Memory {
     pub(super) closing: BTreeMap<String, Instant>,
     pub(super) retries: Retries,
     pub(super) ledger: Ledger,
+    /// The queues for messages that are set aside that should have some, by broker, virtual host and name.
+    pub(super) filled_set_aside: BTreeSet<(Side, String, String)>,
     /// Passes without a message that clients wait for.
     pub(super) quiet: Streak,
     /// Passes without any message in the wrong broker.
