@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
-use futures::executor::block_on;
+use futures_executor::block_on;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::Semaphore;
 
