@@ -1658,14 +1658,14 @@ spec:
                       filter:
                         description: |-
                           Log level: off, error, warn, info, debug or trace, also per module, as in
-                          `warn,warren_broker=debug`. Default: info.
+                          `warn,warren=debug`. Default: info.
                         maxLength: 512
                         nullable: true
                         type: string
                         x-kubernetes-validations:
                         - message: >-
                             config.logging.filter must be a level, or levels of modules, for example
-                            warn,warren_broker=debug
+                            warn,warren=debug
                           rule: >-
                             self.matches('^([a-z_][a-z0-9_:]*=)?(off|error|warn|info|debug|trace)(,([a-z_][a-z0-9_:]*=)?(off|error|warn|info|debug|trace))*$')
                       format:

@@ -16,7 +16,7 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
     cargo build --profile dist --locked -p warren-broker -p warren-sidecar -p warren-operator && \
     mkdir -p /out/data && \
-    cp "target/$(rustc -vV | sed -n 's/^host: //p')/dist/warren-broker" \
+    cp "target/$(rustc -vV | sed -n 's/^host: //p')/dist/warren" \
        "target/$(rustc -vV | sed -n 's/^host: //p')/dist/warren-sidecar" \
        "target/$(rustc -vV | sed -n 's/^host: //p')/dist/warren-volume" \
        "target/$(rustc -vV | sed -n 's/^host: //p')/dist/warren-operator" /out/
@@ -25,7 +25,7 @@ RUN setcap cap_chown,cap_dac_override+ep /out/warren-volume
 # The broker's binary understands the commands of RabbitMQ's CLI tools if it is called by their names.
 RUN for link in usr/sbin/rabbitmq-diagnostics usr/sbin/rabbitmq-plugins usr/sbin/rabbitmq-server \
         usr/sbin/rabbitmqadmin usr/sbin/rabbitmqctl; do \
-        mkdir -p "/out/links/$(dirname "$link")" && ln -s /warren-broker "/out/links/$link"; \
+        mkdir -p "/out/links/$(dirname "$link")" && ln -s /warren "/out/links/$link"; \
     done
 # For `--user root`, and for an export of definitions to /tmp.
 RUN mkdir /out/links/etc && mkdir -m 1777 /out/links/tmp && \
@@ -43,7 +43,7 @@ ENTRYPOINT ["/warren-operator"]
 CMD ["run"]
 
 FROM scratch AS broker
-COPY --from=build /out/warren-broker /out/warren-sidecar /out/warren-volume /
+COPY --from=build /out/warren /out/warren-sidecar /out/warren-volume /
 COPY --from=build /out/links /
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build --chown=65532:65532 /out/data /var/lib/warren
@@ -52,12 +52,12 @@ COPY --from=build --chown=65532:65532 /out/data /var/lib/rabbitmq
 USER 65532:65532
 # The broker listens on all addresses, keeps its data in the volume, and accepts guest through a published port.
 ENV WARREN_DEFAULTS=container
-# The default directories and the root directory, so that `docker exec CONTAINER warren-broker queues` finds the binary.
+# The default directories and the root directory, so that `docker exec CONTAINER warren queues` finds the binary.
 ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/
 VOLUME /var/lib/warren
 EXPOSE 5672 15672 15692
 LABEL org.opencontainers.image.title="warren-broker"
 LABEL org.opencontainers.image.description="An AMQP 0-9-1 broker for Kubernetes"
 LABEL org.opencontainers.image.licenses="Apache-2.0"
-ENTRYPOINT ["/warren-broker"]
+ENTRYPOINT ["/warren"]
 CMD ["serve"]

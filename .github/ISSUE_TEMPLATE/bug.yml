@@ -26,7 +26,7 @@ body:
     id: version
     attributes:
       label: Warren version
-      description: The output of `warren-broker --version`, and the commit if you built Warren from source.
+      description: The output of `warren --version`, and the commit if you built Warren from source.
     validations:
       required: true
   - type: input

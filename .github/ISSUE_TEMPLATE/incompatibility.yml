@@ -31,6 +31,6 @@ body:
     id: warren
     attributes:
       label: Result with Warren
-      description: Include the output of `warren-broker --version`, and the reply code and text of any error.
+      description: Include the output of `warren --version`, and the reply code and text of any error.
     validations:
       required: true

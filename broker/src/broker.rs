@@ -68,7 +68,7 @@ impl Broker {
 
         let admission = if parameters.has_started_demoted() {
             warn!(
-                "this broker is demoted and refuses clients; `warren-broker backup demote --end` ends that"
+                "this broker is demoted and refuses clients; `warren backup demote --end` ends that"
             );
             Admission::Closed
         } else {

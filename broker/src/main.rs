@@ -1,4 +1,4 @@
-//! The binary `warren-broker`, which joins the crates under `broker/`. It is also `kubectl warren` and RabbitMQ's tools, by the name
+//! The binary `warren`, which joins the crates under `broker/`. It is also `kubectl warren` and RabbitMQ's tools, by the name
 //! under which it is called.
 //!
 //! Only code that needs several of these crates belongs here.

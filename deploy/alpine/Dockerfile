@@ -10,7 +10,7 @@ FROM ${BASE}
 # Empty for a base that has these binaries already.
 ARG PACKAGES="bash su-exec tzdata"
 RUN [ -z "$PACKAGES" ] || apk add --no-cache $PACKAGES
-COPY --from=broker /warren-broker /warren-broker
+COPY --from=broker /warren /warren
 COPY install.sh docker-entrypoint.sh /usr/local/bin/
 RUN sh /usr/local/bin/install.sh && rm /usr/local/bin/install.sh
 ENV WARREN_DEFAULTS=rabbitmq-image \

@@ -30,8 +30,8 @@ ln -s /opt/rabbitmq/plugins /plugins
 
 # `su -` and `env -i` clear the variables of the image, so each command is a script that sets them again.
 mkdir /opt/rabbitmq/sbin /opt/rabbitmq/libexec
-for name in rabbitmq-diagnostics rabbitmq-plugins rabbitmq-queues rabbitmq-server rabbitmqadmin rabbitmqctl warren-broker; do
-    ln -s /warren-broker "/opt/rabbitmq/libexec/$name"
+for name in rabbitmq-diagnostics rabbitmq-plugins rabbitmq-queues rabbitmq-server rabbitmqadmin rabbitmqctl warren; do
+    ln -s /warren "/opt/rabbitmq/libexec/$name"
     cat >"/opt/rabbitmq/sbin/$name" <<END
 #!/bin/sh
 export WARREN_DEFAULTS="\${WARREN_DEFAULTS:-rabbitmq-image}"

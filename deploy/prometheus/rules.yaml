@@ -213,7 +213,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has the problem {{ $labels.kind }}. `warren-broker status` shows the remedy."
+          summary: "{{ $labels.instance }} has the problem {{ $labels.kind }}. `warren status` shows the remedy."
       - alert: ClusterHasNoLeader
         expr: warren_cluster_leader_connected == 0
         for: 1m
@@ -237,7 +237,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The backup of {{ $labels.instance }} lacks recent messages. `warren-broker backup status` shows the reason."
+          summary: "The backup of {{ $labels.instance }} lacks recent messages. `warren backup status` shows the reason."
       - alert: BackupHasGap
         expr: increase(warren_backup_gaps_total[1h]) > 0
         labels: {severity: warning}
@@ -248,7 +248,7 @@ groups:
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: "The verification of the backup of {{ $labels.instance }} fails. `warren-broker status` shows the reason."
+          summary: "The verification of the backup of {{ $labels.instance }} fails. `warren status` shows the reason."
       - alert: StandbyFails
         expr: warren_problem{kind="restore_failed"} > 0
         for: 5m

@@ -192,7 +192,7 @@ tests:
         alertname: NodeHasProblem
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, kind: volume_full}
-            exp_annotations: {summary: "a has the problem volume_full. `warren-broker status` shows the remedy."}
+            exp_annotations: {summary: "a has the problem volume_full. `warren status` shows the remedy."}
   - interval: 1m
     input_series:
       - {series: 'warren_cluster_leader_connected{instance="leader"}', values: "1x30"}
@@ -232,7 +232,7 @@ tests:
         alertname: BackupIsLate
         exp_alerts:
           - exp_labels: {severity: critical, instance: a, kind: backup_failed}
-            exp_annotations: {summary: "The backup of a lacks recent messages. `warren-broker backup status` shows the reason."}
+            exp_annotations: {summary: "The backup of a lacks recent messages. `warren backup status` shows the reason."}
       - {eval_time: 9m, alertname: BackupHasGap}
       - eval_time: 12m
         alertname: BackupHasGap
@@ -244,7 +244,7 @@ tests:
         alertname: BackupIsUnverified
         exp_alerts:
           - exp_labels: {severity: critical, instance: a, kind: backup_unverified}
-            exp_annotations: {summary: "The verification of the backup of a fails. `warren-broker status` shows the reason."}
+            exp_annotations: {summary: "The verification of the backup of a fails. `warren status` shows the reason."}
       - {eval_time: 12m, alertname: StandbyFails}
       - eval_time: 16m
         alertname: StandbyFails

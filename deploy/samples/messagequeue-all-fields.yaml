@@ -65,7 +65,7 @@ spec:
        users: 1000, permissions: 2000, vhosts: 100, vhostQueues: 10000, vhostExchanges: 1000, vhostBindings: 100000,
        vhostPolicies: 100, exchangeBindings: 10000}
     log: {segmentBytes: 67108864, checkpointBytes: 67108864}
-    logging: {filter: "info,warren_broker=debug", format: JSON}
+    logging: {filter: "info,warren=debug", format: JSON}
     management: {requestsPerSecond: 500, pathPrefix: /rabbitmq}
     memory: {highWatermark: 0.5}
     shutdown: {graceSeconds: 40}

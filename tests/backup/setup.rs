@@ -79,7 +79,7 @@ impl Store {
         format!("[{name}]\n{key} = {url:?}\ncredentials = {directory:?}\n")
     }
 
-    /// Runs `warren-broker backup` with a command for this backup. The error is its message.
+    /// Runs `warren backup` with a command for this backup. The error is its message.
     pub(crate) fn run(&self, command: &str, flags: &[&str]) -> Result<Value> {
         let mut command = Broker::command(&["backup", command, &self.url, "--json"])?;
         command.arg("--credentials").arg(self.directory.path());
@@ -146,7 +146,7 @@ impl Node {
         })
     }
 
-    /// Runs `warren-broker backup` with a command for this node, and returns its output.
+    /// Runs `warren backup` with a command for this node, and returns its output.
     pub(crate) fn run(&self, arguments: &[&str]) -> Result<String> {
         let mut command = Broker::command(&["backup"])?;
         command.args(arguments).arg("--data-dir");

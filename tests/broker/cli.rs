@@ -121,7 +121,7 @@ fn completions_and_manual_page_contain_every_command() -> Result<()> {
     }
     let result = run(&["man"], &[])?;
     for expected in [
-        ".TH warren-broker 1",
+        ".TH warren 1",
         "WARREN-BROKER SERVE",
         "WARREN-BROKER HASH-PASSWORD",
         "WARREN_LISTENERS_AMQP",

@@ -143,7 +143,7 @@ impl Container {
         thread::scope(|scope| scope.spawn(connect).join().expect("no panic"))
     }
 
-    /// Runs `docker exec CONTAINER warren-broker ARGUMENTS`, and returns its output.
+    /// Runs `docker exec CONTAINER warren ARGUMENTS`, and returns its output.
     fn exec(&self, variables: &[(&str, &str)], arguments: &[&str]) -> Result<String> {
         self.run(&self.image.entrypoint[0], variables, arguments)
     }

@@ -1,4 +1,4 @@
-//! `warren-broker log inspect` with logs of stopped, killed and running brokers, and with damaged
+//! `warren log inspect` with logs of stopped, killed and running brokers, and with damaged
 //! logs.
 
 use std::fs;

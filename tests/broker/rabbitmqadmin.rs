@@ -278,7 +278,7 @@ fn streams_and_delayed_messages_are_not_purged() -> Result<()> {
             "rabbitmqctl purge_queue ",
         ] {
             let errors = host.failure(&format!("{command}{queue}"), 69)?;
-            ensure!(errors.contains("warren-broker purge"), "{errors}");
+            ensure!(errors.contains("warren purge"), "{errors}");
         }
     }
     Ok(())

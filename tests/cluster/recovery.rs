@@ -73,7 +73,7 @@ fn running_survivor_reports_the_lost_quorum_and_recovers() -> Result<()> {
     cluster.empty_directory(1)?;
     cluster.start_node(1)?;
     let remedy = format!(
-        "the log of {}, run `warren-broker cluster recover",
+        "the log of {}, run `warren cluster recover",
         cluster.node_address(2)
     );
     for node in 0..3 {

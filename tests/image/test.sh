@@ -64,7 +64,7 @@ test_messages_survive_each_change_of_the_user() {
     # With env in front, the broker runs as root.
     for command in 'env rabbitmq-server' rabbitmq-server 'env rabbitmq-server' rabbitmq-server; do
         start --volume "$name:/var/lib/rabbitmq" "$image" $command
-        inside 'rabbitmqadmin declare queue name=orders durable=true && echo | warren-broker publish orders'
+        inside 'rabbitmqadmin declare queue name=orders durable=true && echo | warren publish orders'
         inside "rabbitmqctl -s list_queues messages | grep -qx $((++count))"
         docker rm --force "$name"
     done

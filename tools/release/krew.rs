@@ -48,7 +48,7 @@ fn platform(repository: &str, architecture: Architecture, archive: &str, sum: &s
       matchLabels: {{os: linux, arch: {}}}
     uri: https://github.com/{repository}/releases/download/v{VERSION}/{archive}
     sha256: {sum}
-    bin: warren-broker
+    bin: warren
 ",
         architecture.name()
     )

@@ -77,7 +77,7 @@ pub(crate) fn pack(directory: &Path, archive: &Path) -> Result<()> {
         ])
         .arg("--directory")
         .arg(directory)
-        .args(["warren-broker", "warren-operator", "--directory"])
+        .args(["warren", "warren-operator", "--directory"])
         .arg(workspace())
         .arg("LICENSE");
     output_of(&mut tar).map(drop)

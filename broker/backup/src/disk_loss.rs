@@ -10,7 +10,7 @@ use warren_platform::wall_clock::rfc3339;
 
 /// The reason why a demotion with a loss has no token. It names no time, because only a survey knows which moments are intact.
 pub(crate) const NO_TOKEN: &str = "the demotion has no token, because the broker has dropped damaged records of its disk. A forced \
-    swap can lack their messages, too. `warren-broker backup status` shows the last time before the loss, as `after` of a \
+    swap can lack their messages, too. `warren backup status` shows the last time before the loss, as `after` of a \
     damaged gap. Cancel the demotion, restore the queues to this time with --append, and demote the broker again";
 
 /// A loss, as later manifests repeat it.
@@ -28,7 +28,7 @@ impl fmt::Display for DiskLoss {
         write!(
             formatter,
             "any messages that the writer dropped by {} because its disk had damaged them, unless they were restored since. \
-             `warren-broker backup list` shows the last time before each such loss, as `after` of a damaged gap",
+             `warren backup list` shows the last time before each such loss, as `after` of a damaged gap",
             rfc3339(self.noticed)
         )
     }

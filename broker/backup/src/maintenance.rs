@@ -243,7 +243,7 @@ async fn verify_on_schedule(backup: &Backup) {
                 let reason = reason(&error);
                 let message = format!(
                     "the verification of the backup at {destination} failed: {reason}. The broker replaces damaged objects. \
-                     If records are damaged, check its volume with `warren-broker doctor`, and run `warren-broker backup full-copy`"
+                     If records are damaged, check its volume with `warren doctor`, and run `warren backup full-copy`"
                 );
                 problems.set(ProblemKind::BackupUnverified, message);
                 let next_period = Instant::now() + period;

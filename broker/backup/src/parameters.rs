@@ -34,7 +34,7 @@ const RESTORED_FILE: &str = "restored.json";
 /// Reason why the shovels of a restored cluster do not run.
 pub const SHOVELS_STOPPED_REASON: &str = "shovels are stopped after a restore, because those of the original broker may \
      still run. If it does, delete the restored shovels first, or they take its messages. Then run \
-     `warren-broker backup start-shovels`";
+     `warren backup start-shovels`";
 
 /// The origin of a restored cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -327,7 +327,7 @@ impl Parameters {
     }
 }
 
-/// Returns whether a shovel empties a queue of this broker once, like those of `warren-broker move`.
+/// Returns whether a shovel empties a queue of this broker once, like those of `warren move`.
 fn is_move(shovel: &Shovel) -> bool {
     let definition: Json = serde_json::from_str(&shovel.definition.0).unwrap_or_default();
     let source = definition["src-uri"].as_str().unwrap_or_default();

@@ -378,7 +378,7 @@ impl Standby {
         if takeover.is_none() {
             ensure!(
                 !source.point.contents.has_damaged_records(),
-                "{DAMAGED_RECORDS}. `warren-broker backup status` there shows the remedy"
+                "{DAMAGED_RECORDS}. `warren backup status` there shows the remedy"
             );
             if let Some(lag) = &*self.lag.lock() {
                 bail!("{lag}");

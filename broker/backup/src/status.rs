@@ -337,7 +337,7 @@ impl Backup {
             (None, Some(_)) => "the broker uploads its log again",
             (None, None) if state.has_damaged_records => &format!(
                 "{DAMAGED_RECORDS}, so a restore has to accept their loss. After a cluster has repaired its log, cancel any demotion and run \
-                 `warren-broker backup full-copy`. Otherwise consume or move the older messages. The newest segment of the log \
+                 `warren backup full-copy`. Otherwise consume or move the older messages. The newest segment of the log \
                  keeps its damage until further messages have filled it"
             ),
             (None, None) => "the store does not respond, or is slower than the publishers",

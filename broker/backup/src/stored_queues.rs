@@ -130,7 +130,7 @@ impl StoredMoment {
     fn explain(&self, mut error: anyhow::Error) -> anyhow::Error {
         if error.is::<OpenError>() && self.salvaged.point.contents.has_damaged_records() {
             error = anyhow!(
-                "{DAMAGED_RECORDS} at this moment. Choose the time `after` of the damaged gap in `warren-broker backup \
+                "{DAMAGED_RECORDS} at this moment. Choose the time `after` of the damaged gap in `warren backup \
                  status`. Unless they are the last records, --accept-loss omits them"
             );
         }

@@ -43,29 +43,36 @@ impl DataDirectory {
 
     /// Like [`Self::path`], but also finds the node of a container if the user has selected no directory. A command there
     /// does not know the arguments of `serve` or the variables of a start script.
-    pub(crate) fn of_running_node(&self) -> Result<PathBuf, ConfigError> {
+    ///
+    /// Returns `None` if nothing points to a data directory: the user selected none, and the default one does not exist.
+    pub(crate) fn of_running_node(&self) -> Result<Option<PathBuf>, ConfigError> {
         let configured = self.path();
         let is_selected = self.data_dir.is_some()
             || self.config.is_some()
             || std::env::var_os("WARREN_DATA_DIR").is_some();
         if is_selected || configured.as_deref().is_ok_and(has_token) {
-            return configured;
+            return configured.map(Some);
         }
         if let Ok(path) = std::fs::read_to_string(DATA_DIR_POINTER) {
-            return Ok(path.into());
+            return Ok(Some(path.into()));
         }
         let configured = configured?;
         // If the directory exists, its node is stopped, and no other one may answer for it.
-        let is_unused = configured == Config::default().data_dir && !configured.exists();
-        if is_unused && has_token(CONTAINER_DATA_DIR.as_ref()) {
-            return Ok(CONTAINER_DATA_DIR.into());
+        if configured != Config::default().data_dir || configured.exists() {
+            return Ok(Some(configured));
         }
-        Ok(configured)
+        if has_token(CONTAINER_DATA_DIR.as_ref()) {
+            return Ok(Some(CONTAINER_DATA_DIR.into()));
+        }
+        Ok(None)
     }
 
     /// Returns the token for the node that runs in the directory. `None`: this user cannot read a token there.
     pub(crate) fn local_access(&self) -> Result<Option<LocalAccess>, ConfigError> {
-        Ok(LocalAccess::read(&self.of_running_node()?).ok())
+        let Some(directory) = self.of_running_node()? else {
+            return Ok(None);
+        };
+        Ok(LocalAccess::read(&directory).ok())
     }
 }
 

@@ -1,4 +1,4 @@
-//! The commands that reach a broker through its management API: those of `warren-broker`, `kubectl warren`, and RabbitMQ's tools.
+//! The commands that reach a broker through its management API: those of `warren`, `kubectl warren`, and RabbitMQ's tools.
 //!
 //! The binary first offers its arguments to [`rabbitmq::run`] and [`kubectl::is_plugin`], which recognise the name under which it was
 //! called. Otherwise it parses its own command line, which contains the [`commands`]. A failed command returns a
@@ -14,7 +14,7 @@
 //! | modules | contain |
 //! | --- | --- |
 //! | `rabbitmq`, `kubectl` | `rabbitmqctl`, `rabbitmqadmin` and their kin; the plugin of `kubectl` |
-//! | `commands` | the commands of `warren-broker`, with a file for each subject; `list` has all that list objects |
+//! | `commands` | the commands of `warren`, with a file for each subject; `list` has all that list objects |
 //! | `management_client`, `manual` | requests with their logins; completions and the manual page |
 //! | `data_directory`, `output`, `stdout`, `stderr` | the flags that name a data directory; tables and JSON; standard output and error |
 //! | `error` | errors and exit codes |

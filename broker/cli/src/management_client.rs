@@ -22,15 +22,19 @@ use crate::error::{self, CommandError};
 /// The maximum size of a response in bytes.
 const RESPONSE_BYTES: usize = 256 << 20;
 
+/// The management API of a broker that was started on this host with the default settings.
+const DEFAULT_URL: &str = "http://127.0.0.1:15672";
+
 /// The variable with a bearer token. It applies to `--url` without `--user`.
 pub(crate) const TOKEN_VARIABLE: &str = "WARREN_TOKEN";
 
 /// The flags for the management API.
 ///
-/// Without a URL, the command uses the node on this host. Its data directory has its address and a token.
+/// Without a URL, a command uses the address and the token in the node's data directory. If there is no data directory
+/// either, it logs in to `http://127.0.0.1:15672` as `guest`.
 #[derive(Debug, Args)]
 pub struct ManagementClient {
-    /// URL of the management API, such as `http://127.0.0.1:15672`. Default: the node in the data directory.
+    /// URL of the management API. Default: the node in the data directory, or else `http://127.0.0.1:15672`.
     // A text, because clap prints values that it cannot parse, and this one may contain a password.
     #[arg(long, value_name = "URL", help_heading = "Connection")]
     url: Option<String>,
@@ -283,12 +287,20 @@ impl ManagementClient {
         })
     }
 
-    /// Returns the node in the data directory. There is no default port, because another broker may listen on it.
+    /// Returns the node in the data directory. Only a command without a data directory tries the default port, because
+    /// another broker may listen there.
     fn local_server(&self, call: &Call<'_>) -> Result<Server, CommandError> {
         let directory = self.data_directory.of_running_node().map_err(|error| {
             let hint = "correct the settings, or name the node with --url";
             call.error(2, error, hint)
         })?;
+        let Some(directory) = directory else {
+            return Ok(Server {
+                url: Uri::from_static(DEFAULT_URL),
+                authorization: basic("guest", "guest"),
+                local_token: None,
+            });
+        };
         let Ok(access) = LocalAccess::read(&directory) else {
             let reason = format!(
                 "no running node is accessible in {}, or its cluster has no leader",
@@ -296,7 +308,7 @@ impl ManagementClient {
             );
             let hint = "start the node, set WARREN_DATA_DIR to its directory, run the command as the node's user or root, or \
                         use --url and --user. Without a leader, the node's log and its /readyz have the cause; see also \
-                        `warren-broker cluster inspect`";
+                        `warren cluster inspect`";
             return Err(call.error(error::NOT_REACHABLE, reason, hint));
         };
         // Only the token proves that the port still belongs to this node. So `--user` requires `--url`.
@@ -384,6 +396,9 @@ impl ManagementClient {
                 let hint = "the node may have stopped or lost its leader, so check its log; use https:// if the port has TLS";
                 return call.unknown_outcome(error::NOT_REACHABLE, why, hint);
             }
+            _ if self.url.is_none() && server.local_token.is_none() => {
+                "start a broker with `warren serve`, or select one with --url or --data-dir"
+            }
             _ => {
                 "check that the node runs and that --url is its management API; use https:// if the port has TLS. \
                  A standby, or a node that waits for a restore, only has /readyz on its metrics port"
@@ -456,7 +471,7 @@ impl Server {
             }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                 let hint = format!(
-                    "set --user and --password-file of a user with the tag {}, and check its permissions with `rabbitmqctl list_user_permissions USER`",
+                    "set --url, --user and --password-file of a user with the tag {}, and check its permissions with `rabbitmqctl list_user_permissions USER`",
                     call.tags
                 );
                 call.error(error::ACCESS_REFUSED, why, &hint)
@@ -480,7 +495,7 @@ impl Server {
                 call.error(1, why, "see the log of the node")
             }
             _ if json["error"] == "timeout" => {
-                call.unknown_outcome(error::TIMEOUT, why, "run `warren-broker doctor`")
+                call.unknown_outcome(error::TIMEOUT, why, "run `warren doctor`")
             }
             status if status.is_server_error() => call.unknown_outcome(1, why, "see the log of the node"),
             _ => call.error(1, why, "check that --url is the management API"),

@@ -1,4 +1,4 @@
-//! `warren-broker completions` and `warren-broker man`: generated from the commands.
+//! `warren completions` and `warren man`: generated from the commands.
 
 use std::io::Write;
 
@@ -7,7 +7,7 @@ use clap_complete::Shell;
 use crate::stdout;
 
 /// The name of the binary in completions and in the manual page.
-pub const NAME: &str = "warren-broker";
+pub const NAME: &str = "warren";
 
 /// Prints a shell's completions for all commands and flags. `binary`: the file name of the binary.
 pub fn completions(shell: Shell, mut command: clap::Command, binary: &str) -> anyhow::Result<()> {

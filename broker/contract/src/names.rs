@@ -29,7 +29,7 @@ pub const VHOST_LIMITS: [&str; 4] = [
     "max-published-bytes-per-second",
 ];
 
-/// Returns the name of the temporary shovel with which `warren-broker move` empties a queue.
+/// Returns the name of the temporary shovel with which `warren move` empties a queue.
 pub fn move_shovel(queue: &str) -> String {
     format!("move {queue}")
 }

@@ -1,4 +1,4 @@
-//! The command line of the sidecar, which `warren-sidecar` and `warren-broker sidecar` share.
+//! The command line of the sidecar, which `warren-sidecar` and `warren sidecar` share.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -51,7 +51,7 @@ pub struct Flags {
     /// Maximum size of a message in MiB. A larger one closes its channel.
     #[arg(long, value_name = "MIB", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=128))]
     max_message: u16,
-    /// Log level, or directives such as `warn,warren_broker=debug`.
+    /// Log level, or directives such as `warn,warren=debug`.
     #[arg(long, value_name = "FILTER", default_value = "info")]
     log: String,
 }

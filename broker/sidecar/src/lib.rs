@@ -1,7 +1,7 @@
 //! The sidecar: plain AMQP on loopback addresses for the applications of a pod, and TLS to the broker.
 //!
 //! [`warren_sidecar_protocol::Connection`] decides, and this crate moves its bytes. A binary parses [`Flags`] and calls
-//! [`Flags::run`], which returns when the sidecar has stopped. Both `warren-sidecar` and `warren-broker sidecar` do so.
+//! [`Flags::run`], which returns when the sidecar has stopped. Both `warren-sidecar` and `warren sidecar` do so.
 //!
 //! This crate imports the protocol and `warren-platform`, and no crate of the server.
 //!

@@ -1,4 +1,4 @@
-//! The `warren-sidecar` binary, which is `warren-broker sidecar` without the broker.
+//! The `warren-sidecar` binary, which is `warren sidecar` without the broker.
 //!
 //! Every pod has its own sidecar. The system loads a binary in parts of 64 KiB, and the code of the
 //! sidecar is spread over the whole broker. With 100 connections, this binary needs 6.5 MB instead

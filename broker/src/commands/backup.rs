@@ -1,4 +1,4 @@
-//! `warren-broker backup`: list, verify and restore a backup, and swap with a standby.
+//! `warren backup`: list, verify and restore a backup, and swap with a standby.
 
 use std::path::PathBuf;
 
@@ -19,11 +19,11 @@ pub(super) const EXAMPLES: &str = "\
 A broker writes a backup if it has the setting backup.destination. docs/backup.md describes the credentials.
 
 Examples:
-  warren-broker backup status
-  warren-broker backup restore-queue orders --time 2026-12-23T09:00:00Z
-  warren-broker backup list s3://backups/orders
-  warren-broker backup verify s3://backups/orders
-  warren-broker backup restore s3://backups/orders --time 2026-12-23T09:00:00Z --data-dir /var/lib/warren";
+  warren backup status
+  warren backup restore-queue orders --time 2026-12-23T09:00:00Z
+  warren backup list s3://backups/orders
+  warren backup verify s3://backups/orders
+  warren backup restore s3://backups/orders --time 2026-12-23T09:00:00Z --data-dir /var/lib/warren";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BackupCommand {

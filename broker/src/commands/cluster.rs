@@ -1,4 +1,4 @@
-//! `warren-broker cluster`: the commands that work without a leader.
+//! `warren cluster`: the commands that work without a leader.
 
 use std::path::Path;
 use std::thread;
@@ -15,7 +15,7 @@ use warren_node::cluster::{NodeAnswer, NodeRequest, recover_cluster};
 
 const RECOVER_EXAMPLES: &str = "\
 Use this command only if most nodes of the cluster are lost forever, so that the others cannot elect a leader. Run it on \
-the remaining node with the newest log (`warren-broker cluster inspect`). Confirmed messages that only the lost nodes had are gone.
+the remaining node with the newest log (`warren cluster inspect`). Confirmed messages that only the lost nodes had are gone.
 
 A running node first asks the other nodes, and refuses if the cluster has a leader or may still elect one. It then restarts \
 itself, and the command waits until it leads. For a stopped node, the command cannot check this.
@@ -23,7 +23,7 @@ itself, and the command waits until it leads. For a stopped node, the command ca
 All other nodes need empty data directories afterwards.
 
 Example:
-  warren-broker cluster recover --data-dir /var/lib/warren --accept-loss";
+  warren cluster recover --data-dir /var/lib/warren --accept-loss";
 
 const NOT_RECOVERED: &str = "the cluster is not recovered";
 
@@ -38,7 +38,7 @@ pub(super) enum ClusterCommand {
     #[command(flatten)]
     Members(MembersCommand),
     /// Print the data that each node has. This needs a running node, but no leader.
-    #[command(after_help = "Example:\n  warren-broker cluster inspect --data-dir /var/lib/warren")]
+    #[command(after_help = "Example:\n  warren cluster inspect --data-dir /var/lib/warren")]
     Inspect(Inspect),
     /// Continue with this node alone after most nodes are lost.
     #[command(after_help = RECOVER_EXAMPLES)]
@@ -80,7 +80,7 @@ impl Inspect {
         let directory = self.data_directory.path()?;
         let Some(NodeAnswer { survey, .. }) = NodeRequest::Survey.send(&directory)? else {
             let why = format!("no node of a cluster runs in {}", directory.display());
-            let hint = "name the data directory with --data-dir. For a stopped node, use `warren-broker log inspect`";
+            let hint = "name the data directory with --data-dir. For a stopped node, use `warren log inspect`";
             return Err(
                 CommandError::new("the nodes cannot be asked", NOT_REACHABLE, why, hint).into(),
             );

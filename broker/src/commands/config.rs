@@ -1,4 +1,4 @@
-//! `warren-broker config`: prints and checks the settings without starting a node.
+//! `warren config`: prints and checks the settings without starting a node.
 
 use clap::{Args, Subcommand};
 use warren_cli::{stderr, stdout};
@@ -10,14 +10,14 @@ use super::settings::SettingsFlags;
 pub(super) enum ConfigCommand {
     /// Check the settings and the files that they name. Reports every mistake and exits with 1 if there is one.
     #[command(
-        after_help = "Examples:\n  warren-broker config check --config /etc/warren/warren.toml\n  \
-                            WARREN_LISTENERS_AMQP=0.0.0.0:5672 warren-broker config check"
+        after_help = "Examples:\n  warren config check --config /etc/warren/warren.toml\n  \
+                            WARREN_LISTENERS_AMQP=0.0.0.0:5672 warren config check"
     )]
     Check(SettingsFlags),
     /// Print the settings as an equivalent configuration file. The output contains no secrets.
     #[command(
-        after_help = "Examples:\n  warren-broker config show --config /etc/warren/warren.toml --origin\n  \
-                            warren-broker config show > warren.toml"
+        after_help = "Examples:\n  warren config show --config /etc/warren/warren.toml --origin\n  \
+                            warren config show > warren.toml"
     )]
     Show(Show),
 }

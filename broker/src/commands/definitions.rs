@@ -1,4 +1,4 @@
-//! `warren-broker definitions`: checks definitions without a running node.
+//! `warren definitions`: checks definitions without a running node.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use warren_cli::stdout;
 #[derive(Debug, Subcommand)]
 pub(super) enum DefinitionsCommand {
     /// List the entries of a file that an empty node would skip. Needs no running node. Exits with 1 if an entry is invalid.
-    #[command(after_help = "Example:\n  warren-broker definitions check definitions.json")]
+    #[command(after_help = "Example:\n  warren definitions check definitions.json")]
     Check {
         /// File in RabbitMQ's export format, or a directory with such files; - is standard input.
         file: PathBuf,

@@ -1,4 +1,4 @@
-//! `warren-broker hash-password`: prints a password hash for a definitions file.
+//! `warren hash-password`: prints a password hash for a definitions file.
 
 use std::io::Read;
 
@@ -6,7 +6,8 @@ use anyhow::Context;
 use warren_cli::stdout;
 use warren_node::authentication::password_hash;
 
-pub(super) const EXAMPLES: &str = "Example:\n  warren-broker hash-password < password.txt\n\nA line end after the password is ignored.";
+pub(super) const EXAMPLES: &str =
+    "Example:\n  warren hash-password < password.txt\n\nA line end after the password is ignored.";
 
 pub(super) fn run() -> anyhow::Result<()> {
     let mut password = Vec::new();

@@ -30,8 +30,8 @@ const GROUPS: &[(&str, &[&str])] = &[
 ];
 
 const END: &str = "\
-`warren-broker COMMAND --help` has the flags and examples of a command.
-RabbitMQ's tools work too, for example `warren-broker rabbitmqctl set_policy …` and `warren-broker rabbitmqadmin …`.";
+`warren COMMAND --help` has the flags and examples of a command.
+RabbitMQ's tools work too, for example `warren rabbitmqctl set_policy …` and `warren rabbitmqadmin …`.";
 
 /// Lets the help of `root` list its subcommands in groups, each with its first sentence.
 pub(super) fn with_groups(root: Command) -> Command {
@@ -58,7 +58,7 @@ pub(super) fn with_hint(mut error: Error) -> Error {
         "scripts need the container image with the tag -alpine; see docs/rabbitmq-image.md"
             .to_owned()
     } else if name.contains('_') && rabbitmq::is_control_command(name) {
-        format!("run `warren-broker rabbitmqctl {name}`")
+        format!("run `warren rabbitmqctl {name}`")
     } else {
         return error;
     };
@@ -100,7 +100,7 @@ mod tests {
             ("publsh", "'publish'"),
         ] {
             let error = command()
-                .try_get_matches_from(["warren-broker", name])
+                .try_get_matches_from(["warren", name])
                 .expect_err(name);
             let text = with_hint(error).to_string();
             assert!(text.contains(hint), "{text}");

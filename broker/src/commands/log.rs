@@ -1,4 +1,4 @@
-//! `warren-broker log`: checks a node's message log for damage, and prints messages that the node has set aside.
+//! `warren log`: checks a node's message log for damage, and prints messages that the node has set aside.
 
 use std::io;
 use std::path::Path;
@@ -16,8 +16,8 @@ use warren_storage::{Inspection, OpenError, ReadOnlyDirectory, inspect, set_asid
 
 const EXAMPLES: &str = "\
 Examples:
-  warren-broker log inspect --data-dir /var/lib/warren
-  warren-broker log inspect -o json
+  warren log inspect --data-dir /var/lib/warren
+  warren log inspect -o json
 
 The command only reads, so the node may be running.
 
@@ -26,7 +26,7 @@ Exit codes: 0 the log is undamaged, 1 data is damaged or missing, 2 usage, 3 no 
 
 const EXPORT_EXAMPLES: &str = "\
 Examples:
-  warren-broker log export set-aside-1201-1400-term-3 --data-dir /var/lib/warren
+  warren log export set-aside-1201-1400-term-3 --data-dir /var/lib/warren
 
 The command only reads, so the node may be running.
 
@@ -47,7 +47,7 @@ pub(super) enum LogCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct Export {
-    /// Name of the records, as `warren-broker log inspect` prints it.
+    /// Name of the records, as `warren log inspect` prints it.
     name: String,
     #[command(flatten)]
     data_directory: DataDirectory,
@@ -82,7 +82,7 @@ impl Export {
                 directory.display(),
                 self.name
             );
-            let hint = "`warren-broker log inspect` prints the names";
+            let hint = "`warren log inspect` prints the names";
             return Err(CommandError::new("no messages were exported", 3, why, hint).into());
         }
         let mut printed = Ok(());
@@ -135,7 +135,7 @@ fn missing(directory: &Path, error: &io::Error) -> CommandError {
 
 fn unreadable(error: OpenError) -> CommandError {
     let (code, hint) = match error {
-        OpenError::Version { .. } => (4, "use the version of warren-broker that wrote the log"),
+        OpenError::Version { .. } => (4, "use the version of warren that wrote the log"),
         _ => (5, "run the command as the user of the node"),
     };
     CommandError::new(WHAT, code, error, hint)

@@ -1,4 +1,4 @@
-//! The command line of `warren-broker`. This directory has the commands that need the code of the server, and `warren_cli` the others.
+//! The command line of `warren`. This directory has the commands that need the code of the server, and `warren_cli` the others.
 
 mod backup;
 mod cluster;
@@ -39,7 +39,7 @@ enum Command {
     #[command(after_help = serve::EXAMPLES)]
     Serve(SettingsFlags),
     /// Let the applications of a pod use a MessageQueue as `localhost:5672`, without password and certificate.
-    #[command(after_help = "Example:\n  warren-broker sidecar --upstream orders.shop.svc:5671")]
+    #[command(after_help = "Example:\n  warren sidecar --upstream orders.shop.svc:5671")]
     Sidecar(warren_sidecar::Flags),
     /// Check or print the settings.
     #[command(subcommand)]
@@ -65,15 +65,13 @@ enum Command {
     #[command(after_help = token::EXAMPLES)]
     Token(token::Token),
     /// Print completions for a shell.
-    #[command(
-        after_help = "Example:\n  warren-broker completions bash > /etc/bash_completion.d/warren-broker"
-    )]
+    #[command(after_help = "Example:\n  warren completions bash > /etc/bash_completion.d/warren")]
     Completions {
         /// bash, elvish, fish, powershell or zsh.
         shell: clap_complete::Shell,
     },
     /// Print the manual page.
-    #[command(after_help = "Example:\n  warren-broker man > /usr/share/man/man1/warren-broker.1")]
+    #[command(after_help = "Example:\n  warren man > /usr/share/man/man1/warren.1")]
     Man,
     /// Read a password from standard input and print its hash for a definitions file.
     #[command(after_help = hash_password::EXAMPLES)]

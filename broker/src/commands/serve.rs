@@ -1,4 +1,4 @@
-//! `warren-broker serve`: runs a node until SIGTERM or SIGINT.
+//! `warren serve`: runs a node until SIGTERM or SIGINT.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -23,10 +23,10 @@ use crate::broker::Broker;
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
-  warren-broker serve
-  warren-broker serve --config /etc/warren/warren.toml
-  warren-broker serve --data-dir /tmp/warren --amqp 127.0.0.1:5673 --metrics 127.0.0.1:0
-  warren-broker serve --set log.segment_bytes=4194304
+  warren serve
+  warren serve --config /etc/warren/warren.toml
+  warren serve --data-dir /tmp/warren --amqp 127.0.0.1:5673 --metrics 127.0.0.1:0
+  warren serve --set log.segment_bytes=4194304
 
 The variable WARREN_DEFAULTS selects the defaults: host (default) or container, which listens on all addresses and keeps its \
 data in /var/lib/warren. docs/configuration.md describes all settings, and docs/definitions.md contains an example file.";

@@ -37,7 +37,7 @@ pub(super) struct SettingsFlags {
     /// Format of log lines: text (default) or json.
     #[arg(long, value_name = "FORMAT")]
     log_format: Option<String>,
-    /// Log level, or directives such as `warn,warren_broker=debug`. Default: info.
+    /// Log level, or directives such as `warn,warren=debug`. Default: info.
     #[arg(long, value_name = "FILTER")]
     log: Option<String>,
     /// Any setting by its key; can be repeated. Commas separate the elements of a list.

@@ -215,11 +215,11 @@ pub struct LogConfig {
 #[serde(rename_all = "camelCase")]
 pub struct LoggingConfig {
     /// Log level: off, error, warn, info, debug or trace, also per module, as in
-    /// `warn,warren_broker=debug`. Default: info.
+    /// `warn,warren=debug`. Default: info.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 512))]
     #[x_kube(validation = Rule::new("self.matches('^([a-z_][a-z0-9_:]*=)?(off|error|warn|info|debug|trace)(,([a-z_][a-z0-9_:]*=)?(off|error|warn|info|debug|trace))*$')").message(
-        "config.logging.filter must be a level, or levels of modules, for example warn,warren_broker=debug"
+        "config.logging.filter must be a level, or levels of modules, for example warn,warren=debug"
     ))]
     pub filter: Option<String>,
 

@@ -187,7 +187,7 @@ data:
     segment_bytes = 67108864
 
     [logging]
-    filter = "info,warren_broker=debug"
+    filter = "info,warren=debug"
     format = "json"
 
     [management]
@@ -534,7 +534,7 @@ spec:
         - --config
         - /etc/warren/$(POD_NAME).toml
         command:
-        - /warren-broker
+        - /warren
         env:
         - name: WARREN_DEFAULTS
           value: host

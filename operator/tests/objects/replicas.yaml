@@ -425,7 +425,7 @@ spec:
         - --config
         - /etc/warren/$(POD_NAME).toml
         command:
-        - /warren-broker
+        - /warren
         env:
         - name: WARREN_DEFAULTS
           value: host

@@ -15,7 +15,8 @@ use crate::{Architecture, Configuration, Image, USER};
 /// Version of the workspace, and tag of the images.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-const BROKER: &str = "warren-broker";
+const BROKER: &str = "warren";
+const BROKER_PACKAGE: &str = "warren-broker";
 const OPERATOR: &str = "warren-operator";
 
 /// Name of the sidecar's binary and of its package.
@@ -103,7 +104,7 @@ impl Release {
     /// output.
     pub fn build(profile: Profile) -> Result<Self> {
         let target = target_directory();
-        let programs = compile(&target, profile, &[BROKER, SIDECAR, OPERATOR])?;
+        let programs = compile(&target, profile, &[BROKER_PACKAGE, SIDECAR, OPERATOR])?;
         let mut images = target.join("images");
         // The images have the same tag, so a test must not replace those that a user is about to push.
         if profile != Profile::Dist {
@@ -121,7 +122,7 @@ impl Release {
     /// # Errors
     /// The program does not compile.
     pub fn broker_program(profile: Profile) -> Result<PathBuf> {
-        compile(&target_directory(), profile, &[BROKER, SIDECAR])
+        compile(&target_directory(), profile, &[BROKER_PACKAGE, SIDECAR])
             .map(|programs| programs.join(BROKER))
     }
 
@@ -147,7 +148,7 @@ impl BuiltImage {
 
     /// Writes the image `<repository>/<part>:<version>` to `archive`.
     ///
-    /// `part` is `broker` or `operator`, and `programs` is the directory with `warren-<part>` for this architecture.
+    /// `part` is `broker` or `operator`, and `programs` is the directory with the binaries for this architecture.
     ///
     /// # Errors
     /// The program is missing or not static, or the archive cannot be written.
@@ -159,7 +160,7 @@ impl BuiltImage {
         archive: PathBuf,
     ) -> Result<Self> {
         let name = format!("{repository}/{part}:{VERSION}");
-        let program = programs.join(format!("warren-{part}"));
+        let program = programs.join(if part == "broker" { BROKER } else { OPERATOR });
         let mut image = Image::of_binary(&name, &program, architecture)?;
         image.configuration = Configuration::of_dockerfile(&workspace().join(DOCKERFILE), part)?;
         for volume in &image.configuration.volumes {
@@ -182,7 +183,7 @@ impl BuiltImage {
                 image.layer.file(path, 0o644, format!("{line}\n").into());
             }
             for link in LINKS {
-                image.layer.link(link, "/warren-broker");
+                image.layer.link(link, "/warren");
             }
             let authorities = std::fs::read(AUTHORITIES).with_context(|| {
                 format!("read {AUTHORITIES}: is the package ca-certificates installed?")

@@ -281,7 +281,7 @@ impl Runner {
                 let mut bench = self.command(self.binaries.join("bench"));
                 bench
                     .args(["run", "--smoke-test", "--warren"])
-                    .arg(self.binaries.join("warren-broker"))
+                    .arg(self.binaries.join("warren"))
                     .arg("--results")
                     .arg(target_directory().join("bench-smoke-test"));
                 Ok(vec![command::run("bench run --smoke-test", bench, &log)?])
@@ -461,7 +461,7 @@ impl Runner {
         command
             .current_dir(workspace())
             .envs(self.variables.clone())
-            .env("WARREN_BROKER", self.binaries.join("warren-broker"))
+            .env("WARREN_BROKER", self.binaries.join("warren"))
             .env("WARREN_PROGRAMS", &self.binaries)
             .stdin(Stdio::null());
         command

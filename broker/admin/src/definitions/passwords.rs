@@ -18,7 +18,7 @@ pub(crate) fn password_hash(hash: &str, algorithm: Option<&str>) -> Result<Passw
         let sentence = error.to_string();
         let reason = sentence.trim_end_matches('.');
         format!(
-            "password_hash is not Base64 ({reason}); `warren-broker hash-password` writes a valid hash"
+            "password_hash is not Base64 ({reason}); `warren hash-password` writes a valid hash"
         )
     })?;
     let named = match algorithm {

@@ -88,7 +88,7 @@ pub(super) struct QueueCondition {
     pub(super) collects_dead_letters: bool,
     /// True if the node has recently dropped dead letters of this queue.
     pub(super) has_dropped_dead_letters: bool,
-    /// True if `warren-broker move` has given the name of this queue to a new one.
+    /// True if `warren move` has given the name of this queue to a new one.
     pub(super) is_replaced: bool,
 }
 
@@ -535,14 +535,14 @@ impl Diagnosis {
                 "Check the log of the application. Without a dead-letter exchange, rejected messages are lost."
             }
             Self::ConsumersDrained => {
-                "Start another consumer, or end the drain with `warren-broker drain ADDRESS --end`."
+                "Start another consumer, or end the drain with `warren drain ADDRESS --end`."
             }
             Self::Paused => "Resume the queue.",
             Self::Replaced => {
-                "If `warren-broker move` was interrupted, repeat it. If consumers return the same messages again and again, close their connections."
+                "If `warren move` was interrupted, repeat it. If consumers return the same messages again and again, close their connections."
             }
             Self::RejectsPublishes | Self::DropsOldest | Self::Overflows => {
-                "Consume faster, or raise the limit. If both an argument and a policy set it, the smaller limit applies. `warren-broker move --argument` changes an argument."
+                "Consume faster, or raise the limit. If both an argument and a policy set it, the smaller limit applies. `warren move --argument` changes an argument."
             }
             Self::DeadLetters => {
                 "Start a consumer if the queue needs one. If it has failed messages that wait for no retry, read and replay them."

@@ -86,7 +86,7 @@ const IDLE_PAUSE: Duration = Duration::from_secs(5);
 const MIGRATION_USER: &str = "warren-migration";
 
 const STOPPED: &str =
-    "a restore or a demotion has stopped the migration; see `warren-broker backup --help`";
+    "a restore or a demotion has stopped the migration; see `warren backup --help`";
 
 /// The parts of the node that a migration uses.
 pub(crate) struct MigrationHandles {
@@ -261,7 +261,7 @@ impl Migration {
                 }
                 Some(reason) if healthy_at.elapsed() >= SHOVEL_FAILURE_TIME => {
                     let message = format!(
-                        "the migration does not advance; `warren-broker migration status` has the details. Reason: {reason}"
+                        "the migration does not advance; `warren migration status` has the details. Reason: {reason}"
                     );
                     self.handles
                         .problems
@@ -287,7 +287,7 @@ impl Migration {
             return problems.clear(ProblemKind::MigrationLoss);
         };
         let message = format!(
-            "the migration has lost messages, which `warren-broker migration status` lists; restore or resend them. This problem \
+            "the migration has lost messages, which `warren migration status` lists; restore or resend them. This problem \
              stays until the migration ends or begins again. First report: {first}"
         );
         problems.set(ProblemKind::MigrationLoss, message);

@@ -270,7 +270,7 @@ impl Worker {
                     Err(reason) => self.status.set(State::Terminated(reason)),
                 }
             }
-            Err("a migration has closed the virtual host; see `warren-broker migration status`")
+            Err("a migration has closed the virtual host; see `warren migration status`")
         };
         let to = tokio::select! {
             to = connect => to?,

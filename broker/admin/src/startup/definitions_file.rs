@@ -100,7 +100,7 @@ pub(super) async fn apply(
         }
         if is_member && version.changed_ms < last.version.changed_ms {
             let message = "the definitions file of this node is not loaded, because the cluster has loaded a newer one; \
-                           copy the right file to all nodes, or `touch` it there, and run `warren-broker cluster hand-over`";
+                           copy the right file to all nodes, or `touch` it there, and run `warren cluster hand-over`";
             problems.set(ProblemKind::DefinitionsIncomplete, message);
             return;
         }

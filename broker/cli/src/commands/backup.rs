@@ -1,4 +1,4 @@
-//! `warren-broker backup`: the commands for a running node.
+//! `warren backup`: the commands for a running node.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -194,7 +194,7 @@ pub fn status(output: &OutputFlags, client: &ManagementClient) -> anyhow::Result
     let backup = &answer["backup"];
     if answer["demoted"] == true {
         stderr::print_line(
-            "the node is demoted and refuses clients; `warren-broker backup demote --end` ends that",
+            "the node is demoted and refuses clients; `warren backup demote --end` ends that",
         );
     }
     if let Some(reason) = answer["restore_problem"].as_str() {
@@ -300,7 +300,7 @@ impl Demote {
             let answer = response.as_ref().map(response_json).unwrap_or_default();
             if answer["demoted"] == false {
                 let reason = "somebody has cancelled the demotion, or the node's disk has lost it with other records";
-                let hint = "run `warren-broker backup status`";
+                let hint = "run `warren backup status`";
                 return Err(
                     CommandError::new("the node serves clients again", 1, reason, hint).into(),
                 );
@@ -319,7 +319,7 @@ impl Demote {
             sleep(POLL_INTERVAL);
         }
         let why = format!("its backup is not complete after {} s", self.seconds);
-        let hint = "run `warren-broker backup status`; to serve clients again, add --end";
+        let hint = "run `warren backup status`; to serve clients again, add --end";
         Err(CommandError::new("the node is demoted, but has no token", TIMEOUT, why, hint).into())
     }
 

@@ -1,4 +1,4 @@
-//! `warren-broker cluster`: the commands that ask the leader.
+//! `warren cluster`: the commands that ask the leader.
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
@@ -13,16 +13,16 @@ use crate::stdout;
 #[derive(Debug, Subcommand)]
 pub enum MembersCommand {
     /// Print the nodes of the cluster with their roles. Ask the node that leads.
-    #[command(after_help = "Example:\n  kubectl exec orders-0 -- /warren-broker cluster members")]
+    #[command(after_help = "Example:\n  kubectl exec orders-0 -- /warren cluster members")]
     Members(Members),
     /// Remove a node whose volume is lost. Its data is worthless then.
-    #[command(after_help = "Example:\n  warren-broker cluster remove 12634140814761203507")]
+    #[command(after_help = "Example:\n  warren cluster remove 12634140814761203507")]
     Remove(Remove),
     /// Set the maximum number of nodes, so that a removed node that still runs cannot join again.
-    #[command(after_help = "Example:\n  warren-broker cluster limit 1")]
+    #[command(after_help = "Example:\n  warren cluster limit 1")]
     Limit(Limit),
     /// Let another node lead, for example before maintenance. All clients reconnect.
-    #[command(after_help = "Example:\n  warren-broker cluster hand-over")]
+    #[command(after_help = "Example:\n  warren cluster hand-over")]
     HandOver(HandOver),
 }
 

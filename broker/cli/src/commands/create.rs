@@ -1,4 +1,4 @@
-//! `warren-broker create`: queues, exchanges, bindings, virtual hosts and users.
+//! `warren create`: queues, exchanges, bindings, virtual hosts and users.
 
 use std::path::PathBuf;
 
@@ -14,11 +14,11 @@ use crate::stdout;
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
-  warren-broker create vhost shop
-  warren-broker create user app --vhost shop < password.txt
-  warren-broker create queue orders --vhost shop --type quorum --argument x-max-length=10000
-  warren-broker create exchange events --vhost shop --type topic
-  warren-broker create binding events orders --vhost shop --routing-key 'order.*'";
+  warren create vhost shop
+  warren create user app --vhost shop < password.txt
+  warren create queue orders --vhost shop --type quorum --argument x-max-length=10000
+  warren create exchange events --vhost shop --type topic
+  warren create binding events orders --vhost shop --routing-key 'order.*'";
 
 const PURPOSE: &str = "the object cannot be created";
 
@@ -212,8 +212,7 @@ impl NewUser {
         let user = ObjectName::user(&target.name);
         let vhost = ObjectName::vhost(&target.vhost);
         if exists(client, user)? {
-            let hint =
-                "change it with `warren-broker rabbitmqctl change_password` or `set_permissions`";
+            let hint = "change it with `warren rabbitmqctl change_password` or `set_permissions`";
             return Err(CommandError::new(
                 PURPOSE,
                 CONFLICT,

@@ -1,4 +1,4 @@
-//! `warren-broker definitions`: exports and imports definitions.
+//! `warren definitions`: exports and imports definitions.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -17,11 +17,11 @@ const IMPORT: &str = "the definitions cannot be imported";
 #[derive(Debug, Subcommand)]
 pub enum TransferCommand {
     /// Print all objects, users and permissions in RabbitMQ's export format. Users have password hashes.
-    #[command(after_help = "Example:\n  warren-broker definitions export > definitions.json")]
+    #[command(after_help = "Example:\n  warren definitions export > definitions.json")]
     Export(ManagementClient),
     /// Create the objects of a file, and replace users, permissions and policies with the same names. The limits of a policy can
     /// delete messages.
-    #[command(after_help = "Example:\n  warren-broker definitions import definitions.json")]
+    #[command(after_help = "Example:\n  warren definitions import definitions.json")]
     Import {
         /// The node and the login.
         #[command(flatten)]

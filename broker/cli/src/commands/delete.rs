@@ -1,4 +1,4 @@
-//! `warren-broker delete`: queues, exchanges, bindings, virtual hosts and users.
+//! `warren delete`: queues, exchanges, bindings, virtual hosts and users.
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
@@ -13,9 +13,9 @@ use crate::stdout;
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
-  warren-broker delete queue orders --vhost shop --yes
-  warren-broker delete binding events orders --routing-key 'order.*' --yes
-  warren-broker delete user app --yes";
+  warren delete queue orders --vhost shop --yes
+  warren delete binding events orders --routing-key 'order.*' --yes
+  warren delete user app --yes";
 
 const PURPOSE: &str = "the object is not deleted";
 
@@ -129,7 +129,7 @@ impl Deletion {
                 PURPOSE,
                 NOT_FOUND,
                 reason,
-                "`warren-broker bindings` lists all bindings",
+                "`warren bindings` lists all bindings",
             ));
         };
         self.check_confirmed("the deletion of a binding needs a confirmation; an auto-delete exchange ends with its last one, and loses its delayed messages")?;

@@ -1,4 +1,4 @@
-//! `warren-broker doctor`: the problems of a running node and of its queues, with their remedies.
+//! `warren doctor`: the problems of a running node and of its queues, with their remedies.
 
 use clap::Args;
 use serde_json::{Value, json};
@@ -13,8 +13,8 @@ use crate::{stderr, stdout};
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
-  warren-broker doctor
-  warren-broker doctor --json | jq '.queues[].name'";
+  warren doctor
+  warren doctor --json | jq '.queues[].name'";
 
 /// The first queues by urgency.
 const QUEUES: &str = "/api/warren/queues?page=1&page_size=20";
@@ -97,7 +97,7 @@ impl Doctor {
         let has_resource_alarm = !alarms.is_empty();
         alarms.extend(self.vhost_warnings()?);
         if self.lacks_users()? {
-            alarms.push("the broker has no user and no token issuer, so no client can log in; add a user with `warren-broker create user`".to_owned());
+            alarms.push("the broker has no user and no token issuer, so no client can log in; add a user with `warren create user`".to_owned());
         }
         nodes.extend(self.missing_voters()?);
         let call = Call::get("the queues cannot be diagnosed", QUEUES, MANAGEMENT);
@@ -148,7 +148,7 @@ impl Doctor {
             let message = if member["answers"] == false {
                 format!(
                     "this node does not answer, so it protects no messages. Start it, with an empty volume if its own is lost. If \
-                     the new node does not replace it, run `warren-broker cluster remove {id}`"
+                     the new node does not replace it, run `warren cluster remove {id}`"
                 )
             } else if voters < listed {
                 format!(

@@ -1,4 +1,4 @@
-//! `warren-broker drain`: lets consumers finish their messages before their applications stop.
+//! `warren drain`: lets consumers finish their messages before their applications stop.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -13,9 +13,9 @@ use crate::stdout;
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
-  warren-broker drain 10.0.0.7
-  warren-broker drain 10.0.0.7 --queue invoices --queue 'tasks.*' --vhost shop
-  warren-broker drain 10.0.0.7 --end";
+  warren drain 10.0.0.7
+  warren drain 10.0.0.7 --queue invoices --queue 'tasks.*' --vhost shop
+  warren drain 10.0.0.7 --end";
 
 /// Interval at which the command asks for the messages that the consumers hold.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -125,7 +125,7 @@ impl Drain {
             }
             if !is_connected {
                 let reason = format!("no connection comes from {client}");
-                let hint = "if the application runs, find its address with `warren-broker connections`. This client and those \
+                let hint = "if the application runs, find its address with `warren connections`. This client and those \
                             before it stay drained for --seconds, or until --end";
                 return Err(CommandError::new(
                     "the drain is incomplete",

@@ -1,4 +1,4 @@
-//! `warren-broker queues` and the other lists of a running node's objects.
+//! `warren queues` and the other lists of a running node's objects.
 
 use clap::Args;
 use serde_json::Value;
@@ -11,24 +11,24 @@ use crate::{stderr, stdout};
 
 pub(super) const QUEUES_EXAMPLES: &str = "\
 Examples:
-  warren-broker queues
-  warren-broker queues name messages memory --vhost shop
-  warren-broker queues --json | jq '.[] | select(.messages > 1000) | .name'
-  kubectl exec hello-0 -- /warren-broker queues
+  warren queues
+  warren queues name messages memory --vhost shop
+  warren queues --json | jq '.[] | select(.messages > 1000) | .name'
+  kubectl exec hello-0 -- /warren queues
 
 Columns are the fields of GET /api/queues. Default: vhost name type state messages_ready messages_unacknowledged messages consumers.";
 
 pub(super) const CONNECTIONS_EXAMPLES: &str = "\
 Examples:
-  warren-broker connections
-  warren-broker connections user peer_host connected_at client_properties.product
+  warren connections
+  warren connections user peer_host connected_at client_properties.product
 
 Columns are the fields of GET /api/connections. Default: name user vhost state channels ssl user_provided_name.";
 
 pub(super) const CONSUMERS_EXAMPLES: &str = "\
 Examples:
-  warren-broker consumers
-  warren-broker consumers queue.name consumer_tag channel_details.peer_host
+  warren consumers
+  warren consumers queue.name consumer_tag channel_details.peer_host
 
 Columns are the fields of GET /api/consumers. Default: queue.vhost queue.name consumer_tag channel_details.user ack_required prefetch_count active.";
 

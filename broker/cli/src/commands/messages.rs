@@ -1,4 +1,4 @@
-//! `warren-broker peek`, `publish`, `replay` and `purge`: the messages of a queue.
+//! `warren peek`, `publish`, `replay` and `purge`: the messages of a queue.
 
 use std::path::PathBuf;
 use std::thread::sleep;
@@ -18,24 +18,24 @@ use crate::{stderr, stdout};
 
 pub(super) const PEEK_EXAMPLES: &str = "\
 Examples:
-  warren-broker peek orders
-  warren-broker peek orders --skip 1000 --count 5 --json | jq -r '.[].payload'";
+  warren peek orders
+  warren peek orders --skip 1000 --count 5 --json | jq -r '.[].payload'";
 
 pub(super) const PUBLISH_EXAMPLES: &str = "\
 Examples:
-  warren-broker publish orders --body hello
-  echo '{\"id\": 7}' | warren-broker publish orders
-  warren-broker publish orders order.json --vhost shop";
+  warren publish orders --body hello
+  echo '{\"id\": 7}' | warren publish orders
+  warren publish orders order.json --vhost shop";
 
 pub(super) const REPLAY_EXAMPLES: &str = "\
 Examples:
-  warren-broker peek orders.dead
-  warren-broker replay orders.dead --count 50
-  warren-broker replay orders.dead --all";
+  warren peek orders.dead
+  warren replay orders.dead --count 50
+  warren replay orders.dead --all";
 
 pub(super) const PURGE_EXAMPLES: &str = "\
 Examples:
-  warren-broker purge orders.dead --yes";
+  warren purge orders.dead --yes";
 
 /// Bytes of each payload in a table.
 const SHOWN_BYTES: u32 = 100;
@@ -400,7 +400,7 @@ impl Publish {
             return Ok(());
         }
         let reason = format!("the virtual host has no queue '{queue}'");
-        let error = call.error(NOT_FOUND, reason, "`warren-broker queues` lists all queues");
+        let error = call.error(NOT_FOUND, reason, "`warren queues` lists all queues");
         Err(self.queue.name().explain(&self.client, error).into())
     }
 }

@@ -1,4 +1,4 @@
-//! `warren-broker migration`: moves virtual hosts from a running RabbitMQ or Warren to this node.
+//! `warren migration`: moves virtual hosts from a running RabbitMQ or Warren to this node.
 
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
@@ -20,10 +20,10 @@ A virtual host is never in use on both brokers. For applications, the switch loo
 address at this node when the switch begins.
 
 Example:
-  warren-broker migration plan http://old-rabbitmq:15672 --source-user admin --source-password-file admin.txt
-  warren-broker migration prepare http://old-rabbitmq:15672 --source-user admin --source-password-file admin.txt
-  warren-broker migration switch
-  warren-broker migration finish";
+  warren migration plan http://old-rabbitmq:15672 --source-user admin --source-password-file admin.txt
+  warren migration prepare http://old-rabbitmq:15672 --source-user admin --source-password-file admin.txt
+  warren migration switch
+  warren migration finish";
 
 const PATH: &str = "/api/warren/migration";
 
@@ -214,10 +214,10 @@ impl Handover {
             }
             sleep(INTERVAL);
             status = self.node.status().map_err(|error| {
-                error.with_hint("the node continues the step; see `warren-broker migration status`")
+                error.with_hint("the node continues the step; see `warren migration status`")
             })?;
             if status["step"] != step && status["step"] != "finish" {
-                let hint = "see `warren-broker migration status`";
+                let hint = "see `warren migration status`";
                 return Err(CommandError::new(
                     "the step is not complete",
                     1,
@@ -345,7 +345,7 @@ impl Node {
             &purpose,
             1,
             reason,
-            "the node continues it; ask again with `warren-broker migration status`",
+            "the node continues it; ask again with `warren migration status`",
         )
         .into())
     }

@@ -1,4 +1,4 @@
-//! The commands of `warren-broker` that need only the management API, with a file for each subject. `list` has all that list objects.
+//! The commands of `warren` that need only the management API, with a file for each subject. `list` has all that list objects.
 
 pub mod backup;
 pub mod cluster;
@@ -39,16 +39,16 @@ pub enum RemoteCommand {
     #[command(alias = "list_consumers", after_help = list::CONSUMERS_EXAMPLES, after_long_help = format!("{}\n\n{}", list::CONSUMERS_EXAMPLES, error::EXIT_CODES))]
     Consumers(list::List),
     /// List the exchanges of a running node.
-    #[command(after_help = "Example:\n  warren-broker exchanges --vhost shop")]
+    #[command(after_help = "Example:\n  warren exchanges --vhost shop")]
     Exchanges(list::List),
     /// List the bindings of a running node.
-    #[command(after_help = "Example:\n  warren-broker bindings --vhost shop")]
+    #[command(after_help = "Example:\n  warren bindings --vhost shop")]
     Bindings(list::List),
     /// List the virtual hosts of a running node.
-    #[command(after_help = "Example:\n  warren-broker vhosts name messages")]
+    #[command(after_help = "Example:\n  warren vhosts name messages")]
     Vhosts(list::Columns),
     /// List the users of a running node.
-    #[command(after_help = "Example:\n  warren-broker users name tags limits")]
+    #[command(after_help = "Example:\n  warren users name tags limits")]
     Users(list::Columns),
     /// Create a queue, an exchange, a binding, a virtual host or a user.
     #[command(subcommand, after_help = create::EXAMPLES)]

@@ -101,10 +101,7 @@ impl<'a> ObjectName<'a> {
         }
         let hint = match most_similar(self.name, &names) {
             Some(name) => format!("did you mean '{}'?", escape_control_characters(name)),
-            None => format!(
-                "`warren-broker {}` lists all that you may see",
-                self.collection
-            ),
+            None => format!("`warren {}` lists all that you may see", self.collection),
         };
         error
             .with_reason(format!("{self} not found"))

@@ -1,4 +1,4 @@
-//! `warren-broker status` and `warren-broker health`: the state of a running node.
+//! `warren status` and `warren health`: the state of a running node.
 
 use clap::Args;
 use hyper::StatusCode;
@@ -11,11 +11,11 @@ use crate::stdout;
 
 pub(super) const STATUS_EXAMPLES: &str = "\
 Examples:
-  warren-broker status
-  kubectl exec hello-0 -- /warren-broker status
-  warren-broker status --url https://broker:15671 --ca ca.crt --user admin --password-file password.txt --json";
+  warren status
+  kubectl exec hello-0 -- /warren status
+  warren status --url https://broker:15671 --ca ca.crt --user admin --password-file password.txt --json";
 
-pub(super) const HEALTH_EXAMPLES: &str = "Example:\n  warren-broker health || echo \"unhealthy\"";
+pub(super) const HEALTH_EXAMPLES: &str = "Example:\n  warren health || echo \"unhealthy\"";
 
 /// The user tags that permit reading the state of the node.
 pub(super) const MONITORING: &str = "monitoring or administrator";
@@ -93,7 +93,7 @@ impl Status {
             Format::Text if is_healthy => stdout::print(b"the node is healthy\n")?,
             Format::Text => {}
         }
-        let hint = "`warren-broker doctor` lists alarms and problems with their remedies";
+        let hint = "`warren doctor` lists alarms and problems with their remedies";
         if is_healthy {
             Ok(())
         } else {

@@ -1,4 +1,4 @@
-//! `warren-broker token`: access to the management API without a password.
+//! `warren token`: access to the management API without a password.
 
 use clap::Args;
 
@@ -9,7 +9,7 @@ use crate::stdout;
 /// The end of the command's help.
 pub const EXAMPLES: &str = "\
 Example:
-  curl -H \"Authorization: Bearer $(warren-broker token)\" http://127.0.0.1:15672/api/overview";
+  curl -H \"Authorization: Bearer $(warren token)\" http://127.0.0.1:15672/api/overview";
 
 /// The flags of `token`.
 #[derive(Debug, Args)]

@@ -33,7 +33,7 @@ Examples:
   kubectl warren ui orders
   kubectl warren peek shared.platform invoices.dead-letters
 
-All other arguments are those of `warren-broker`. See docs/kubernetes/kubectl.md.";
+All other arguments are those of `warren`. See docs/kubernetes/kubectl.md.";
 
 /// Inspect and use the brokers of a MessageQueue. No command needs a password.
 #[derive(Debug, Parser)]
@@ -96,7 +96,7 @@ enum Command {
 struct InPod {
     /// Name of the MessageQueue, or NAME.NAMESPACE for your queues in a shared one.
     name: String,
-    /// Arguments of the same command of `warren-broker`.
+    /// Arguments of the same command of `warren`.
     #[arg(allow_hyphen_values = true)]
     arguments: Vec<String>,
 }
@@ -107,7 +107,7 @@ struct Drain {
     name: String,
     /// Name of the pod with the consumers.
     pod: String,
-    /// Arguments of `warren-broker drain`.
+    /// Arguments of `warren drain`.
     #[arg(allow_hyphen_values = true)]
     arguments: Vec<String>,
 }
@@ -246,23 +246,16 @@ impl Kubectl {
         text
     }
 
-    /// A command of `warren-broker` in a pod of a MessageQueue, without its arguments.
+    /// A command of `warren` in a pod of a MessageQueue, without its arguments.
     fn exec(&self, name: &str, reads_input: bool) -> Process {
         self.exec_in(&format!("statefulset/{name}"), reads_input)
     }
 
-    /// A command of `warren-broker` in this pod, without its arguments.
+    /// A command of `warren` in this pod, without its arguments.
     fn exec_in(&self, pod: &str, reads_input: bool) -> Process {
         let mut process = self.process();
         let stdin = format!("--stdin={reads_input}");
-        process.args([
-            "exec",
-            &stdin,
-            pod,
-            "--container=broker",
-            "--",
-            "/warren-broker",
-        ]);
+        process.args(["exec", &stdin, pod, "--container=broker", "--", "/warren"]);
         process
     }
 
@@ -436,7 +429,7 @@ mod tests {
     #[test]
     fn plugin_is_recognised_by_its_name() {
         assert!(is_plugin("/usr/local/bin/kubectl-warren".as_ref()));
-        assert!(!is_plugin("/warren-broker".as_ref()));
+        assert!(!is_plugin("/warren".as_ref()));
     }
 
     #[test]

@@ -54,7 +54,7 @@ impl<'a> SharedBroker<'a> {
         })
     }
 
-    /// Runs a command of `warren-broker` in the virtual host of the team.
+    /// Runs a command of `warren` in the virtual host of the team.
     pub(super) fn run(&self, command: &[&str], arguments: &[String]) -> anyhow::Result<ExitCode> {
         let Some((command, names_queue)) = COMMANDS.iter().find(|(name, _)| command == [*name])
         else {
@@ -66,7 +66,7 @@ impl<'a> SharedBroker<'a> {
         };
         let session = self.open()?;
         let mut process = Process::new(std::env::current_exe()?);
-        process.arg0("warren-broker").arg(command).args(arguments);
+        process.arg0("warren").arg(command).args(arguments);
         process.arg(format!("--url=http://{}", session.forward.address));
         if *names_queue {
             process.arg(format!("--vhost={}", session.vhost));
@@ -152,7 +152,7 @@ impl<'a> SharedBroker<'a> {
                 "containers": [{
                     "name": "relay",
                     "image": image,
-                    "command": ["/warren-broker", "relay", "--address", nodes, "--host", self.host(), "--ca", "/run/warren/ca.crt"],
+                    "command": ["/warren", "relay", "--address", nodes, "--host", self.host(), "--ca", "/run/warren/ca.crt"],
                     "resources": {"requests": resources, "limits": resources},
                     "volumeMounts": [{"name": "ca", "mountPath": "/run/warren", "readOnly": true}],
                     "securityContext": {

@@ -21,7 +21,7 @@ pub(super) const TEMPORARY: u8 = 75;
 /// The user may not use the node.
 pub(super) const NO_PERMISSION: u8 = 77;
 
-/// Returns the exit code for an exit code of `warren-broker`.
+/// Returns the exit code for an exit code of `warren`.
 pub(super) fn of_command(code: u8) -> u8 {
     match code {
         0 => 0,

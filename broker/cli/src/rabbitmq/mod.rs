@@ -37,7 +37,7 @@ const CONTROL: [&str; 3] = ["rabbitmqctl", "rabbitmq-diagnostics", "rabbitmq-que
 /// The name of the link that runs the commands of [`plugins::Plugins`].
 const PLUGINS: &str = "rabbitmq-plugins";
 
-/// The name of the link for `warren-broker serve`.
+/// The name of the link for `warren serve`.
 const SERVER: &str = "rabbitmq-server";
 
 const EXAMPLES: &str = "\
@@ -81,7 +81,7 @@ enum ControlCommand {
     Other(Vec<String>),
 }
 
-/// Removes the name of the binary if one of RabbitMQ's names follows it, as in `warren-broker rabbitmqctl status`.
+/// Removes the name of the binary if one of RabbitMQ's names follows it, as in `warren rabbitmqctl status`.
 pub fn without_entrypoint(mut arguments: Vec<OsString>) -> Vec<OsString> {
     if let Some(name) = arguments.get(1).and_then(|word| file_name(word))
         && ([PLUGINS, SERVER, admin::NAME].contains(&name) || CONTROL.contains(&name))
@@ -91,13 +91,13 @@ pub fn without_entrypoint(mut arguments: Vec<OsString>) -> Vec<OsString> {
     arguments
 }
 
-/// Returns the arguments of `warren-broker serve` if the program is called `rabbitmq-server`.
+/// Returns the arguments of `warren serve` if the program is called `rabbitmq-server`.
 pub fn server_arguments(arguments: &[OsString]) -> Option<Vec<OsString>> {
     let (program, arguments) = arguments.split_first()?;
     if file_name(program) != Some(SERVER) {
         return None;
     }
-    let command = ["warren-broker", "serve"].map(OsString::from);
+    let command = ["warren", "serve"].map(OsString::from);
     Some(command.iter().chain(arguments).cloned().collect())
 }
 
@@ -248,15 +248,12 @@ mod tests {
             server_arguments(&without_entrypoint(arguments))
         };
         let expected = Some(
-            ["warren-broker", "serve", "--log", "warn"]
+            ["warren", "serve", "--log", "warn"]
                 .map(OsString::from)
                 .into(),
         );
         assert_eq!(arguments("/usr/sbin/rabbitmq-server --log warn"), expected);
-        assert_eq!(
-            arguments("/warren-broker rabbitmq-server --log warn"),
-            expected
-        );
-        assert_eq!(arguments("/warren-broker serve"), None);
+        assert_eq!(arguments("/warren rabbitmq-server --log warn"), expected);
+        assert_eq!(arguments("/warren serve"), None);
     }
 }

@@ -201,7 +201,7 @@ pub(super) fn failure(reason: impl std::fmt::Display, hint: &str) -> CommandErro
     CommandError::new(FAILED, exit_code::UNAVAILABLE, reason, hint)
 }
 
-/// Replaces the remedies that name flags of `warren-broker`.
+/// Replaces the remedies that name flags of `warren`.
 pub(super) fn explain(error: CommandError) -> CommandError {
     if ![ACCESS_REFUSED, NOT_REACHABLE].contains(&error.code) {
         return error;

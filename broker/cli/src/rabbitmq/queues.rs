@@ -97,10 +97,7 @@ pub(super) fn check_can_be_purged(queue: &Value) -> Result<(), CommandError> {
     } else {
         return Ok(());
     };
-    Err(failure(
-        reason,
-        "`warren-broker purge` deletes its messages",
-    ))
+    Err(failure(reason, "`warren purge` deletes its messages"))
 }
 
 fn close_all(

@@ -22,7 +22,7 @@ const REPLACEMENTS: &[(&[&str], &str)] = &[
             "update_cluster_nodes",
             "force_boot",
         ],
-        "the settings name the nodes of a cluster, and `warren-broker cluster` changes it; see docs/cluster.md",
+        "the settings name the nodes of a cluster, and `warren cluster` changes it; see docs/cluster.md",
     ),
     (
         &[
@@ -46,11 +46,11 @@ const REPLACEMENTS: &[(&[&str], &str)] = &[
     ),
     (
         &["eval", "eval_file", "exec", "remote_shell", "observer"],
-        "Warren does not run Erlang; `warren-broker help` lists its own commands",
+        "Warren does not run Erlang; `warren help` lists its own commands",
     ),
     (
         &["report", "maybe_stuck", "consume_event_stream"],
-        "`warren-broker doctor` finds problems of the node and its queues",
+        "`warren doctor` finds problems of the node and its queues",
     ),
     (
         &["list_vhost_limits"],

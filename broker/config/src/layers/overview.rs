@@ -1,4 +1,4 @@
-//! The list of all settings in the help of `warren-broker serve`.
+//! The list of all settings in the help of `warren serve`.
 
 use super::{find, schema};
 use crate::sections::Config;

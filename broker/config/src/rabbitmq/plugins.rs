@@ -46,7 +46,7 @@ const MISSING: &[(&str, &str)] = &[
     ),
     (
         "rabbitmq_top",
-        "`warren-broker doctor` names the queues that need attention",
+        "`warren doctor` names the queues that need attention",
     ),
     ("rabbitmq_auth_backend_ldap", LOGIN),
     ("rabbitmq_auth_backend_http", LOGIN),

@@ -10,7 +10,7 @@ use crate::error::InvalidSettings;
 #[serde(deny_unknown_fields, default)]
 pub struct LoggingConfig {
     /// A level (off, error, warn, info, debug or trace), or directives such as
-    /// `warn,warren_broker=debug`. Default: `info`.
+    /// `warn,warren=debug`. Default: `info`.
     pub filter: String,
     /// The format of a line. Default: `text`.
     pub format: LogFormat,

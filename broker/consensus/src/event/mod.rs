@@ -123,7 +123,7 @@ pub enum Stop {
     },
     /// A person has continued the cluster without this node.
     #[error(
-        "The cluster has continued without this node after `warren-broker cluster recover`, as generation {generation}. This \
+        "The cluster has continued without this node after `warren cluster recover`, as generation {generation}. This \
          node serves no clients, and may have messages that the cluster lacks. Save a copy of its data directory if you need \
          them, and then start it with an empty one"
     )]

@@ -60,7 +60,7 @@ impl fmt::Display for Wait {
             write!(f, ". Start the nodes at {}", self.absent.join(", "))?;
         }
         f.write_str(
-            ". If no node with the newest records can return, `warren-broker cluster recover` continues without them",
+            ". If no node with the newest records can return, `warren cluster recover` continues without them",
         )
     }
 }

@@ -138,9 +138,9 @@ const POSTPONE_EXPIRY: u8 = 15;
 /// Names the binary that can read data of version `written` if this binary reads version `read`.
 pub(crate) fn binary_for_version<V: Ord>(written: V, read: V) -> &'static str {
     if written > read {
-        "a newer warren-broker"
+        "a newer warren"
     } else {
-        "the older warren-broker that wrote it"
+        "the older warren that wrote it"
     }
 }
 

@@ -187,11 +187,11 @@ fn version_error_names_the_right_binary() {
     let newer = MACHINE_VERSION + 1;
     assert_eq!(
         version_error(older),
-        versions(older) + "; run the older warren-broker that wrote it"
+        versions(older) + "; run the older warren that wrote it"
     );
     assert_eq!(
         version_error(newer),
-        versions(newer) + "; run a newer warren-broker"
+        versions(newer) + "; run a newer warren"
     );
 }
 

@@ -96,9 +96,8 @@ impl Topology {
         if self.migration_stage(vhost) != Some(MigrationStage::Closed) {
             return Ok(());
         }
-        let text = format!(
-            "vhost '{vhost}' is closed for a migration; see `warren-broker migration status`"
-        );
+        let text =
+            format!("vhost '{vhost}' is closed for a migration; see `warren migration status`");
         Err(Exception::connection(ReplyCode::ConnectionForced, text))
     }
 }

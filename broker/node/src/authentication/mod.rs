@@ -325,6 +325,11 @@ impl Authenticator {
         self.token_verifiers.borrow().issuers().to_vec()
     }
 
+    /// Returns whether the built-in `guest` exists. It does until the first user is configured or created.
+    pub fn has_built_in_guest(&self) -> bool {
+        self.passwords.has_built_in_guest(&self.topology.load())
+    }
+
     /// Returns whether `guest` can log in with its well-known password from other hosts.
     pub fn accepts_guest_from_other_hosts(&self) -> bool {
         self.passwords

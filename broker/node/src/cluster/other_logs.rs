@@ -38,7 +38,7 @@ const CHECKPOINT_DAMAGED: &str = "the checkpoint of this node is damaged, so the
                                   requests the leader's checkpoint. Replace the volume, because it has changed stored data";
 
 const REPAIR_FAILED: &str = "this node cannot read messages from its disk, even after a repair. Replace its volume. If it leads, \
-                             first run `warren-broker cluster hand-over`: it fetches each of these messages from another node, and \
+                             first run `warren cluster hand-over`: it fetches each of these messages from another node, and \
                              new nodes cannot copy its log";
 
 /// The logs of the other members.

@@ -55,7 +55,7 @@ pub(super) async fn report_set_aside(problems: Problems, log_dir: PathBuf) {
             Ok(Ok(names)) => {
                 let message = format!(
                     "confirmed messages may be lost: the other nodes elected a leader while this node was away, and that \
-                     leader lacks records of this node. They are kept in {} as {}. Read them with `warren-broker log \
+                     leader lacks records of this node. They are kept in {} as {}. Read them with `warren log \
                      export <name>`, and delete these files to end this report",
                     log_dir.display(),
                     names.join(", ")

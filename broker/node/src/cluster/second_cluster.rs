@@ -52,7 +52,7 @@ impl LocalNode {
         let addresses: Vec<&str> = foreign.iter().map(String::as_str).collect();
         let message = format!(
             "cluster.nodes lists nodes of another cluster, so clients can reach different queues with the same names: {}. \
-             Choose the cluster to keep, and move the messages of the other one to it with `warren-broker move`. Then start \
+             Choose the cluster to keep, and move the messages of the other one to it with `warren move`. Then start \
              the nodes of the other one with empty data directories",
             addresses.join(", ")
         );

@@ -156,7 +156,7 @@ fn problem(survey: &Survey) -> Option<(ProblemKind, String)> {
         (Diagnosis::QuorumLost, Some(best)) => Some((
             ProblemKind::QuorumLost,
             format!(
-                "{LOST}. To continue with the log of {}, run `warren-broker cluster recover --accept-loss` on that node. Recent \
+                "{LOST}. To continue with the log of {}, run `warren cluster recover --accept-loss` on that node. Recent \
                  messages can be missing then.{alternative} Nodes: {survey}",
                 best.address
             ),

@@ -42,7 +42,7 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between a damaged copy of the leader's log and the next one.
 const DAMAGED_COPY_PAUSE: Duration = Duration::from_secs(10);
 
-const COPY_DAMAGED: &str = "the copy of the leader's log is damaged, so this node copies it again. If this repeats, run `warren-broker \
+const COPY_DAMAGED: &str = "the copy of the leader's log is damaged, so this node copies it again. If this repeats, run `warren \
                             cluster hand-over`. If that helps, replace the volume of the last leader, and otherwise that of this node";
 
 impl Cluster {

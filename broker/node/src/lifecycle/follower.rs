@@ -16,7 +16,8 @@ use warren_contract::local_access::LocalAccess;
 use warren_platform::sync::Mutex;
 use warren_storage::OpenError;
 
-use super::startup::{Recovered, log_management_url, log_ports};
+use super::banner;
+use super::startup::{Recovered, log_ports};
 use crate::alarms::memory::resident_bytes;
 use crate::alarms::memory_limit::process_memory_limit;
 use crate::clock::Clock;
@@ -86,12 +87,12 @@ impl Follower<'_> {
         };
         let router = MetricsRouter::new(follower_probes::router(Arc::new(pages)));
         let metrics_servers = ports.serve_metrics(self.tls, &router.current());
-        log_management_url(ports, self.config);
         log_ports(
             ports,
             self.started,
             "the ports are open; this node forwards clients to the leader of the cluster",
         );
+        banner::print(self.config, ports, None);
         let local_access = keep_local_access(
             nodes.node.subscribe(),
             ports.addresses(Service::Management),

@@ -1,6 +1,7 @@
 //! The node: recovers its state from the log, starts its tasks, opens its ports, and stops them
 //! again. Only this module knows all tasks, and gives each one its handles.
 
+mod banner;
 mod follower;
 mod handles;
 mod ports;

@@ -10,11 +10,10 @@ use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 use warren_config::{AuthenticationConfig, Config, Sources};
-use warren_contract::local_access::local_host;
 
-use super::Node;
 use super::follower::{Follower, FormerFollower};
 use super::tasks::{Resources, start_tasks};
+use super::{Node, banner};
 use crate::alarms::Alarms;
 use crate::alarms::memory_limit::process_memory_limit;
 use crate::amqp_server::Admission;
@@ -249,8 +248,12 @@ impl Node {
         let amqp = &self.handles.amqp;
         self.servers = self.ports.serve(&self.tls, amqp, admission, management);
         self.servers.http.extend(metrics_servers);
-        log_management_url(&self.ports, &self.config);
         log_ports(&self.ports, amqp.started, "ready");
+        banner::print(
+            &self.config,
+            &self.ports,
+            Some(&self.handles.authentication),
+        );
     }
 
     /// Gives commands on this host access to the management API, and on the hosts of all followers.
@@ -329,20 +332,6 @@ pub(super) fn log_ports(ports: &Ports, started: Instant, message: &str) {
         elapsed = ?started.elapsed(),
         "{message}"
     );
-}
-
-/// Logs the URL at which a browser on this host reaches the management UI, if it has a port.
-pub(super) fn log_management_url(ports: &Ports, config: &Config) {
-    // Without the setting, the HTTP port serves only the commands on this host.
-    let (scheme, service) = match config.listeners.management {
-        Some(_) => ("http", Service::Management),
-        None => ("https", Service::ManagementHttps),
-    };
-    if let Some(mut address) = ports.addresses(service).first().copied() {
-        address.set_ip(local_host(address.ip()));
-        let prefix = config.management.normalized_prefix();
-        info!(url = %format!("{scheme}://{address}{prefix}/"), "management UI");
-    }
 }
 
 /// Raises the limit of open files to its maximum. Each connection needs a file descriptor, and the

@@ -1,7 +1,7 @@
 //! Problems of this node that an administrator has to solve.
 //!
 //! Any task can [set](Problems::set) and [clear](Problems::clear) a problem. The broker logs each problem once, and shows it
-//! in `warren_problem`, `GET /api/warren/problems` and `warren-broker status`. The leader of a cluster also receives
+//! in `warren_problem`, `GET /api/warren/problems` and `warren status`. The leader of a cluster also receives
 //! the problems of its followers. The operator copies all of them to the conditions of the MessageQueue.
 
 use std::collections::BTreeMap;

@@ -35,11 +35,13 @@ pub enum LogFormat {
 /// The error for an invalid log filter.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{0:?}: use a level, which is off, error, warn, info, debug or trace, or directives such as warn,warren_broker=debug"
+    "{0:?}: use a level, which is off, error, warn, info, debug or trace, or directives such as warn,warren=debug"
 )]
 pub struct UnknownFilter(String);
 
-/// Parses a log filter. A single word has to be a level. `EnvFilter` would also accept it as a
+/// Parses a log filter. A directive selects targets by prefix, so `warren=debug` covers all crates of the binary.
+///
+/// A single word has to be a level. `EnvFilter` would also accept it as a
 /// module name, and a misspelt level would then disable all other logs.
 ///
 /// # Errors
@@ -52,23 +54,7 @@ pub fn filter(text: &str) -> Result<EnvFilter, UnknownFilter> {
         return Err(UnknownFilter(text.to_owned()));
     }
     // The library's error does not name the invalid part.
-    EnvFilter::try_new(for_all_crates(text)).map_err(|_| UnknownFilter(text.to_owned()))
-}
-
-/// Lets directives for `warren_broker` apply to all crates of the binary, whose names users need not know.
-///
-/// The target of a log line is the path of its module, and a directive selects the targets that begin with its own.
-fn for_all_crates(directives: &str) -> String {
-    let widened: Vec<String> = directives
-        .split(',')
-        .map(
-            |directive| match directive.trim().strip_prefix("warren_broker") {
-                Some(rest) if !rest.starts_with("::") => format!("warren_{rest}"),
-                _ => directive.to_owned(),
-            },
-        )
-        .collect();
-    widened.join(",")
+    EnvFilter::try_new(text).map_err(|_| UnknownFilter(text.to_owned()))
 }
 
 /// The reason why logging cannot start.
@@ -91,6 +77,11 @@ impl Drop for LoggingGuard {
     fn drop(&mut self) {
         flush();
     }
+}
+
+/// Writes `text` between the log lines, without a time or a level. Like them, it never blocks.
+pub fn print(text: &str) {
+    STDERR.push(&format!("{text}\n"));
 }
 
 /// Waits until all log lines are written, up to one second.
@@ -145,9 +136,9 @@ mod tests {
 
     #[test]
     fn directive_for_the_broker_applies_to_all_its_crates() {
-        let filter = filter("warn,warren_broker=debug,warren_node::shard=error").expect("valid");
+        let filter = filter("warn,warren=debug,warren_node::shard=error").expect("valid");
         tracing::subscriber::with_default(Registry::default().with(filter), || {
-            assert!(enabled!(target: "warren_broker::commands::serve", Level::DEBUG));
+            assert!(enabled!(target: "warren::commands::serve", Level::DEBUG));
             assert!(enabled!(target: "warren_node::cluster", Level::DEBUG));
             assert!(enabled!(target: "warren_sidecar::relay", Level::DEBUG));
             assert!(!enabled!(target: "warren_node::shard", Level::WARN));
@@ -158,12 +149,7 @@ mod tests {
     #[test]
     fn misspelt_level_is_refused_and_directives_are_accepted() {
         assert!(filter("inof").is_err());
-        for text in [
-            "info",
-            "OFF",
-            "warn,warren_broker=debug",
-            "warren_broker=trace",
-        ] {
+        for text in ["info", "OFF", "warn,warren=debug", "warren=trace"] {
             assert!(filter(text).is_ok(), "{text}");
         }
     }

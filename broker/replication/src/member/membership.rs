@@ -181,7 +181,7 @@ impl Member {
             .count();
         if 2 * stuck >= voters {
             return Err(format!(
-                "{stuck} of the {voters} remaining voters cannot store new messages, so the cluster would stop; `warren-broker \
+                "{stuck} of the {voters} remaining voters cannot store new messages, so the cluster would stop; `warren \
                  cluster members` shows their problems"
             ));
         }
@@ -273,7 +273,7 @@ impl Member {
                 replace_voter.as_secs(),
                 replace_learner.as_secs()
             )),
-            _ => Err("several members do not answer; remove the one whose volume is lost with `warren-broker cluster remove`".to_owned()),
+            _ => Err("several members do not answer; remove the one whose volume is lost with `warren cluster remove`".to_owned()),
         }
     }
 }

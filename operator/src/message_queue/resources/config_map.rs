@@ -138,7 +138,7 @@ pub(crate) fn keep_restart_part(desired: &mut ConfigMap, plan: &Plan, current: &
     files.extend(node_files(plan, &file));
 }
 
-/// Configuration of `warren-broker serve` that needs a restart, as TOML.
+/// Configuration of `warren serve` that needs a restart, as TOML.
 ///
 /// Metrics and health checks have no TLS: neither the kubelet nor Prometheus verifies the name of a
 /// pod.

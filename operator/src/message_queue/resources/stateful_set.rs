@@ -290,7 +290,7 @@ fn broker(plan: &Plan) -> Container {
             .spec
             .image_pull_policy
             .map(|policy| policy.as_str().into()),
-        command: Some(vec!["/warren-broker".into()]),
+        command: Some(vec!["/warren".into()]),
         args: Some(vec![
             "serve".into(),
             "--config".into(),

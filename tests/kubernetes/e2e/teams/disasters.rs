@@ -233,7 +233,7 @@ impl Region<'_> {
     }
 
     fn backup(self, arguments: &[&str]) -> Result<String> {
-        self.exec(&[&["warren-broker", "backup"], arguments].concat())
+        self.exec(&[&["warren", "backup"], arguments].concat())
     }
 
     fn exec(self, command: &[&str]) -> Result<String> {

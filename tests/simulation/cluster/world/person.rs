@@ -164,7 +164,7 @@ impl World {
         }
     }
 
-    /// Runs `warren-broker cluster recover` on a machine. Returns false if the command refuses.
+    /// Runs `warren cluster recover` on a machine. Returns false if the command refuses.
     pub(super) fn recover(&mut self, number: usize) -> bool {
         self.end_process(number, false);
         let disk = self.machines[number].disk.clone();

@@ -1,4 +1,4 @@
-//! A `warren-broker` process on this machine.
+//! A `warren` process on this machine.
 
 mod data_directory;
 mod pod_files;

@@ -63,7 +63,7 @@ fn build(commit: &str, sources: &Path) -> Result<PathBuf> {
     output_of(
         Command::new("cargo")
             // The package of the sidecar depends on the commit.
-            .args(["build", "--workspace", "--bin", "warren-broker"])
+            .args(["build", "--workspace", "--bin", "warren"])
             .args(["--bin", "warren-sidecar", "--bin", "warren-volume"])
             .env("CARGO_TARGET_DIR", &target)
             .current_dir(sources),

@@ -204,7 +204,7 @@ fn local_alarms(request: &ApiRequest) -> ApiResult {
 
 fn in_service(request: &ApiRequest) -> ApiResult {
     if request.handles.parameters.has_started_demoted() {
-        let reason = "the broker is demoted and refuses clients; unless a standby has taken over, `warren-broker backup demote --end` ends that";
+        let reason = "the broker is demoted and refuses clients; unless a standby has taken over, `warren backup demote --end` ends that";
         return Ok(ApiResponse::Unhealthy(
             json!({"status": "failed", "reason": reason}),
         ));

@@ -132,7 +132,7 @@ fn to_json(vhost: &str, component: &str, name: &str, value: Json) -> Json {
     })
 }
 
-/// Returns whether a parameter is the temporary shovel of `warren-broker move`. An import would repeat that move.
+/// Returns whether a parameter is the temporary shovel of `warren move`. An import would repeat that move.
 fn is_shovel_of_move(parameter: &Json) -> bool {
     let definition = &parameter["value"];
     let Some(queue) = definition["src-queue"].as_str() else {

@@ -1,4 +1,4 @@
-//! `warren-broker move`: moves messages to another queue or broker, or gives a queue another type.
+//! `warren move`: moves messages to another queue or broker, or gives a queue another type.
 
 mod replacement;
 mod shovel;
@@ -17,10 +17,10 @@ use crate::stdout;
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
-  warren-broker move orders orders.old --count 1000
-  warren-broker move orders orders.new --all
-  warren-broker move orders --to amqps://app:secret@other:5671 --to-ca ca.pem
-  warren-broker move orders --type quorum --argument x-delivery-limit=50
+  warren move orders orders.old --count 1000
+  warren move orders orders.new --all
+  warren move orders --to amqps://app:secret@other:5671 --to-ca ca.pem
+  warren move orders --type quorum --argument x-delivery-limit=50
 
 With --type or --argument, the queue keeps its name, bindings and messages. Its consumers first get the old messages, and then \
 basic.cancel: they have to subscribe again, as after a deletion. Applications that declare the queue need the new arguments. New messages \

@@ -132,7 +132,7 @@ fn check_local_destination(
     // A policy could give a new queue a limit.
     if response.status() == StatusCode::NOT_FOUND {
         let reason = format!("the virtual host of --to has no queue '{name}'");
-        let hint = "create it with `warren-broker create queue`";
+        let hint = "create it with `warren create queue`";
         return Err(call.error(error::NOT_FOUND, reason, hint));
     }
     let queue = response_json(&response);

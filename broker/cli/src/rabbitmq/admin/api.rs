@@ -67,7 +67,7 @@ impl Api {
     }
 }
 
-/// Replaces the remedies that name flags of `warren-broker`.
+/// Replaces the remedies that name flags of `warren`.
 pub(super) fn explain(error: CommandError) -> CommandError {
     match error.code {
         ACCESS_REFUSED => error

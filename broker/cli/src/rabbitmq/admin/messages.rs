@@ -132,10 +132,7 @@ impl Get {
                 "the response has only {} messages, and the queue has more",
                 messages.len()
             );
-            return Err(failure(
-                reason,
-                "`warren-broker peek --json` reads any number",
-            ));
+            return Err(failure(reason, "`warren peek --json` reads any number"));
         }
         Ok(())
     }

@@ -248,7 +248,7 @@ fn invalid_values_are_rejected() {
     let version_error = std::format!("{}", SnapshotError::Version(1));
     assert_eq!(
         version_error,
-        "snapshot has version 1, this binary reads 5; run the older warren-broker that wrote it"
+        "snapshot has version 1, this binary reads 5; run the older warren that wrote it"
     );
     // A huge count without data must not allocate memory for it.
     for head in [

@@ -350,7 +350,7 @@ impl Passwords {
         self.has_built_in_guest(topology) && !self.is_loopback_user(GUEST)
     }
 
-    fn has_built_in_guest(&self, topology: &Topology) -> bool {
+    pub(super) fn has_built_in_guest(&self, topology: &Topology) -> bool {
         self.starts_with_guest && self.configured_user.is_none() && !topology.has_had_users()
     }
 

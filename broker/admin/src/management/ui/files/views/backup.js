@@ -34,7 +34,7 @@ export const backup = {
     const mayChange = state.backup !== null && user.has('administrator');
     const problems = all.filter(({ kind }) => /^(backup|restore)/.test(kind)).map(({ message }) => message);
     if (state.demoted)
-      problems.push('This broker is demoted and refuses clients. `warren-broker backup demote --end` ends that.');
+      problems.push('This broker is demoted and refuses clients. `warren backup demote --end` ends that.');
     return { ...state, problems, mayChange, report: mayChange && (await loadRestore(signal)) };
   },
   render: ({ backup: state, restored, problems, mayChange, report }, place) => [

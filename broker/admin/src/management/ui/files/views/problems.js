@@ -1,4 +1,4 @@
-// Problems of nodes and virtual hosts, as `warren-broker doctor` reports them.
+// Problems of nodes and virtual hosts, as `warren doctor` reports them.
 
 import { get } from '../api.js';
 import { element } from '../elements.js';
