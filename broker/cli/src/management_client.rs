@@ -13,6 +13,7 @@ use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
+use warren_config::Config;
 use warren_contract::local_access::{LOCAL_TOKEN_HEADER, LocalAccess};
 use warren_platform::https_client::{Authorities, HttpsClient, HttpsError, PlainHttp};
 
@@ -31,7 +32,7 @@ pub(crate) const TOKEN_VARIABLE: &str = "WARREN_TOKEN";
 /// The flags for the management API.
 ///
 /// Without a URL, a command uses the address and the token in the node's data directory. If there is no data directory
-/// either, it logs in to `http://127.0.0.1:15672` as `guest`.
+/// either, it looks for Warren on the default port.
 #[derive(Debug, Args)]
 pub struct ManagementClient {
     /// URL of the management API. Default: the node in the data directory, or else `http://127.0.0.1:15672`.
@@ -70,6 +71,10 @@ pub struct ManagementClient {
     timeout: u64,
     #[command(flatten, next_help_heading = "Connection")]
     data_directory: DataDirectory,
+    /// False for RabbitMQ's tools. They act on this host's node, and `rabbitmqctl stop` even signals its process, whereas
+    /// the default port may be forwarded to a container or another host.
+    #[arg(skip = true)]
+    may_use_default_port: bool,
 }
 
 /// The user tags that permit most requests.
@@ -166,6 +171,7 @@ impl ManagementClient {
             ca: None,
             timeout,
             data_directory: DataDirectory::from_settings(),
+            may_use_default_port: false,
         }
     }
 
@@ -294,12 +300,10 @@ impl ManagementClient {
             let hint = "correct the settings, or name the node with --url";
             call.error(2, error, hint)
         })?;
-        let Some(directory) = directory else {
-            return Ok(Server {
-                url: Uri::from_static(DEFAULT_URL),
-                authorization: basic("guest", "guest"),
-                local_token: None,
-            });
+        let directory = match directory {
+            Some(directory) => directory,
+            None if self.may_use_default_port => return self.default_server(call),
+            None => Config::default().data_dir,
         };
         let Ok(access) = LocalAccess::read(&directory) else {
             let reason = format!(
@@ -317,6 +321,26 @@ impl ManagementClient {
             authorization: format!("Bearer {}", access.token),
             local_token: Some(access.token),
         })
+    }
+
+    /// Returns the broker on the default port, unless it is RabbitMQ, which accepts the same login and most of the same requests.
+    fn default_server(&self, call: &Call<'_>) -> Result<Server, CommandError> {
+        let server = Server {
+            url: Uri::from_static(DEFAULT_URL),
+            authorization: basic("guest", "guest"),
+            local_token: None,
+        };
+        let probe = Call::get(call.purpose, "/api/warren/node", call.tags);
+        let response = self.send_to(&server, &probe)?;
+        match response.status() {
+            StatusCode::OK => Ok(server),
+            StatusCode::UNAUTHORIZED => Err(server.refusal(&probe, &response)),
+            status => Err(call.error(
+                error::NOT_REACHABLE,
+                format!("the server at {DEFAULT_URL} does not look like Warren ({status})"),
+                "select a broker with --url or --data-dir",
+            )),
+        }
     }
 
     fn send_to(&self, server: &Server, call: &Call<'_>) -> Result<Response<Bytes>, CommandError> {

@@ -480,7 +480,7 @@ metadata:
   annotations:
     warrenmq.dev/operator: warren/warren
     warrenmq.dev/release: "0.1.0"
-    warrenmq.dev/request: c2cb93e5a2ea1811
+    warrenmq.dev/request: f0c8dc86b84d7cfa
   labels:
     app.kubernetes.io/component: broker
     app.kubernetes.io/managed-by: warren-operator
@@ -509,7 +509,7 @@ spec:
     metadata:
       annotations:
         example.com/backup: "true"
-        warrenmq.dev/config-hash: 2e906a5befcddc83
+        warrenmq.dev/config-hash: 546035a7031ea8f8
         warrenmq.dev/service-account-hash: 4a7f124822729731
       labels:
         app.kubernetes.io/component: broker

@@ -3,6 +3,7 @@
 use std::fmt::Write;
 use std::path;
 
+use tracing::{Level, enabled};
 use warren_config::Config;
 use warren_contract::local_access::local_host;
 use warren_platform::logging::{self, LogFormat};
@@ -11,12 +12,12 @@ use super::ports::Ports;
 use crate::authentication::Authenticator;
 use crate::network::port::Service;
 
-/// Prints the data directory, the addresses and the default login, unless the logs are JSON for a program to read.
+/// Prints the data directory, the addresses and the default login, unless the logs are JSON or quieter than `info`.
 ///
 /// `authentication` is `None` on a follower, which doesn't know the users. The login appears only while the built-in
 /// `guest` exists, so a configured password is never printed.
 pub(super) fn print(config: &Config, ports: &Ports, authentication: Option<&Authenticator>) {
-    if config.logging.format != LogFormat::Text {
+    if config.logging.format != LogFormat::Text || !enabled!(Level::INFO) {
         return;
     }
     let data_dir = path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
