@@ -7,7 +7,7 @@ body:
       value: |
         Do not report a vulnerability here. Follow `SECURITY.md`, which the repository's **Security** tab shows.
 
-        `docs/known-defects.md` lists the known defects that lose messages or stop production.
+        Check `docs/known-issues.md` first: your problem may already have a workaround.
   - type: textarea
     id: behaviour
     attributes:
