@@ -1,96 +1,98 @@
-# Thin recipes over cargo. `make help` lists them.
+# Thin recipes over cargo. `make help` lists them, and tests/README.md explains the tests.
 
-# The first line appears at once. The runner then compiles in seconds, and prints its plan.
-# Without `exec`, Ctrl-C would end the shell, and make would return before the summary.
-RUNNER := echo "Compiling the test runner" && exec cargo run --profile quick --package warren-runner -- $(if $(ONLY),--only "$$ONLY")
+# Without `--package`, cargo resolves features for the whole workspace, so the tools share their dependencies with the tests.
+RUN := cargo run --bin
+NEXTEST = $(RUN) runner -- nextest
+FILTERSET = $(if $(FILTER),"$$FILTER")
+TOOL := $(RUN) runner -- tool
+
+ifdef WARREN_SEED
+export PROPTEST_RNG_SEED := $(WARREN_SEED)
+endif
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-all test-list check imports docs e2e faults overload differential fuzz soak night limits bench conformance management ui kubernetes clean-kubernetes image image-alpine chart crds release
+.PHONY: help demo test lint test-system test-long limits fuzz mistakes night spec audit soak conformance management bench \
+	docs crds kubernetes clean-kubernetes image image-alpine release
 
 help: ## List the recipes
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 18
 
-demo: ## Start Kubernetes, install the chart, apply a MessageQueue, run pika clients against it
-	@[ "$$(id -u)" = 0 ] || command -v kind >/dev/null || \
-		{ echo "The demo needs Docker with kind, or root. README.md shows how to start a broker without them."; exit 1; }
-	@echo "Compiling the demo. A first run takes about 15 minutes on two CPUs."
-	@cargo run --profile quick --bin demo
+demo: ## Watch workers scale from zero and a job survive a failover; LOCAL=1 skips Kubernetes
+	@tools/demo/start.sh $(if $(LOCAL),--local)
 
-test: ## Run the tests for a change, with fixed seeds: PARTS="unit broker" selects parts, ONLY=module::test one test of a part
-	@$(RUNNER) $(or $(PARTS),test)
+# Most tests wait for processes and timers, so they get more threads than there are CPUs.
+test: ## Run the unit tests, the simulations and the tests with real brokers; needs only Rust and a C compiler
+	RUST_TEST_THREADS=$$((4 * $$(nproc))) cargo test --no-fail-fast
 
-test-all: ## Run every test with full samples, for hours: PARTS selects parts, WARREN_SEED other seeds
-	@$(RUNNER) --full $(or $(PARTS),all)
+lint: ## Check formatting, links, licences, module order, clippy and rustdoc
+	cargo fmt --all --check
+	$(TOOL) biome check --error-on-warnings --config-path .config/biome-ui.json broker/admin/src/management/ui
+	@$(MAKE) --no-print-directory docs
+	$(TOOL) cargo-deny --log-level error check bans licenses sources
+	$(RUN) imports
+	cargo clippy --workspace --all-targets -- -D warnings
+	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
 
-test-list: ## List the parts of the tests, and what each needs
-	@$(RUNNER) --list
+test-system: ## Run the tests that need root, Kubernetes or other programs; FILTER='binary(ui)' selects some
+	$(NEXTEST) system $(FILTERSET)
 
-docs: ## Build the documentation site in target/site, and check its links
-	@$(RUNNER) links site
+test-long: ## Run every test with full samples, which takes hours; FILTER selects some, WARREN_SEED other seeds
+	WARREN_FULL_SAMPLES=1 $(NEXTEST) long $(FILTERSET)
 
-check: ## Run the inner loop: format, links, imports, lints, unit tests
-	@$(RUNNER) check
+limits: ## Measure the memory use and latency of an optimised broker
+	$(NEXTEST) limits $(FILTERSET)
 
-imports: ## Check the order of modules in each crate, and the dependencies between crates
-	@cargo run --quiet --profile quick --package warren-imports
+fuzz: ## Fuzz the frame decoder, sessions, snapshots and log recovery for a minute each
+	$(RUN) runner -- fuzz
 
-e2e: ## Test chart, operator, broker and clients on a real Kubernetes
-	@$(RUNNER) --full e2e e2e-backup e2e-recovery
+mistakes: ## Check that the cluster simulation finds each planted bug; NAME selects one
+	$(RUN) runner -- mistakes $(NAME)
 
-faults: ## Kill, pause and disconnect brokers under load, fill and break their disks (root)
-	@$(RUNNER) --full faults
-
-overload: ## Fill the memory of small brokers in 60 random ways (root): WARREN_SEED chooses others
-	@$(RUNNER) --full overload overload-each
-
-differential: ## Compare answers to random scripts with RabbitMQ's (root): WARREN_SEED and WARREN_SCRIPTS choose others
-	@$(RUNNER) --full differential
-
-fuzz: ## Fuzz frame decoder, sessions, snapshots and log recovery, a minute each
-	@$(RUNNER) fuzz
-
-night: ## Simulate clusters for HOURS (8), with new seeds; the last lines print the simulated hours
-	@WARREN_SEED=$${WARREN_SEED:-$$(date +%s000000)} WARREN_SEEDS=1000000000 WARREN_HOURS=$(or $(HOURS),8) \
+night: ## Simulate clusters with new seeds for HOURS (8)
+	WARREN_SEED=$${WARREN_SEED:-$$(date +%s000000)} WARREN_SEEDS=1000000000 WARREN_HOURS=$(or $(HOURS),8) \
 		cargo test --release --package warren-tests --test simulation -- --nocapture clusters_lose
 
-limits: ## Measure memory and waiting times of an optimised broker
-	@$(RUNNER) limits neighbour ui-limits
+spec: ## Model-check the specification of the consensus
+	cargo test --locked --manifest-path broker/consensus/spec/Cargo.toml
 
-soak: ## Measure consumer scaling and the sidecar on a real Kubernetes, and kill brokers 2,000 times: some hours
-	@export WARREN_KILLS=2000 && $(RUNNER) --full faults
-	@cargo test --test e2e -- --ignored --nocapture
+audit: ## Look up the dependencies in RustSec's database of vulnerabilities
+	$(TOOL) cargo-deny check advisories
 
-bench: ## Measure beside RabbitMQ, NATS, and LavinMQ if installed: QUICK=1 for ten minutes, PUBLISH=1 to write docs/benchmarks.md
-	@cargo run --quiet --profile $(if $(PUBLISH),dist,release) --bin bench -- run $(if $(QUICK),--quick) $(if $(PUBLISH),--publish) $(BENCH)
+soak: ## Kill brokers 2,000 times, then measure autoscaling and the sidecar on Kubernetes; takes hours
+	WARREN_KILLS=2000 $(MAKE) test-long FILTER='binary(faults)'
+	cargo test --workspace --test e2e -- --ignored --nocapture
 
-conformance: ## Run client suites of other projects against the broker (root): PUBLISH=1 to write docs/conformance.md
-	@cargo run --quiet --bin conformance -- $(if $(PUBLISH),--publish) $(CONFORMANCE)
+conformance: ## Run the test suites of AMQP clients against the broker (root); PUBLISH=1 writes docs/conformance.md
+	@$(RUN) conformance --package warren-compatibility-tests -- $(if $(PUBLISH),--publish) $(CONFORMANCE)
 
-management: ## Run tools of other projects against the management API (root): PUBLISH=1 to write docs/management-tools.md
-	@cargo run --quiet --bin management -- $(if $(PUBLISH),--publish) $(MANAGEMENT)
+management: ## Run RabbitMQ tools against the management API (root); PUBLISH=1 writes docs/management-tools.md
+	@$(RUN) management --package warren-compatibility-tests -- $(if $(PUBLISH),--publish) $(MANAGEMENT)
 
-ui: ## Test the management UI in Chromium: WARREN_UPDATE=1 writes the picture of the documentation
-	@$(RUNNER) ui
+bench: ## Compare with RabbitMQ, NATS and an installed LavinMQ; QUICK=1 takes ten minutes, PUBLISH=1 writes docs/benchmarks.md
+	@$(RUN) bench --profile $(if $(PUBLISH),dist,release) -- run $(if $(QUICK),--quick) $(if $(PUBLISH),--publish) $(BENCH)
 
-kubernetes: ## Start a real Kubernetes: kind, or processes of this machine
-	@cargo run --quiet --profile quick --bin kubernetes -- up
+# Git ignores target/site, and lychee would do the same.
+docs: ## Build the documentation site in target/site, and check all links
+	$(TOOL) lychee --config docs/lychee.toml --extensions md .
+	$(TOOL) mdbook build docs
+	$(TOOL) lychee --config docs/lychee.toml --no-ignore target/site
+
+crds: ## Generate crds/, the chart's copy and docs/reference from the Rust types
+	@WARREN_UPDATE=1 cargo test --quiet --test generated
+
+kubernetes: ## Start a real Kubernetes, with kind or as local processes
+	@$(RUN) kubernetes -- up
 
 clean-kubernetes: ## Stop that Kubernetes and remove its data
-	@cargo run --quiet --profile quick --bin kubernetes -- down
+	@$(RUN) kubernetes -- down
 
 image: ## Build the two container images as archives in target/images
-	@cargo run --quiet --profile quick --package warren-images
+	@cargo run --quiet --package warren-images
 
-image-alpine: image ## Build and test the image that replaces RabbitMQ's, with Docker: BUILD_FLAGS go to docker build
+image-alpine: image ## Build and test the image that replaces RabbitMQ's, with Docker; BUILD_FLAGS go to docker build
 	@broker=$$(docker load --quiet --input "$${CARGO_TARGET_DIR:-target}/images/broker.tar" | sed -n 's/^Loaded image: //p' | grep -m 1 .) && \
 		docker build --build-arg BROKER="$$broker" $(BUILD_FLAGS) --tag "$$broker-alpine" deploy/alpine && \
 		tests/image/test.sh "$$broker-alpine"
 
-chart: ## Check the Helm chart and its generated files
-	@$(RUNNER) chart
-
-release: ## Build all files of a release into target/distrib: IMAGES=ghcr.io/OWNER/REPOSITORY names the registry
-	@cargo run --quiet --profile quick --bin release -- $(if $(IMAGES),--images $(IMAGES)) $(if $(TAG),--tag $(TAG))
-
-crds: ## Write crds/, the chart's copy and docs/reference from the Rust types
-	@WARREN_UPDATE=1 cargo test --quiet --workspace --test generated
+release: ## Build all files of a release into target/distrib; IMAGES=ghcr.io/OWNER/REPOSITORY names the registry
+	@$(RUN) release -- $(if $(IMAGES),--images $(IMAGES)) $(if $(TAG),--tag $(TAG))

@@ -18,7 +18,7 @@ updates:
   # must agree on one version of Kubernetes.
   - package-ecosystem: gomod
     directories:
-      - /tests/faults/checker
+      - /tests/system/faults/checker
       - /tools/bench/nats
       - /tools/release/bundle-validator
       - /tools/kubernetes/programs/cert-manager

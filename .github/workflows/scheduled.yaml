@@ -29,21 +29,19 @@ jobs:
           - name: simulated clusters
             command: make night HOURS=3
           - name: planted bugs
-            command: make test-all PARTS="mistakes"
+            command: make mistakes
           - name: properties and real brokers
-            command: make test-all PARTS="unit simulation broker clients system cluster shop declarations ui chart"
-          - name: faults
-            command: make test-all PARTS="faults overload overload-each"
+            command: make test-long FILTER='not package(/^warren-(system|kubernetes|compatibility)-tests$/)'
+          - name: system tests
+            command: make test-long FILTER='package(warren-system-tests)'
           - name: fuzzing and model checking
-            command: make test-all PARTS="fuzz spec advisories"
-          - name: backups in S3
-            command: make test-all PARTS="backup s3 e2e-backup e2e-disasters"
+            command: make --keep-going fuzz spec audit
           - name: client suites
-            command: make test-all PARTS="conformance management differential frameworks"
+            command: make --keep-going conformance management test-long CONFORMANCE=--jobs=2 MANAGEMENT=--jobs=2 FILTER='package(warren-compatibility-tests)'
           - name: Kubernetes
-            command: make test-all PARTS="e2e e2e-recovery e2e-shop api process nodes cert-manager kubernetes-provider"
+            command: make test-long FILTER='package(warren-kubernetes-tests)'
           - name: optimised broker
-            command: make test-all PARTS="limits neighbour ui-limits bench"
+            command: make --keep-going limits bench WARREN_FULL_SAMPLES=1 BENCH=--smoke-test
     steps:
       - uses: actions/checkout@v5
       - uses: ./.github/actions/setup
@@ -55,7 +53,7 @@ jobs:
         with:
           name: ${{ matrix.name }}
           path: |
-            target/test-runs
+            target/test-logs
             target/conformance
             target/management
             broker/*/fuzz/artifacts

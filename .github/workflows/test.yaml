@@ -1,4 +1,4 @@
-# Runs `make test` for each change. Its seeds are fixed; scheduled.yaml explores new ones.
+# Runs the lints and the tests for each change. Its seeds are fixed; scheduled.yaml explores new ones.
 name: test
 
 on:
@@ -11,7 +11,6 @@ permissions:
   contents: read
 
 jobs:
-  # GitHub sets CI, so a skipped part is a failure.
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
@@ -29,9 +28,9 @@ jobs:
         if: always()
         with:
           name: test
-          path: ${{ env.WARREN_CACHE }}/target/test-runs
+          path: ${{ env.WARREN_CACHE }}/target/test-logs
 
-  # Fails if a test needs more than its part declares.
+  # Checks that `make test` needs neither root nor any tool besides Rust.
   only-rust:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
@@ -40,14 +39,9 @@ jobs:
       options: --user 1001
     steps:
       - uses: actions/checkout@v5
-      - run: CI=false make test
-      - uses: actions/upload-artifact@v4
-        if: always()
-        with:
-          name: only-rust
-          path: target/test-runs
+      - run: make test
 
-  # Needs a Docker engine and Alpine's packages, which `make test` does not.
+  # Needs a Docker engine and Alpine's packages, which the other tests do not.
   image-alpine:
     runs-on: ubuntu-24.04
     timeout-minutes: 60

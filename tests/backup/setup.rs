@@ -13,10 +13,7 @@ use tempfile::TempDir;
 use warren_storage::Random;
 use warren_testkit::machine::process::retry;
 use warren_testkit::machine::reserved_port::ReservedPort;
-use warren_testkit::services::seaweedfs::BUCKET;
-use warren_testkit::{
-    Broker, Connection, DataDirectory, HANG, S3Proxy, Settings, to_queue, wait_until,
-};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, Settings, to_queue, wait_until};
 
 /// Settings with which a few messages cause new segments, checkpoints and compaction.
 pub(crate) const SMALL_LOG: &str = "[log]\nsegment_bytes = 65536\ncheckpoint_bytes = 131072\n";
@@ -25,7 +22,7 @@ pub(crate) const SMALL_LOG: &str = "[log]\nsegment_bytes = 65536\ncheckpoint_byt
 pub(crate) struct Store {
     pub(crate) url: String,
     /// The credentials, and for `file://` the backup.
-    directory: TempDir,
+    pub(crate) directory: TempDir,
 }
 
 impl Store {
@@ -33,21 +30,6 @@ impl Store {
         let directory = TempDir::with_prefix("warren-backup-")?;
         let url = format!("file://{}/backup", directory.path().display());
         Ok(Self { url, directory })
-    }
-
-    pub(crate) fn behind(proxy: &S3Proxy, path: &str) -> Result<Self> {
-        let store = Self {
-            url: format!("s3://{BUCKET}/{path}"),
-            ..Self::in_directory()?
-        };
-        for (name, value) in proxy.credentials() {
-            store.set_credential(name, &value)?;
-        }
-        Ok(store)
-    }
-
-    pub(crate) fn set_credential(&self, name: &str, value: &str) -> Result<()> {
-        Ok(fs::write(self.directory.path().join(name), value)?)
     }
 
     /// Returns the path of an object or directory of a `file://` backup.

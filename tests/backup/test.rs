@@ -1,16 +1,14 @@
-//! Backups of real broker processes, in a directory and in a real S3 server.
+//! Backups of real broker processes in a directory. `tests/system/backup` covers a real S3 server.
 
 mod damage;
 mod damage_without_writer;
 mod histories;
 mod lost_cluster;
 mod lost_records;
-mod measure;
 mod migration;
 mod moments;
 mod queues;
 mod repairs;
-mod s3;
 mod setup;
 mod standby;
 mod used_volume;

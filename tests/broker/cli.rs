@@ -122,11 +122,11 @@ fn completions_and_manual_page_contain_every_command() -> Result<()> {
     let result = run(&["man"], &[])?;
     for expected in [
         ".TH warren 1",
-        "WARREN-BROKER SERVE",
-        "WARREN-BROKER HASH-PASSWORD",
+        "WARREN SERVE",
+        "WARREN HASH-PASSWORD",
         "WARREN_LISTENERS_AMQP",
-        "WARREN-BROKER LOG INSPECT",
-        "WARREN-BROKER CONFIG SHOW",
+        "WARREN LOG INSPECT",
+        "WARREN CONFIG SHOW",
         "\\-\\-accept\\-loss",
     ] {
         ensure!(
@@ -396,7 +396,7 @@ fn flags_accept_a_port_localhost_and_none() -> Result<()> {
 }
 
 #[test]
-fn start_prints_the_version_and_the_address_of_the_ui() -> Result<()> {
+fn start_logs_the_version() -> Result<()> {
     let directory = DataDirectory::new()?;
     let broker = Broker::start(&directory)?;
     let line = broker.wait_for_line(|line| line["message"] == "ready")?;
@@ -404,8 +404,7 @@ fn start_prints_the_version_and_the_address_of_the_ui() -> Result<()> {
         line["version"] == env!("CARGO_PKG_VERSION") && line["amqps"].is_null(),
         "{line}"
     );
-    let url = format!("http://{}/", broker.management);
-    broker.wait_for_line(|line| line["url"] == url).map(drop)
+    Ok(())
 }
 
 #[test]

@@ -1,12 +1,14 @@
-//! Files that settings name, and permissions of the files that a broker writes.
+//! Files that settings name, the permissions of the data directory, and what `serve` prints about it.
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use anyhow::{Result, ensure};
+use tempfile::NamedTempFile;
 use warren_amqp::ToClient;
+use warren_testkit::machine::process::retry;
 use warren_testkit::pki::Authority;
-use warren_testkit::{Broker, Connection, DataDirectory, to_queue};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, to_queue};
 
 use super::cli::run;
 
@@ -128,5 +130,64 @@ fn only_the_owner_may_read_data_files_also_of_older_versions() -> Result<()> {
         }
         std::fs::set_permissions(log, PermissionsExt::from_mode(0o755))?;
     }
+    Ok(())
+}
+
+/// Starts `warren serve` in `directory` with text logs, and returns its output once the banner is complete.
+fn banner(directory: &DataDirectory, variables: &[(&str, &str)]) -> Result<String> {
+    let free = "127.0.0.1:0";
+    let arguments = [
+        "serve",
+        "--amqp",
+        free,
+        "--management",
+        free,
+        "--metrics",
+        free,
+    ];
+    let log = NamedTempFile::new()?;
+    let mut broker = Broker::command(&arguments)?
+        .current_dir(directory.path())
+        .envs(variables.iter().copied())
+        .stderr(log.reopen()?)
+        .spawn()?;
+    let text = retry(HANG, || {
+        let text = std::fs::read_to_string(log.path())?;
+        let rows = text.split_once("Data directory");
+        ensure!(
+            rows.is_some_and(|(_, rows)| rows.contains("\n\n")),
+            "{text}"
+        );
+        Ok(text)
+    });
+    broker.kill()?;
+    broker.wait()?;
+    text
+}
+
+#[test]
+fn serve_prints_its_data_directory_addresses_and_default_login() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let text = banner(&directory, &[])?;
+    let data_dir = directory.path().canonicalize()?.join("warren-data");
+    for expected in [
+        &format!("Data directory  {}", data_dir.display()),
+        "AMQP            amqp://127.0.0.1:",
+        "Management UI   http://127.0.0.1:",
+        "Default login   guest / guest (localhost only)",
+    ] {
+        ensure!(text.contains(expected), "{text}");
+    }
+
+    let user = [
+        ("WARREN_DEFAULT_USER", "app"),
+        ("WARREN_DEFAULT_PASS", "s3cret"),
+    ];
+    let text = banner(&DataDirectory::new()?, &user)?;
+    ensure!(text.contains("Data directory"), "{text}");
+    ensure!(
+        !text.contains("Default login") && !text.contains("s3cret"),
+        "{text}"
+    );
     Ok(())
 }

@@ -1,88 +1,23 @@
-//! Metrics pages as promtool and Prometheus read them. Rules and dashboards in `deploy/` and the
-//! table in `docs/` must match them.
+//! The metrics pages. The rules and dashboards in `deploy/` and the table in `docs/` must match them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::Command;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use warren_testkit::command::output_of;
-use warren_testkit::{Broker, Connection, DataDirectory, HANG, Settings, to_queue, wait_until};
-
-use super::{MIB, broker, declare_all};
-use crate::prometheus::Programs;
-
-const PAGES: [&str; 3] = ["/metrics", "/metrics/per-object", DETAILED];
-const DETAILED: &str = "/metrics/detailed?family=queue_coarse_metrics&family=queue_metrics&family=queue_consumer_count\
-    &family=queue_delivery_metrics&family=exchange_metrics&family=exchange_names&family=exchange_bindings\
-    &family=vhost_status&family=connection_churn_metrics&family=connection_metrics&family=connection_coarse_metrics\
-    &family=channel_metrics&family=channel_exchange_metrics&family=channel_queue_metrics&family=node_metrics\
-    &family=node_coarse_metrics&family=auth_attempt_metrics&family=alarm_metrics&family=ra_metrics";
+use warren_testkit::fixtures::broker;
+use warren_testkit::fixtures::metrics::{
+    PAGES, create_samples, page, use_optional_features, value,
+};
+use warren_testkit::{Broker, DataDirectory, HANG, to_queue, wait_until};
 
 /// An unreachable token issuer, which adds the metrics of issuers, and a cluster of one node, which adds those of
 /// members.
 const ALL_METRICS: &str = "[[authentication.issuers]]\nissuer = \"http://127.0.0.1:9\"\naudience = \"a\"\nallow_http_on_loopback = true\n\
     [cluster]\nlisten = \"127.0.0.1:0\"\nbootstrap = true\n";
-
-/// Returns the body of a page.
-fn page(broker: &Broker, path: &str) -> Result<String> {
-    output_of(
-        Command::new("curl")
-            .args(["-sfg", "--max-time", "120"])
-            .arg(format!("http://{}{path}", broker.metrics)),
-    )
-}
-
-/// Uses a broker so that every metric family has a sample: two queues with messages, consumers and
-/// an exchange.
-fn create_samples(broker: &Broker) -> Result<Connection> {
-    let mut connection = Connection::with_channel(broker.address)?;
-    connection.declare_queue("depth", true, false)?;
-    connection.declare_queue("quotes \" and \\", true, false)?;
-    connection.confirm_select()?;
-    for _ in 0..7 {
-        connection.publish(to_queue("depth"), true, b"body")?;
-    }
-    connection.wait_for_confirms(7)?;
-    connection.consume("quotes \" and \\", false, 1)?;
-    Ok(connection)
-}
-
-/// Uses the features whose metrics exist only then.
-fn use_optional_features(broker: &Broker) -> Result<()> {
-    let mut connection = Connection::with_channel(broker.address)?;
-    connection.declare_queue_with("ordered", |arguments| {
-        arguments.put("x-ordering-key", "routing-key");
-    })?;
-    broker.put(
-        "/api/vhosts/team",
-        &serde_json::json!({"tags": ["predeclared"]}),
-    )?;
-    let delayed =
-        serde_json::json!({"type": "x-delayed-message", "arguments": {"x-delayed-type": "direct"}});
-    broker.put("/api/exchanges/%2F/later", &delayed)?;
-    for limit in [
-        "max-connections",
-        "max-queues",
-        "max-stored-bytes",
-        "max-published-bytes-per-second",
-    ] {
-        let path = format!("/api/vhost-limits/%2F/{limit}");
-        broker.put(&path, &serde_json::json!({"value": 1 << 30}))?;
-    }
-    connection.close()
-}
-
-/// Returns the value of a sample.
-fn value(page: &str, sample: &str) -> Option<f64> {
-    page.lines()
-        .find_map(|line| line.strip_prefix(sample)?.strip_prefix(' ')?.parse().ok())
-}
 
 /// Such a page has given its host name the address of this machine.
 #[test]
@@ -100,34 +35,6 @@ fn websites_cannot_read_metrics() -> Result<()> {
         let expected = format!("HTTP/1.1 {status} ");
         ensure!(answer.starts_with(&expected), "{host}: {answer}");
     }
-    Ok(())
-}
-
-#[test]
-fn promtool_accepts_every_page() -> Result<()> {
-    let (_directory, broker) = broker()?;
-    let programs = Programs::of_debian()?;
-    let _connection = create_samples(&broker)?;
-    use_optional_features(&broker)?;
-    for path in PAGES {
-        let complaints = programs.check_metrics(&page(&broker, path)?)?;
-        ensure!(complaints.is_empty(), "{path}: {complaints}");
-    }
-    Ok(())
-}
-
-#[test]
-fn prometheus_scrapes_the_broker_and_its_queues() -> Result<()> {
-    let (_directory, broker) = broker()?;
-    let programs = Programs::of_debian()?;
-    let _connection = create_samples(&broker)?;
-    let server = programs.serve(&broker.metrics.to_string(), &PAGES)?;
-    for job in 0..PAGES.len() {
-        server.wait_for_value(&format!("up{{job=\"warren-{job}\"}}"), |up| up == 1.0)?;
-    }
-    let depth = "rabbitmq_detailed_queue_messages{queue=\"depth\"}";
-    ensure!(server.wait_for_value(depth, |_| true)? == 7.0);
-    ensure!(server.wait_for_value("rabbitmq_queue_messages{job=\"warren-0\"}", |_| true)? == 7.0);
     Ok(())
 }
 
@@ -254,56 +161,6 @@ fn detailed_page_has_only_the_requested_families_and_queues() -> Result<()> {
         "{status}: {text}"
     );
     Ok(())
-}
-
-/// Number of queues whose samples together exceed one page.
-const QUEUES: usize = 100_000;
-
-#[test]
-fn pages_of_100_000_queues_are_short_or_streamed() -> Result<()> {
-    let directory = DataDirectory::new()?;
-    let broker = Broker::start_with(&directory, Settings::default())?;
-    let started = Instant::now();
-    let names: Vec<String> = (0..QUEUES)
-        .map(|number| format!("queue-{number:06}"))
-        .collect();
-    declare_all(&broker, &names)?;
-    println!("{QUEUES} queues are declared in {:?}", started.elapsed());
-    let resident = broker.resident_bytes()?;
-    let (sums, elapsed) = timed(|| page(&broker, "/metrics"))?;
-    println!("/metrics: {} bytes in {elapsed:?}", sums.len());
-    ensure!(value(&sums, "rabbitmq_queues") == Some(QUEUES as f64));
-    ensure!(sums.len() < MIB as usize, "{} bytes", sums.len());
-    let (each, elapsed) = timed(|| {
-        page(
-            &broker,
-            "/metrics/detailed?family=queue_coarse_metrics&family=queue_metrics",
-        )
-    })?;
-    let grown = broker.resident_bytes()?.saturating_sub(resident);
-    println!(
-        "detailed: {} bytes in {elapsed:?}, {} KiB more resident",
-        each.len(),
-        grown >> 10
-    );
-    for name in [&names[0], &names[QUEUES / 2], &names[QUEUES - 1]] {
-        let sample =
-            format!("rabbitmq_detailed_queue_messages_ready{{vhost=\"/\",queue=\"{name}\"}}");
-        ensure!(value(&each, &sample) == Some(0.0), "{sample} is missing");
-    }
-    ensure!(
-        each.lines()
-            .filter(|line| line.starts_with("rabbitmq_detailed_queue_consumers{"))
-            .count()
-            == QUEUES
-    );
-    ensure!(grown < 16 * MIB, "the page took {grown} bytes of memory");
-    Ok(())
-}
-
-fn timed<T>(work: impl FnOnce() -> Result<T>) -> Result<(T, Duration)> {
-    let started = Instant::now();
-    Ok((work()?, started.elapsed()))
 }
 
 /// Type, help and labels of a metric on all pages.
@@ -521,67 +378,4 @@ fn queries() -> Result<Vec<(String, String)>> {
         );
     }
     Ok(queries)
-}
-
-#[test]
-fn alerts_pass_their_promtool_tests() -> Result<()> {
-    let programs = Programs::of_debian()?;
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/prometheus");
-    output_of(
-        programs
-            .promtool()
-            .args(["check", "rules", "rules.yaml"])
-            .current_dir(&directory),
-    )?;
-    output_of(
-        programs
-            .promtool()
-            .args(["test", "rules", "rules_test.yaml", "operator_test.yaml"])
-            .current_dir(&directory),
-    )?;
-    for (rules, tests) in [
-        ("rules.yaml", "rules_test.yaml"),
-        ("../../charts/warren/alerts.yaml", "operator_test.yaml"),
-    ] {
-        let tests = std::fs::read_to_string(directory.join(tests))?;
-        // A test that expects an alert names it, and then has `exp_alerts` before the next test.
-        let firing = tests
-            .split("alertname: ")
-            .filter(|test| test.contains("exp_labels"));
-        let tested: BTreeSet<&str> = firing
-            .filter_map(|test| test.split([',', '\n']).next())
-            .collect();
-        for rule in std::fs::read_to_string(directory.join(rules))?.lines() {
-            if let Some(alert) = rule.trim().strip_prefix("- alert: ") {
-                ensure!(tested.contains(alert), "no test lets {alert} fire");
-            }
-        }
-    }
-    Ok(())
-}
-
-/// The operator limits the alerts to one MessageQueue, and gives those of teams their namespace.
-#[test]
-fn alerts_of_a_shared_message_queue_pass_their_promtool_tests() -> Result<()> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let objects = std::fs::read_to_string(root.join("operator/tests/objects/all-fields.yaml"))?;
-    let rule = objects
-        .split("\n---\n")
-        .find(|object| object.contains("kind: PrometheusRule"));
-    let (_, groups) = rule
-        .and_then(|rule| rule.split_once("\nspec:\n"))
-        .context("no PrometheusRule")?;
-    let directory = tempfile::tempdir()?;
-    std::fs::write(directory.path().join("rules.yaml"), groups)?;
-    std::fs::write(
-        directory.path().join("test.yaml"),
-        include_str!("shared_alerts_test.yaml"),
-    )?;
-    let mut promtool = Programs::of_debian()?.promtool();
-    output_of(
-        promtool
-            .args(["test", "rules", "test.yaml"])
-            .current_dir(&directory),
-    )
-    .map(drop)
 }

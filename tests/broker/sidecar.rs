@@ -12,8 +12,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use warren_testkit::machine::reserved_port::ReservedPort;
 use warren_testkit::{
-    Broker, Connection, DataDirectory, Event, HANG, MemoryGroup, PodFiles, PodSidecar, request_as,
-    to_queue, wait_until,
+    Broker, Connection, DataDirectory, Event, HANG, PodFiles, PodSidecar, request_as, to_queue,
+    wait_until,
 };
 
 /// A broker with TLS that keeps its port over restarts, and the files that a pod has.
@@ -317,51 +317,5 @@ fn sidecar_ends_after_an_application_that_has_not_read_its_messages() -> Result<
     let mut other = Connection::with_channel(broker.address)?;
     let (ready, consumers) = other.declare_queue("q", true, false)?;
     ensure!(u64::from(ready) >= MESSAGES && consumers == 0, "{ready}");
-    Ok(())
-}
-
-/// The chart limits the memory of a sidecar to 64 MiB.
-#[test]
-fn applications_with_the_largest_messages_share_the_memory_of_the_sidecar() -> Result<()> {
-    const APPLICATIONS: usize = 6;
-    const MESSAGE: usize = 15 << 20;
-    let (setup, broker) = SidecarSetup::new()?;
-    let mut connection = Connection::with_channel(broker.address)?;
-    for number in 0..APPLICATIONS {
-        connection.declare_queue(&format!("q{number}"), true, false)?;
-    }
-    // It ends after the sidecar.
-    let group = MemoryGroup::new(64 << 20)?;
-    let mut sidecar = setup.start_sidecar()?;
-    group.add(sidecar.process.id())?;
-    let address = sidecar.address;
-    let exchange = |number: usize| -> Result<()> {
-        let queue = format!("q{number}");
-        let mut publisher = Connection::with_channel(address)?;
-        publisher.confirm_select()?;
-        publisher.publish(to_queue(&queue), false, &vec![0; MESSAGE])?;
-        publisher.wait_for_confirms_after(0, 1)?;
-        let mut consumer = Connection::with_channel(address)?;
-        consumer.consume(&queue, true, 0)?;
-        loop {
-            if let Event::Message(message) = consumer.receive()? {
-                ensure!(message.body.len() == MESSAGE);
-                return consumer.close();
-            }
-        }
-    };
-    thread::scope(|scope| {
-        let applications: Vec<_> = (0..APPLICATIONS)
-            .map(|number| scope.spawn(move || exchange(number)))
-            .collect();
-        let mut ended = applications
-            .into_iter()
-            .map(|application| application.join());
-        ended.try_for_each(|application| application.expect("no panic"))
-    })?;
-    ensure!(
-        sidecar.process.try_wait()?.is_none(),
-        "the sidecar has ended"
-    );
     Ok(())
 }

@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 use warren_testkit::{
-    Broker, Connection, DataDirectory, HTTP_OK, http_request, request_as, to_queue,
+    Broker, Connection, DataDirectory, HTTP_OK, http_request, request_as, status_and_body, to_queue,
 };
 
 /// A part of all names of the other team, and the name of its virtual host.
@@ -353,15 +353,16 @@ fn team_reads_the_metrics_of_its_own_virtual_host_only() -> Result<()> {
         .broker
         .put("/api/queues/own/own-queue", &json!({"durable": true}))?;
     let read = |vhost: &str| {
-        let url = format!(
-            "http://{}/api/warren/vhosts/{vhost}/metrics",
-            teams.broker.management
-        );
-        warren_testkit::command::output_of(
-            std::process::Command::new("curl").args(["-sS", "--user", "own:own", &url]),
-        )
+        let request = format!("GET /api/warren/vhosts/{vhost}/metrics");
+        let login = crate::identity::basic("own", "own");
+        status_and_body(&http_request(
+            teams.broker.management,
+            &request,
+            &login,
+            "",
+        )?)
     };
-    let page = read(OWN)?;
+    let (_, page) = read(OWN)?;
     for sample in [
         r#"rabbitmq_detailed_queue_messages{vhost="own",queue="own-queue"} 0"#,
         r#"warren_vhost_dropped_copies_total{vhost="own"} 0"#,

@@ -1,5 +1,4 @@
-//! Tests of a real broker process: memory, invalid input, slow clients, signals, and programs that
-//! use pika.
+//! Tests of a real broker process: logins, TLS, quotas, invalid input, the command line and the sidecar.
 
 mod audit;
 mod backlogs;
@@ -9,26 +8,19 @@ mod cli_lists;
 mod cli_messages;
 mod cli_objects;
 mod cli_tls;
-mod cluster_limits;
 mod cluster_strangers;
 mod cold_backlog;
 mod consumer_timeout;
-mod container;
 mod dead_letter_changes;
 mod dead_letters;
 mod definitions;
-mod frameworks;
-mod half_open;
 mod hostile_names;
 mod identity;
 mod legacy_encodings;
-mod limits;
 mod log_inspect;
 mod metrics;
 mod migration;
 mod ordering;
-mod pika;
-mod prometheus;
 mod proxies;
 mod publish_once;
 mod rabbitmq_commands;
@@ -44,7 +36,6 @@ mod tls;
 mod tls_reload;
 mod tls_version_1;
 mod tls_versions;
-mod traces;
 mod vhost_quotas;
 
 use std::io::{Read, Write};
@@ -56,15 +47,8 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 use warren_amqp::content::encode_header;
 use warren_amqp::frame::PROTOCOL_HEADER;
 use warren_amqp::{BasicProperties, Frame, Table, ToClient, ToServer, basic, connection, queue};
+use warren_testkit::fixtures::{MIB, broker, bystander, is_served};
 use warren_testkit::{Broker, Connection, DataDirectory, HANG, HTTP_OK, to_queue};
-
-const MIB: u64 = 1 << 20;
-
-fn broker() -> Result<(DataDirectory, Broker)> {
-    let directory = DataDirectory::new()?;
-    let broker = Broker::start(&directory)?;
-    Ok((directory, broker))
-}
 
 /// Sends `connection.start-ok` with the mechanism PLAIN, even if the broker has not offered it.
 fn send_password_of_guest(client: &mut Connection) -> Result<()> {
@@ -75,28 +59,6 @@ fn send_password_of_guest(client: &mut Connection) -> Result<()> {
         locale: "en_US",
     };
     Ok(client.send(0, ToServer::ConnectionStartOk(start_ok))?)
-}
-
-/// Declares durable queues over many connections, so that one log write stores many of them.
-fn declare_all(broker: &Broker, names: &[String]) -> Result<()> {
-    const CONNECTIONS: usize = 50;
-    /// Number of declares on a connection before the test reads an answer.
-    const PIPELINED: usize = 100;
-    thread::scope(|scope| {
-        let declare = |names: &'_ [String]| {
-            let mut connection = Connection::with_channel(broker.address)?;
-            names
-                .chunks(PIPELINED)
-                .try_for_each(|names| connection.declare_queues(names.iter().map(String::as_str)))
-        };
-        let parts = names.chunks(names.len().div_ceil(CONNECTIONS));
-        let threads: Vec<_> = parts
-            .map(|names| scope.spawn(move || declare(names)))
-            .collect();
-        threads
-            .into_iter()
-            .try_for_each(|thread| thread.join().expect("no panic"))
-    })
 }
 
 /// Encodes frames.
@@ -112,24 +74,6 @@ fn publish_frames_without_body(body_size: u64) -> Vec<u8> {
     ToServer::BasicPublish(to_queue("q")).encode(1, &mut bytes);
     encode_header(1, body_size, &BasicProperties::default(), &mut bytes);
     bytes
-}
-
-/// Connects a client that must get answers while other clients overload the broker.
-fn bystander(broker: &Broker) -> Result<Connection> {
-    let mut connection = Connection::with_channel(broker.address)?;
-    connection.declare_queue("bystander", true, false)?;
-    connection.confirm_select()?;
-    Ok(connection)
-}
-
-fn is_served(connection: &mut Connection) -> Result<()> {
-    connection.publish(to_queue("bystander"), true, b"still here")?;
-    connection.expect(1, |method| matches!(method, ToClient::BasicAck(_)))?;
-    let message = connection
-        .get("bystander")?
-        .context("the message is in the queue")?;
-    ensure!(message.body == b"still here");
-    Ok(())
 }
 
 #[test]
@@ -313,39 +257,6 @@ fn connections_without_login_are_dropped() -> Result<()> {
         ensure!(waited >= HANDSHAKE_GRACE, "dropped after {waited:?}");
     }
     is_served(&mut bystander)
-}
-
-#[test]
-fn idle_broker_uses_at_most_16_mib() -> Result<()> {
-    let (_directory, broker) = broker()?;
-    let idle = broker.resident_bytes()?;
-    println!(
-        "start to open port: {:?}; resident when idle: {} KiB",
-        broker.start_duration,
-        idle / 1024
-    );
-    // About 11 MiB are pages of the binary, which is optimised for speed and not for size.
-    ensure!(idle <= 16 * MIB, "{idle} bytes are resident");
-    Ok(())
-}
-
-#[test]
-fn idle_broker_uses_at_most_20_kib_for_each_connection() -> Result<()> {
-    const CONNECTIONS: u64 = 1_000;
-    let (_directory, broker) = broker()?;
-    // The first connections also allocate memory that all connections share.
-    let _first: Vec<_> = (0..8)
-        .map(|_| Connection::with_channel(broker.address))
-        .collect::<Result<_>>()?;
-    let before = broker.resident_bytes()?;
-    let connections: Vec<_> = (0..CONNECTIONS)
-        .map(|_| Connection::with_channel(broker.address))
-        .collect::<Result<_>>()?;
-    let each = (broker.resident_bytes()? - before) / CONNECTIONS;
-    println!("resident for each of {CONNECTIONS} idle connections: {each} bytes");
-    ensure!(each <= 20 << 10, "{each} bytes");
-    drop(connections);
-    is_served(&mut bystander(&broker)?)
 }
 
 #[test]

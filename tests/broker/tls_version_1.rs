@@ -1,7 +1,5 @@
 //! Certificates of X.509 version 1, which old installations have.
 
-use std::process::{Command, Stdio};
-
 use anyhow::{Context, Result, ensure};
 use rcgen::{CertificateParams, DnType, date_time_ymd};
 use warren_testkit::pki::{self, Authority, Identity, Volume, client_config};
@@ -20,31 +18,6 @@ fn config(volume: &Volume) -> String {
     format!(
         "listeners.amqps = [\"127.0.0.1:0\"]\n[tls]\ncertificate = {certificate:?}\nkey = {key:?}\n{ALLOW}\n"
     )
-}
-
-#[test]
-fn openssl_verifies_a_server_certificate_of_version_1() -> Result<()> {
-    let authority = Authority::new()?;
-    let server = version_1(&authority, |_| ())?;
-    let chain = server.certificate + &authority.pem();
-    let volume = Volume::new(&[
-        ("tls.crt", &chain),
-        ("tls.key", &server.key),
-        ("ca.crt", &authority.pem()),
-    ])?;
-    let directory = DataDirectory::new()?;
-    let broker = Broker::start_with_config(&directory, &config(&volume))?;
-    let address = broker.tls_address.context("the broker has no TLS port")?;
-    let client = Command::new("openssl")
-        .args(["s_client", "-verify_return_error", "-connect"])
-        .arg(address.to_string())
-        .arg("-CAfile")
-        .arg(volume.path("ca.crt"))
-        .stdin(Stdio::null())
-        .output()
-        .context("start openssl")?;
-    ensure!(client.status.success(), "{client:?}");
-    Ok(())
 }
 
 #[test]

@@ -1,9 +1,8 @@
-//! TLS versions, cipher suites, compression and renegotiation that the broker accepts.
+//! TLS versions, cipher suites and compression that the broker accepts.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_RSA_SHA256, RsaKeySize};
@@ -243,69 +242,5 @@ fn only_listed_cipher_suites_are_accepted() -> Result<()> {
     let (_files, _directory, _broker, address) = start(&KeyPair::generate()?, lines)?;
     ensure!(accepted_suites(address, 0x0303, false)? == BTreeSet::from([0xc02c]));
     ensure!(accepted_suites(address, 0x0303, true)?.is_empty());
-    Ok(())
-}
-
-/// Output of `openssl s_client` for a connection on which it sends `input`.
-fn openssl(address: SocketAddr, arguments: &[&str], input: &str) -> Result<String> {
-    let mut client = Command::new("openssl")
-        .args(["s_client", "-connect", &address.to_string()])
-        .args(arguments)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .context("start openssl, which is in the Debian package of that name")?;
-    client
-        .stdin
-        .take()
-        .context("openssl has no input")?
-        .write_all(input.as_bytes())?;
-    let output = client.wait_with_output()?;
-    Ok(format!(
-        "{}{}",
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr)
-    ))
-}
-
-#[test]
-fn openssl_client_agrees_and_cannot_renegotiate() -> Result<()> {
-    let (_files, _directory, _broker, address) = start(&KeyPair::generate()?, "")?;
-    for (arguments, cipher) in [
-        (&["-tls1_2"][..], "Cipher is ECDHE-ECDSA-"),
-        (&["-tls1_3"], "Cipher is TLS_"),
-        (
-            &["-tls1_1", "-cipher", "ALL:@SECLEVEL=0"],
-            "Cipher is (NONE)",
-        ),
-        (&["-tls1", "-cipher", "ALL:@SECLEVEL=0"], "Cipher is (NONE)"),
-        (
-            &[
-                "-tls1_2",
-                "-cipher",
-                "AES128-SHA:AES256-GCM-SHA384:@SECLEVEL=0",
-            ],
-            "Cipher is (NONE)",
-        ),
-        (
-            &[
-                "-tls1_2",
-                "-cipher",
-                "ECDHE-ECDSA-AES128-SHA256:@SECLEVEL=0",
-            ],
-            "Cipher is (NONE)",
-        ),
-    ] {
-        let output = openssl(address, arguments, "")?;
-        ensure!(output.contains(cipher), "{arguments:?}: {output}");
-        ensure!(!output.contains("Compression: zlib"), "{output}");
-    }
-    // A line with an R makes openssl request a new handshake on the same connection.
-    let output = openssl(address, &["-tls1_2"], "R\n")?;
-    ensure!(
-        output.contains("RENEGOTIATING") && output.contains("no renegotiation"),
-        "{output}"
-    );
     Ok(())
 }

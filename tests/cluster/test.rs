@@ -9,7 +9,6 @@ mod old_volumes;
 mod ordering;
 mod readiness;
 mod recovery;
-mod shop;
 mod stalls;
 
 use std::ffi::OsStr;

@@ -8,7 +8,6 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
 use warren_testkit::kubernetes::{DEFAULT_NAME, Kubernetes, Options, Provider, Source};
-use warren_testkit::machine::programs::{Programs, cert_manager_definitions};
 
 /// A real Kubernetes for tests, the demo and benchmarks.
 #[derive(Parser)]
@@ -38,11 +37,6 @@ enum Action {
     Down,
     /// Show whether the cluster runs, and its nodes.
     Status,
-    /// Copy the logs of Kubernetes and of its pods.
-    ExportLogs {
-        /// A new directory for the copies.
-        directory: PathBuf,
-    },
     /// Load an image archive into every node.
     LoadImage {
         /// Path of the tar file.
@@ -66,10 +60,6 @@ enum Action {
     Kubeconfig,
     /// Print the address that serves NodePorts.
     NodeAddress,
-    /// Install or build the missing binaries of the local provider, and print their directory.
-    Programs,
-    /// Build cert-manager's controller if it is missing. Print its path, and the directory of its CRDs.
-    CertManager,
 }
 
 fn main() -> Result<ExitCode> {
@@ -91,17 +81,11 @@ fn main() -> Result<ExitCode> {
                 .kubectl(&["get", "nodes", "-o", "wide"])?
                 .trim_end(),
         )?,
-        Action::ExportLogs { directory } => Kubernetes::export_logs(&name, &directory)?,
         Action::LoadImage { archive } => Kubernetes::connect(&name)?.load_image(&archive)?,
         Action::Kubectl { arguments } => return client(&name, "kubectl", &arguments),
         Action::Helm { arguments } => return client(&name, "helm", &arguments),
         Action::Kubeconfig => print(Kubernetes::connect(&name)?.kubeconfig().display())?,
         Action::NodeAddress => print(Kubernetes::connect(&name)?.node_address()?)?,
-        Action::Programs => print(Source::preferred().programs()?.bin().display())?,
-        Action::CertManager => {
-            print(Programs::cert_manager()?.path("cert-manager").display())?;
-            print(cert_manager_definitions()?.display())?;
-        }
     }
     Ok(ExitCode::SUCCESS)
 }

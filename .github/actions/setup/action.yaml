@@ -1,5 +1,5 @@
 name: Set up the tests
-description: Adds Go, micromamba and the cache of the tests to a container with Rust. `make test` installs everything else.
+description: Adds Go, micromamba and the cache of the tests to a container with Rust. The tests install everything else.
 
 inputs:
   cache:

@@ -136,7 +136,9 @@ fn random_scripts_get_the_same_answers_as_from_rabbitmq() -> Result<()> {
     };
     let seed = first_seed(SEED);
     let scripts = number("WARREN_SCRIPTS").unwrap_or_else(|| sample_size(SCRIPTS.0, SCRIPTS.1));
-    println!("seed {seed}; to repeat: WARREN_SEED={seed} cargo test --test differential");
+    println!(
+        "seed {seed}; to repeat: WARREN_SEED={seed} cargo test --workspace --test differential"
+    );
     let rabbitmq = Server::start_with_management_and(&Chroot::of_rabbitmq()?, CONFIG)?;
     let directory = DataDirectory::new()?;
     let broker = Broker::start(&directory)?;

@@ -29,7 +29,7 @@ fn run_python_tests(module: &str) -> Result<()> {
         Command::new(python)
             // A failing test can wait for two minutes, so several would exceed the time limit.
             .args(["-m", "unittest", "--failfast", module])
-            .current_dir(workspace().join("tests/broker/frameworks"))
+            .current_dir(workspace().join("tests/compatibility/frameworks"))
             .env("PYTHONDONTWRITEBYTECODE", "1")
             .env("AMQP_ADDRESS", broker.address.to_string())
             .env("MANAGEMENT_ADDRESS", broker.management.to_string())

@@ -125,9 +125,9 @@ async fn install_rights(admin: &Client, operator: &Client) {
 
 /// Applies the objects of these kinds, which have no namespace, from the chart with `rbac.routes` and default values.
 pub(crate) async fn install_from_chart(admin: &Client, kinds: &[&str]) {
-    let rendered = include_str!("../objects/chart-defaults.yaml");
+    let rendered = include_str!("../../../operator/tests/objects/chart-defaults.yaml");
     let objects: Vec<DynamicObject> = serde_saphyr::from_multiple(rendered).unwrap();
-    let roles = include_str!("../objects/chart-rbac-routes.yaml");
+    let roles = include_str!("../../../operator/tests/objects/chart-rbac-routes.yaml");
     let roles: Vec<DynamicObject> = serde_saphyr::from_multiple(roles).unwrap();
     for object in &objects {
         let is_same = |role: &&DynamicObject| {
@@ -167,7 +167,7 @@ pub(crate) async fn apply_in_served_version(
 /// last one about objects of the operator is enough.
 async fn await_policies(operator: &Client) {
     const LAST: &str = "'warren-stateful-sets'";
-    let objects = include_str!("../objects/all-fields.yaml");
+    let objects = include_str!("../../../operator/tests/objects/all-fields.yaml");
     let objects: Vec<Value> = serde_saphyr::from_multiple(objects).unwrap();
     let is_set = |object: &Value| object["kind"] == "StatefulSet";
     let mut set = objects.into_iter().find(is_set).unwrap();

@@ -5,11 +5,11 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
-mod cert_manager;
 mod certificates;
 mod consumers;
 mod day_two;
 mod kubernetes;
+mod long;
 mod ownership;
 mod problems;
 mod refused;
@@ -21,7 +21,7 @@ mod writers;
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Secret, Service};
 use k8s_openapi::api::events::v1::Event;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{
@@ -39,7 +39,7 @@ use warren_operator::message_queue::watch::Watches;
 use warren_operator::message_queue::watch::optional_apis::InstalledApis;
 
 use kubernetes::within;
-use test_namespace::{Controller, IMAGE, TestNamespace, killed_after};
+use test_namespace::{Controller, TestNamespace, killed_after};
 
 #[tokio::test]
 async fn a_message_queue_gets_its_objects() {
@@ -608,38 +608,5 @@ async fn the_controller_repairs_prunes_and_ends_when_asked() {
     within(count_is("0")).await;
 
     controller.end().await;
-    setup.end().await;
-}
-
-#[tokio::test]
-async fn a_failed_image_pull_is_reported() {
-    let setup = TestNamespace::new("image").await;
-    setup
-        .apply("hello", json!({"storage": {"size": "64Mi"}}))
-        .await
-        .unwrap();
-    setup.reconcile("hello").await;
-    let failed = |pod: Option<&Pod>| {
-        let statuses = pod
-            .and_then(|pod| pod.status.clone()?.container_statuses)
-            .unwrap_or_default();
-        let waiting = statuses
-            .first()
-            .and_then(|broker| broker.state.clone()?.waiting?.reason);
-        matches!(
-            waiting.as_deref(),
-            Some("ErrImagePull" | "ImagePullBackOff")
-        )
-    };
-    within(await_condition(setup.api::<Pod>(), "hello-0", failed))
-        .await
-        .unwrap();
-    setup.reconcile("hello").await;
-    let ready = find(&setup.status("hello").await, READY).unwrap().clone();
-    assert_eq!(
-        (ready.status.as_str(), ready.reason.as_str()),
-        ("False", "ImagePullFailed")
-    );
-    assert!(ready.message.contains(IMAGE), "{}", ready.message);
     setup.end().await;
 }

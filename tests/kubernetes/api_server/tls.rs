@@ -177,7 +177,7 @@ async fn ca_certificates_of_an_issuer_reach_the_broker_without_a_restart() {
     );
     let before = setup.api::<StatefulSet>().get("hello").await.unwrap();
 
-    let certificates = include_str!("../objects/corporate-ca.crt");
+    let certificates = include_str!("../../../operator/tests/objects/corporate-ca.crt");
     let map: ConfigMap =
         serde_json::from_value(json!({"metadata": ca, "data": {"ca.crt": certificates}})).unwrap();
     setup

@@ -1,26 +1,22 @@
-//! Rendered objects of the chart, compared with the files in `tests/objects/`, and invalid values.
-//!
-//! The variable HELM names the program. Default: `helm` on the PATH.
+//! Renders the chart with Helm, compares it with the files in `operator/tests/objects/`, and tries invalid values.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
-use std::ffi::OsString;
 use std::fs;
 use std::process::{Command, Output};
 
 use serde_json::Value;
+use warren_testkit::conda::HELM;
+use warren_testkit::release::workspace;
 
-const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../charts/warren");
+const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../charts/warren");
 
 /// The API that Kubernetes has from version 1.36. The chart asks for it by this name.
 const MUTATING_POLICIES: &str = "admissionregistration.k8s.io/v1/MutatingAdmissionPolicy";
 
 fn helm(arguments: &[&str]) -> Output {
-    let program = std::env::var_os("HELM").unwrap_or_else(|| OsString::from("helm"));
-    let output = Command::new(&program).args(arguments).output();
-    output.unwrap_or_else(|error| {
-        panic!("{program:?} cannot be run ({error}); put helm on the PATH or name it in HELM")
-    })
+    let program = HELM.install().unwrap();
+    Command::new(program).args(arguments).output().unwrap()
 }
 
 /// Renders the chart for a cluster with [`MUTATING_POLICIES`].
@@ -49,14 +45,14 @@ fn check(file: &str, settings: &[&str]) {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    let path = format!("{}/tests/objects/{file}", env!("CARGO_MANIFEST_DIR"));
+    let path = workspace().join("operator/tests/objects").join(file);
     if std::env::var_os("WARREN_UPDATE").is_some() {
         fs::write(&path, &output.stdout).unwrap();
     }
     let rendered = String::from_utf8(output.stdout).unwrap();
     assert!(
         rendered == fs::read_to_string(&path).unwrap(),
-        "{path} differs from what is rendered:\n{rendered}"
+        "{path:?} differs from what is rendered:\n{rendered}"
     );
 }
 

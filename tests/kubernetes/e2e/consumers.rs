@@ -37,7 +37,7 @@ pub(crate) struct SampleSizes {
 }
 
 impl SampleSizes {
-    /// Returns the sizes for `make test`, or for `make e2e` and `make test-all`.
+    /// Returns the sizes for `make test-system`, or for `make test-long`.
     pub(crate) fn of_sample() -> Self {
         if is_full() { Self::FULL } else { Self::QUICK }
     }

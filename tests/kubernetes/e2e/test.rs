@@ -5,6 +5,7 @@ mod availability;
 mod backup;
 mod consumers;
 mod ledger;
+mod long;
 mod migration;
 mod orders;
 mod plain_pod;
@@ -127,47 +128,6 @@ fn no_confirmed_message_is_lost_end_to_end() -> Result<()> {
 #[ignore = "is a part of the test above"]
 fn several_replicas() -> Result<()> {
     with_kubernetes(|kubernetes, _| step("replicas change", || replicas::check(kubernetes)))
-}
-
-/// Cordons the node, so it needs a Kubernetes of its own.
-#[test]
-fn recovery_after_lost_pods_and_volumes() -> Result<()> {
-    with_kubernetes(|kubernetes, _| {
-        step("a cluster is recovered", || recovery::check(kubernetes))?;
-        step("a zone is lost", || recovery::check_lost_zone(kubernetes))?;
-        step("replicas and all volumes are missing", || {
-            recovery::check_other_remedies(kubernetes)
-        })
-    })
-}
-
-#[test]
-fn backup_and_standby() -> Result<()> {
-    with_kubernetes(|kubernetes, _| step("a backup is restored", || backup::check(kubernetes)))
-}
-
-/// Needs Debian with Java and Maven.
-#[test]
-fn shop_runs_each_job_once() -> Result<()> {
-    with_kubernetes(|kubernetes, _| shop::check(kubernetes))
-}
-
-/// Needs Debian with Java and Maven.
-#[test]
-fn shops_of_two_teams_subscribe_to_each_other() -> Result<()> {
-    with_kubernetes(|kubernetes, _| teams::check_shops(kubernetes))
-}
-
-/// Needs Debian with Java and Maven.
-#[test]
-fn working_shop_moves_to_another_message_queue() -> Result<()> {
-    with_kubernetes(|kubernetes, _| teams::check_moving_shop(kubernetes))
-}
-
-/// Needs Debian with Java and Maven.
-#[test]
-fn shop_survives_a_purge_a_lost_cluster_and_two_swaps() -> Result<()> {
-    with_kubernetes(|kubernetes, _| teams::check_disasters(kubernetes))
 }
 
 #[test]

@@ -10,11 +10,10 @@ use http::{Request, StatusCode};
 use kube::Client;
 use kube::client::Body;
 use serde_json::Value;
+use warren_testkit::release::Release;
 
 use crate::kubernetes::{HANG, within};
 use crate::proxy::Proxy;
-
-const PROGRAM: &str = env!("CARGO_BIN_EXE_warren-operator");
 
 /// An operator that is killed when it is dropped.
 pub(crate) struct Operator {
@@ -28,7 +27,7 @@ impl Operator {
         let kubeconfig =
             std::env::temp_dir().join(format!("warren-{name}-{}.json", std::process::id()));
         std::fs::write(&kubeconfig, proxy.kubeconfig()).unwrap();
-        let mut process = Command::new(PROGRAM)
+        let mut process = Command::new(Release::dev_program("warren-operator").unwrap())
             .args([
                 "run",
                 "--listen",

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::kubernetes::{administrator, define, make_namespace, operator_client, remove_namespace};
 
 /// All objects of one MessageQueue, as the operator creates them.
-const OBJECTS: &str = include_str!("../objects/all-fields.yaml");
+const OBJECTS: &str = include_str!("../../../operator/tests/objects/all-fields.yaml");
 
 const GATEWAY_API: &str = "gateway.networking.k8s.io";
 

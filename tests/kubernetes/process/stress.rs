@@ -13,14 +13,14 @@ use kube::{Api, Client};
 use serde_json::{Value, json};
 use warren_operator::api::MessageQueue;
 use warren_operator::message_queue::status::{READY, find};
+use warren_testkit::sample::sample_size;
 
 use crate::kubernetes::{administrator, apply, make_namespace, remove_namespace, within};
 use crate::operator::Operator;
 use crate::proxy::{Harm, Proxy};
-use crate::sample_size;
 
 /// MessageQueues of one operator, in a quick and in a full sample.
-const QUEUES: (usize, usize) = (100, 500);
+const QUEUES: (u64, u64) = (100, 500);
 
 /// Memory that the operator may take with either number of them.
 const RESIDENT_MAX: u64 = 64 << 20;
@@ -28,7 +28,7 @@ const RESIDENT_MAX: u64 = 64 << 20;
 /// Seconds for which requests of an idle operator are counted, in a quick and in a full sample. The
 /// operator reads a changed MessageQueue again after 15 seconds, and looks for new kinds every 20
 /// seconds.
-const IDLE_SECONDS: (usize, usize) = (30, 60);
+const IDLE_SECONDS: (u64, u64) = (30, 60);
 
 /// Attempts to find an idle operator. Only an operator that never rests needs all of them.
 const IDLE_ATTEMPTS: usize = 10;
@@ -37,7 +37,7 @@ const IDLE_ATTEMPTS: usize = 10;
 const HARMED_QUEUES: usize = 12;
 
 /// One of so many requests fails, in a quick and in a full sample. A reconcile is about 25 requests.
-const HARMED_EVERY: (usize, usize) = (41, 23);
+const HARMED_EVERY: (u64, u64) = (41, 23);
 
 /// A stopped MessageQueue that needs none of the kinds that other tests make and remove.
 fn spec() -> Value {
@@ -100,14 +100,14 @@ async fn await_idleness(proxy: &Proxy, seconds: usize) -> usize {
 async fn many_queues_take_little_memory_and_an_idle_operator_writes_and_lists_nothing() {
     // An operator that starts between kinds of another test would list them while it is idle.
     let _kinds = crate::lock_kinds();
-    let queues = sample_size(QUEUES.0, QUEUES.1);
+    let queues = sample_size(QUEUES.0, QUEUES.1) as usize;
     let admin = administrator().await;
     let namespace = make_namespace(&admin, "many").await;
     let proxy = Proxy::start(admin.clone()).await;
     let operator = Operator::start(&proxy, &namespace, &["--watch-namespaces", &namespace]);
     apply_many(&admin, &namespace, queues).await;
     await_carried_out(&admin, &namespace, queues).await;
-    let seconds = sample_size(IDLE_SECONDS.0, IDLE_SECONDS.1);
+    let seconds = sample_size(IDLE_SECONDS.0, IDLE_SECONDS.1) as usize;
     let calls = await_idleness(&proxy, seconds).await;
     let resident = operator.resident();
     eprintln!(
@@ -120,7 +120,7 @@ async fn many_queues_take_little_memory_and_an_idle_operator_writes_and_lists_no
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_api_server_that_fails_in_every_way_loses_nothing() {
-    let every = sample_size(HARMED_EVERY.0, HARMED_EVERY.1);
+    let every = sample_size(HARMED_EVERY.0, HARMED_EVERY.1) as usize;
     let admin = administrator().await;
     let namespace = make_namespace(&admin, "harm").await;
     let proxy = Proxy::start(admin.clone()).await;

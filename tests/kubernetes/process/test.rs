@@ -19,12 +19,3 @@ mod token_reviews;
 fn lock_kinds() -> std::fs::File {
     kubernetes::lock("kinds")
 }
-
-/// Returns `quick`, or `full` if the environment has `WARREN_FULL_SAMPLES`, as `tools/host/src/sample.rs` describes.
-fn sample_size(quick: usize, full: usize) -> usize {
-    if std::env::var_os("WARREN_FULL_SAMPLES").is_some_and(|value| !value.is_empty()) {
-        full
-    } else {
-        quick
-    }
-}

@@ -2,9 +2,8 @@
 
 use anyhow::{Context, Result, ensure};
 use warren_testkit::applications::client::{Access, Client, Program};
+use warren_testkit::fixtures::broker;
 use warren_testkit::{Broker, DataDirectory};
-
-use super::broker;
 
 /// Runs a Python program against the broker and returns its output lines.
 fn run(broker: &Broker, source: &str) -> Result<Vec<String>> {
@@ -23,9 +22,9 @@ fn uri(broker: &Broker) -> String {
     format!("amqp://guest:guest@{}/%2f", broker.address)
 }
 
-const PRODUCER: &str = include_str!("../../tools/demo/producer.py");
-const CONSUMER: &str = include_str!("../../tools/demo/consumer.py");
-const FORGETFUL_CONSUMER: &str = include_str!("../../tools/demo/forgetful_consumer.py");
+const PRODUCER: &str = include_str!("producer.py");
+const CONSUMER: &str = include_str!("consumer.py");
+const FORGETFUL_CONSUMER: &str = include_str!("forgetful_consumer.py");
 
 fn consumer(broker: &Broker, source: &str) -> Result<Client<'static>> {
     Client::here(
@@ -152,7 +151,7 @@ except pika.exceptions.ProbableAuthenticationError as error:
 #[test]
 fn example_of_ordering_keys_prints_what_its_page_shows() -> Result<()> {
     let (_directory, broker) = broker()?;
-    let page = include_str!("../../docs/ordering.md");
+    let page = include_str!("../../../docs/ordering.md");
     let block = |language: &str| {
         let (_, rest) = page.split_once(&format!("```{language}\n"))?;
         Some(rest.split_once("```")?.0)

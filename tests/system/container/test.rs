@@ -1,12 +1,14 @@
 //! The container image without a container engine: the program runs with the settings of the Dockerfile, and clients
 //! have an address that is not a loopback address, as through a published port.
 
+mod sidecar;
+
 use std::fs::File;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, chown, symlink};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::thread;
 
 use anyhow::{Context, Result, ensure};
@@ -340,5 +342,61 @@ fn start_command_creates_a_user_beside_the_broker() -> Result<()> {
         let log_in = |address| Connection::open_as(address, "app", "secret", "/");
         wait_until(HANG, || Ok(container.inside(log_in).is_ok())).context(script)?;
     }
+    Ok(())
+}
+
+/// Runs a command of this host in `directory`. The container's network lets it use the default port.
+fn run_on_host(container: &Container, directory: &Path, arguments: &[&str]) -> Result<Output> {
+    container.inside(|_| {
+        Ok(Broker::command(arguments)?
+            .current_dir(directory)
+            .output()?)
+    })
+}
+
+#[test]
+fn command_without_a_data_directory_uses_the_default_port() -> Result<()> {
+    let container = Container::start(&[], &[])?;
+    container.exec(&[], &["create", "queue", "orders"])?;
+    let elsewhere = TempDir::new()?;
+    let output = run_on_host(&container, elsewhere.path(), &["queues"])?;
+    ensure!(
+        String::from_utf8_lossy(&output.stdout).contains("orders"),
+        "{output:?}"
+    );
+
+    let output = run_on_host(
+        &container,
+        elsewhere.path(),
+        &["rabbitmqctl", "list_queues"],
+    )?;
+    ensure!(
+        !output.status.success(),
+        "RabbitMQ's tools use only this host's node: {output:?}"
+    );
+
+    std::fs::create_dir(elsewhere.path().join("warren-data"))?;
+    let output = run_on_host(&container, elsewhere.path(), &["queues"])?;
+    ensure!(
+        !output.status.success(),
+        "no other broker answers for a stopped node: {output:?}"
+    );
+    Ok(())
+}
+
+#[test]
+fn command_refuses_another_server_on_the_default_port() -> Result<()> {
+    let ports = [
+        "serve",
+        "--metrics",
+        "127.0.0.1:15672",
+        "--management",
+        "127.0.0.1:0",
+    ];
+    let container = Container::start(&[], &ports)?;
+    let elsewhere = TempDir::new()?;
+    let output = run_on_host(&container, elsewhere.path(), &["purge", "orders", "--yes"])?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    ensure!(errors.contains("does not look like Warren"), "{output:?}");
     Ok(())
 }

@@ -11,7 +11,7 @@ use warren_testkit::{Broker, Connection, DataDirectory, Settings};
 use crate::load::{MixedLoad, QUEUES};
 use crate::shared_state::start_seed;
 
-/// Kills with `make test` and with `make faults`.
+/// Kills with `make test-system` and with `make test-long`.
 const KILLS: (u64, u64) = (25, 200);
 /// One of this number of kills hits the broker during its start.
 const KILLS_PER_EARLY_KILL: u64 = 10;

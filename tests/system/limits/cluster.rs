@@ -13,9 +13,8 @@ use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 use warren_amqp::frame::PROTOCOL_HEADER;
 use warren_amqp::{Table, ToServer, connection};
+use warren_testkit::fixtures::MIB;
 use warren_testkit::{Cluster, HANG, wait_until};
-
-use super::MIB;
 
 #[test]
 fn idle_nodes_of_a_cluster_use_at_most_32_mib() -> Result<()> {

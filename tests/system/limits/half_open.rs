@@ -9,10 +9,9 @@ use std::{slice, thread};
 
 use anyhow::{Context, Result, bail, ensure};
 use warren_amqp::frame::PROTOCOL_HEADER;
+use warren_testkit::fixtures::{MIB, bystander, is_served};
 use warren_testkit::pki::{self, Authority, Volume, client_config};
 use warren_testkit::{Broker, Connection, DataDirectory, HANG, wait_until};
-
-use super::{MIB, bystander, is_served};
 
 /// Number of half-open connections that a broker keeps.
 const HALF_OPEN_LIMIT: usize = 2_000;

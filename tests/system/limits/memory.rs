@@ -4,9 +4,8 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use warren_amqp::basic;
+use warren_testkit::fixtures::{MIB, broker, bystander, declare_all, is_served};
 use warren_testkit::{Broker, Connection, DataDirectory, Settings, to_queue};
-
-use super::{MIB, bystander, declare_all, is_served};
 
 fn load_average() -> String {
     std::fs::read_to_string("/proc/loadavg")
@@ -183,5 +182,38 @@ fn fifty_thousand_idle_queues_use_at_most_60_mib_also_after_a_restart() -> Resul
     for number in [0, 1, QUEUES / 2, QUEUES - 1] {
         ensure!(connection.declare_queue(&format!("queue-{number}"), true, true)? == (0, 0));
     }
+    is_served(&mut bystander(&broker)?)
+}
+
+#[test]
+fn idle_broker_uses_at_most_16_mib() -> Result<()> {
+    let (_directory, broker) = broker()?;
+    let idle = broker.resident_bytes()?;
+    println!(
+        "start to open port: {:?}; resident when idle: {} KiB",
+        broker.start_duration,
+        idle / 1024
+    );
+    // About 11 MiB are pages of the binary, which is optimised for speed and not for size.
+    ensure!(idle <= 16 * MIB, "{idle} bytes are resident");
+    Ok(())
+}
+
+#[test]
+fn idle_broker_uses_at_most_20_kib_for_each_connection() -> Result<()> {
+    const CONNECTIONS: u64 = 1_000;
+    let (_directory, broker) = broker()?;
+    // The first connections also allocate memory that all connections share.
+    let _first: Vec<_> = (0..8)
+        .map(|_| Connection::with_channel(broker.address))
+        .collect::<Result<_>>()?;
+    let before = broker.resident_bytes()?;
+    let connections: Vec<_> = (0..CONNECTIONS)
+        .map(|_| Connection::with_channel(broker.address))
+        .collect::<Result<_>>()?;
+    let each = (broker.resident_bytes()? - before) / CONNECTIONS;
+    println!("resident for each of {CONNECTIONS} idle connections: {each} bytes");
+    ensure!(each <= 20 << 10, "{each} bytes");
+    drop(connections);
     is_served(&mut bystander(&broker)?)
 }

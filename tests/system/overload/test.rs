@@ -2,7 +2,7 @@
 //! and another tenant must be able to publish.
 //!
 //! A broker that survives each kind of load alone can still fail if several use its memory at once. The
-//! tests therefore also run random combinations. `WARREN_SEED=7 make overload` repeats the combination of a failed test.
+//! tests therefore also run random combinations. `WARREN_SEED=7 make test-long FILTER='binary(overload)'` repeats the combination of a failed test.
 
 mod load;
 mod neighbour;
@@ -191,14 +191,6 @@ fn describe(broker: &mut Broker, group: &MemoryGroup) -> Result<String> {
 }
 
 #[test]
-fn broker_survives_each_kind_of_load() -> Result<()> {
-    for load in Load::ALL {
-        println!("{}", run(128 * MIB, &[load], 1)?);
-    }
-    Ok(())
-}
-
-#[test]
 fn broker_survives_combinations_of_load() -> Result<()> {
     let first = first_seed(1);
     for seed in first..first + sample_size(3, 60) {
@@ -219,12 +211,6 @@ fn tenant_spends_its_allowances_in_any_order() -> Result<()> {
     spend_in_random_orders(Duration::MAX)
 }
 
-/// A busy machine can delay one sync for longer, so this test runs alone, with the other measurements.
-#[test]
-fn neighbour_waits_at_most_two_seconds_for_a_confirm() -> Result<()> {
-    spend_in_random_orders(NEIGHBOUR_WAIT)
-}
-
 /// Spends all lasting loads. Another tenant may wait up to `max_wait` for a confirm.
 fn spend_in_random_orders(max_wait: Duration) -> Result<()> {
     let first = first_seed(1);
@@ -238,4 +224,28 @@ fn spend_in_random_orders(max_wait: Duration) -> Result<()> {
             .with_context(|| format!("{loads:?}; repeat it with WARREN_SEED={seed}"))?;
     }
     Ok(())
+}
+
+/// Only `make test-long` runs these tests.
+mod long {
+    use super::*;
+
+    #[test]
+    fn broker_survives_each_kind_of_load() -> Result<()> {
+        for load in Load::ALL {
+            println!("{}", run(128 * MIB, &[load], 1)?);
+        }
+        Ok(())
+    }
+}
+
+/// Only `make limits` runs these tests.
+mod limits {
+    use super::*;
+
+    /// A busy machine can delay one sync for longer, so this test runs alone, with the other measurements.
+    #[test]
+    fn neighbour_waits_at_most_two_seconds_for_a_confirm() -> Result<()> {
+        spend_in_random_orders(NEIGHBOUR_WAIT)
+    }
 }

@@ -540,7 +540,7 @@ fn shovel_moves_the_messages_of_a_queue() -> Result<()> {
 /// Writes the picture of the documentation if `WARREN_UPDATE` is set.
 #[test]
 fn overview_shows_the_urgent_queues_first() -> Result<()> {
-    const PICTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/management-ui.png");
+    const PICTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/management-ui.png");
     let mut ui = UiSession::start()?;
     ui.reject_orders()?;
     for queue in ["invoices", "labels", "payments"] {

@@ -62,7 +62,10 @@ pub fn http_request(
 }
 
 /// Returns the status line and the decoded body of a response.
-pub(crate) fn status_and_body(response: &str) -> Result<(String, String)> {
+///
+/// # Errors
+/// The response is incomplete.
+pub fn status_and_body(response: &str) -> Result<(String, String)> {
     let (head, body) = response.split_once("\r\n\r\n").context("half an answer")?;
     let is_chunked = head
         .to_ascii_lowercase()

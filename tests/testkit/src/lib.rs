@@ -14,7 +14,7 @@
 //! | --- | --- |
 //! | [`applications`] | applications with stock clients, in pods or on this machine |
 //! | [`installation`], [`third_party`] | the chart and its MessageQueues; test suites of other projects |
-//! | [`kubernetes`], [`cluster`] | a real Kubernetes; several broker processes with one log |
+//! | [`kubernetes`], [`cluster`], [`fixtures`] | a real Kubernetes; several broker processes with one log; set-up steps of several suites |
 //! | [`broker`], [`services`] | a broker process and its sidecar; RabbitMQ, S3, an identity provider and a browser |
 //! | [`pki`], `history` | certificates and TLS clients; the checker of delivery guarantees |
 //! | [`connection`], `http` | an AMQP client that sends any method, valid or not; an HTTP client |
@@ -24,6 +24,7 @@ pub mod applications;
 pub mod broker;
 pub mod cluster;
 pub mod connection;
+pub mod fixtures;
 mod history;
 mod http;
 pub mod installation;
@@ -37,10 +38,9 @@ pub use broker::{Broker, DataDirectory, DiskFault, HTTP_OK, PodFiles, PodSidecar
 pub use cluster::{Cluster, Network, Service};
 pub use connection::{Connection, Event, Message, to_exchange, to_queue};
 pub use history::{History, Verdict};
-pub use http::{http_request, request_as};
+pub use http::{http_request, request_as, status_and_body};
 pub use machine::MemoryGroup;
 pub use machine::process::{HANG, wait_until};
 pub use services::{AUDIENCE, Browser, IdentityProvider, Key, S3Fault, S3Proxy, Screen};
-// These modules are in small packages of their own, because the test runner needs them and must compile in seconds.
 pub use warren_host::{cache, command, conda, sample, test_logs};
 pub use warren_images::release;

@@ -108,6 +108,13 @@ impl Lock {
     }
 }
 
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // Closing the file isn't enough: a child that another thread is starting shares it until it calls exec.
+        self.file.unlock().ok();
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -49,7 +49,7 @@ impl CondaPackage {
     }
 
     /// Returns the program from the cache, or else from the `PATH`. Downloads nothing.
-    pub fn find(&self) -> Option<PathBuf> {
+    fn find(&self) -> Option<PathBuf> {
         match self.directory() {
             Ok(directory) if directory.join("complete").exists() => {
                 Some(directory.join("bin").join(self.program))
@@ -82,7 +82,7 @@ impl CondaPackage {
                 format!("{name} is needed: install micromamba, which then installs it, or put `{program}` on the PATH")
             });
         };
-        eprintln!("installing {name} {version} from conda-forge");
+        eprintln!("  Installing {name} {version} from conda-forge.");
         fs::remove_dir_all(&directory).ok();
         let mut create = Command::new(installer);
         create.args(["create", "--yes", "--quiet", "--channel", "conda-forge"]);

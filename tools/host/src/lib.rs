@@ -1,7 +1,5 @@
 //! Finds, installs and runs the tools that tests need on this machine.
 //!
-//! This crate has nearly no dependencies, so that the test runner starts within seconds in a new checkout.
-//!
 //! # Modules
 //!
 //! A module imports only from the rows below its own.

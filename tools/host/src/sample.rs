@@ -1,8 +1,7 @@
 //! The size and the seed of random samples.
 
-/// The environment variable that selects full samples. `make faults`, `make soak` and `make
-/// test-all` set it.
-pub const VARIABLE: &str = "WARREN_FULL_SAMPLES";
+/// The environment variable that selects full samples. `make test-long` sets it.
+const VARIABLE: &str = "WARREN_FULL_SAMPLES";
 
 /// Returns whether `WARREN_FULL_SAMPLES` is set.
 #[must_use]
@@ -19,7 +18,7 @@ pub fn sample_size(quick: u64, full: u64) -> u64 {
 }
 
 /// The environment variable that replaces the fixed seeds of random tests.
-pub const SEED_VARIABLE: &str = "WARREN_SEED";
+const SEED_VARIABLE: &str = "WARREN_SEED";
 
 /// Returns the first seed of a random test: the number in `WARREN_SEED`, or else `fixed`.
 ///

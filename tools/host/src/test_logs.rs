@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 pub const VARIABLE: &str = "TEST_LOGS";
 
 /// Returns the directory of one test below `root`. `binary_id` and `test` are the names that nextest prints.
-pub fn directory(root: &Path, binary_id: &str, test: &str) -> PathBuf {
+fn directory(root: &Path, binary_id: &str, test: &str) -> PathBuf {
     // GitHub rejects artifacts with a colon in a path.
     root.join(
         format!("{binary_id}.{test}")
@@ -41,4 +41,18 @@ pub fn next_path(name: &str) -> Result<Option<PathBuf>> {
     fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
     let start = STARTS.fetch_add(1, Ordering::Relaxed);
     Ok(Some(directory.join(format!("{start:03}-{name}.log"))))
+}
+
+/// Prints log lines of a child process if this is a test binary. The test harness shows them only when the test fails.
+///
+/// Tools such as the demo start brokers too, and their users should not see these lines.
+pub fn print(lines: &str) {
+    // Cargo puts test binaries into `deps`, and other binaries into its parent.
+    let binary = env::current_exe().unwrap_or_default();
+    if binary
+        .parent()
+        .is_some_and(|parent| parent.ends_with("deps"))
+    {
+        eprintln!("{lines}");
+    }
 }

@@ -15,11 +15,10 @@ use crate::{Architecture, Configuration, Image, USER};
 /// Version of the workspace, and tag of the images.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-const BROKER: &str = "warren";
-const BROKER_PACKAGE: &str = "warren-broker";
+/// Name of the broker's binary.
+pub const BROKER: &str = "warren";
 const OPERATOR: &str = "warren-operator";
-
-/// Name of the sidecar's binary and of its package.
+/// Name of the sidecar's binary.
 pub const SIDECAR: &str = "warren-sidecar";
 
 /// Name of the program that creates the data directory in a volume of another user.
@@ -75,8 +74,6 @@ pub struct BuiltImage {
 pub enum Profile {
     /// Settings of the tests. The images need no second compilation, and linking takes seconds.
     Dev,
-    /// No optimisation and no debug information, for the fastest first build.
-    Quick,
     /// Optimised, for daily work.
     Release,
     /// Optimised also across crates, for images, releases and published benchmarks.
@@ -88,7 +85,6 @@ impl Profile {
     fn directory(self) -> &'static str {
         match self {
             Self::Dev => "debug",
-            Self::Quick => "quick",
             Self::Release => "release",
             Self::Dist => "dist",
         }
@@ -103,9 +99,8 @@ impl Release {
     /// A program does not compile, or an archive cannot be written. The error contains cargo's
     /// output.
     pub fn build(profile: Profile) -> Result<Self> {
-        let target = target_directory();
-        let programs = compile(&target, profile, &[BROKER_PACKAGE, SIDECAR, OPERATOR])?;
-        let mut images = target.join("images");
+        let programs = Self::programs(profile)?;
+        let mut images = target_directory().join("images");
         // The images have the same tag, so a test must not replace those that a user is about to push.
         if profile != Profile::Dist {
             images.push(profile.directory());
@@ -117,13 +112,28 @@ impl Release {
         })
     }
 
-    /// Returns the path of the broker's program. Builds the broker and the sidecar if they are outdated.
+    /// Builds the binaries of both images if they are outdated, and returns their directory.
     ///
     /// # Errors
-    /// The program does not compile.
+    /// A binary does not compile.
+    pub fn programs(profile: Profile) -> Result<PathBuf> {
+        compile(profile, &[BROKER, SIDECAR, VOLUME, OPERATOR])
+    }
+
+    /// Like [`Self::programs`] without the operator, but returns the path of the broker's binary.
+    ///
+    /// # Errors
+    /// A binary does not compile.
     pub fn broker_program(profile: Profile) -> Result<PathBuf> {
-        compile(&target_directory(), profile, &[BROKER_PACKAGE, SIDECAR])
-            .map(|programs| programs.join(BROKER))
+        Ok(compile(profile, &[BROKER, SIDECAR, VOLUME])?.join(BROKER))
+    }
+
+    /// Builds one unoptimised binary of the workspace if it is outdated, and returns its path.
+    ///
+    /// # Errors
+    /// The binary does not compile.
+    pub fn dev_program(name: &str) -> Result<PathBuf> {
+        Ok(compile(Profile::Dev, &[name])?.join(name))
     }
 
     /// Returns 24 hexadecimal digits that identify this state of the sources.
@@ -219,36 +229,27 @@ pub fn target_directory() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| workspace().join("target"), PathBuf::from)
 }
 
-/// Builds at least the binaries of `packages`, and prints cargo's progress. Returns their directory.
+/// Builds `binaries`, prints cargo's progress, and returns their directory.
 ///
 /// A test runner that has compiled the programs sets `WARREN_PROGRAMS` to their directory.
-fn compile(target: &Path, profile: Profile, packages: &[&str]) -> Result<PathBuf> {
+fn compile(profile: Profile, binaries: &[&str]) -> Result<PathBuf> {
     if let (Profile::Dev, Some(directory)) = (profile, std::env::var_os("WARREN_PROGRAMS")) {
         return Ok(directory.into());
     }
+    let target = target_directory();
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    cargo.arg("build");
     match profile {
-        // The packages on the command line decide the features of dependencies. Tests are built for
-        // the whole workspace.
-        Profile::Dev => {
-            cargo.args(["build", "--workspace", "--bins"]);
-        }
-        Profile::Quick => {
-            cargo.args(["build", "--workspace", "--profile", "quick"]);
-            for program in [BROKER, SIDECAR, VOLUME, OPERATOR] {
-                cargo.args(["--bin", program]);
-            }
-        }
-        Profile::Release | Profile::Dist => {
-            cargo.args(["build", "--profile", profile.directory()]);
-            for package in packages {
-                cargo.args(["--package", package]);
-            }
-        }
+        // With this flag, dependencies get the same features as in `cargo test`, so nothing is compiled twice.
+        Profile::Dev => cargo.arg("--examples"),
+        Profile::Release | Profile::Dist => cargo.args(["--profile", profile.directory()]),
+    };
+    for binary in binaries {
+        cargo.args(["--bin", binary]);
     }
     cargo
         .arg("--target-dir")
-        .arg(target)
+        .arg(&target)
         .current_dir(workspace())
         .stdin(Stdio::null())
         .stderr(Stdio::piped());
@@ -270,7 +271,7 @@ fn compile(target: &Path, profile: Profile, packages: &[&str]) -> Result<PathBuf
     if !cargo.wait().context("wait for cargo")?.success() {
         bail!("the binaries of the images do not compile:{errors}");
     }
-    Ok(programs_directory(target, profile.directory()))
+    Ok(programs_directory(&target, profile.directory()))
 }
 
 /// Returns the directory of the programs that cargo has built with `profile`. cargo adds a directory for the target that the

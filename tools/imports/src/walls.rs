@@ -143,12 +143,12 @@ pub(crate) const WALLS: &[Wall] = &[
     Wall {
         package: "warren-host",
         allowed: &[],
-        reason: "the test runner imports it, and must compile in seconds",
+        reason: "it installs tools, and knows nothing of Warren",
     },
     Wall {
         package: "warren-images",
         allowed: &[],
-        reason: "the test runner imports it, and must compile in seconds",
+        reason: "it packs binaries, and knows nothing of their code",
     },
     Wall {
         package: "warren-imports",
@@ -158,22 +158,42 @@ pub(crate) const WALLS: &[Wall] = &[
     Wall {
         package: "warren-testkit",
         allowed: &["warren-amqp", "warren-host", "warren-images"],
-        reason: "`make demo` compiles the test kit before it can start Kubernetes",
+        reason: "it starts the product as a process",
     },
     Wall {
         package: "warren-runner",
-        allowed: &["warren-host", "warren-images"],
-        reason: "`make test` compiles the runner before it can print its plan",
-    },
-    Wall {
-        package: "warren-tests",
         allowed: &[
             "warren-amqp",
             "warren-host",
             "warren-images",
             "warren-testkit",
         ],
-        reason: "its binaries run suites against a broker process; tests use `[dev-dependencies]`",
+        reason: "it starts the tests as processes",
+    },
+    Wall {
+        package: "warren-tests",
+        allowed: &[],
+        reason: "it has only tests, which use `[dev-dependencies]`",
+    },
+    Wall {
+        package: "warren-system-tests",
+        allowed: &[],
+        reason: "it has only tests, which use `[dev-dependencies]`",
+    },
+    Wall {
+        package: "warren-kubernetes-tests",
+        allowed: &[],
+        reason: "it has only tests, which use `[dev-dependencies]`",
+    },
+    Wall {
+        package: "warren-compatibility-tests",
+        allowed: &[
+            "warren-amqp",
+            "warren-host",
+            "warren-images",
+            "warren-testkit",
+        ],
+        reason: "its binaries run suites against a broker process",
     },
     Wall {
         package: "warren-tools",

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use warren_host::cache::cache_directory;
-use warren_images::release::target_directory;
+use warren_testkit::release::target_directory;
 
 const GIB: u64 = 1 << 30;
 

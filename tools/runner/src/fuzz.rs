@@ -6,9 +6,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use warren_host::cache::cache_directory;
-use warren_images::release::workspace;
+use warren_testkit::release::workspace;
 
-use crate::result::TestResult;
 use crate::tool;
 
 /// Duration of each fuzz target, in seconds.
@@ -25,8 +24,8 @@ const TARGETS: [(&str, &str, u32); 4] = [
 /// Builds the fuzz targets one after the other, and runs them side by side. Their corpora stay in the cache.
 ///
 /// # Errors
-/// cargo-fuzz cannot be installed, or a target does not compile.
-pub(crate) fn run() -> Result<Vec<TestResult>> {
+/// cargo-fuzz cannot be installed, or a target does not compile or finds a crash.
+pub(crate) fn run() -> Result<()> {
     let cache = cache_directory()?;
     let cargo_fuzz = tool::compile("cargo-fuzz", "0.13.2")?;
     for (package, target, _) in TARGETS {
@@ -50,12 +49,18 @@ pub(crate) fn run() -> Result<Vec<TestResult>> {
             .context("start cargo-fuzz")?;
         running.push((target, child));
     }
-    let mut results = Vec::new();
+    let mut failed = Vec::new();
     for (target, mut child) in running {
-        let name = format!("fuzz {target}");
-        results.push(TestResult::of_command(name, child.wait()?, SECONDS.into()));
+        if !child.wait()?.success() {
+            failed.push(target);
+        }
     }
-    Ok(results)
+    ensure!(
+        failed.is_empty(),
+        "these fuzz targets failed: {}",
+        failed.join(", ")
+    );
+    Ok(())
 }
 
 /// A `cargo fuzz` command for the pinned stable compiler. Its sanitizer needs the bootstrap switch.

@@ -12,7 +12,7 @@ use signal_hook::flag;
 pub(crate) struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {
-    /// Lets this process survive the first Ctrl-C, so that it can clean up and print the summary. The second one ends it.
+    /// Lets this process survive the first Ctrl-C, so that it can clean up. The second one ends it.
     ///
     /// # Errors
     /// The kernel rejects the signal handler.

@@ -1,8 +1,8 @@
-//! `runner`: the runner of `make check`, `make test` and `make test-all`.
+//! `runner`: does for the Makefile what cargo and cargo-nextest can't do on their own.
 //!
-//! It selects [parts](part), skips those whose [needs](need) this machine does not meet, [runs](run) the others, and
-//! ends with a [summary](report). cargo-nextest schedules and times the tests; its settings are in
-//! `.config/nextest.toml`.
+//! nextest selects, schedules and reports the system tests; its settings are in `.config/nextest.toml`. The runner
+//! installs nextest, provides a Kubernetes for the operator's tests, and cleans up after tests that were killed.
+//! `make test` does not use it.
 //!
 //! # Modules
 //!
@@ -10,87 +10,64 @@
 //!
 //! | modules | contain |
 //! | --- | --- |
-//! | `run`, `report` | the steps of a run; the plan and the summary on the terminal |
-//! | `plan`, `kubernetes` | the selection of parts; Kubernetes for the tests of the operator |
-//! | `part`, `fuzz`, `mistakes`, `command`, `junit` | the table of all parts; the parts with their own steps; the report of nextest |
-//! | `artifacts`, `temporary`, `disk`, `control_groups` | the directories for logs and for the data of tests, their free space, and the memory limits of tests |
-//! | `need`, `tool`, `options`, `result`, `message`, `interrupt` | the requirements of parts, installed tools, options, results, the messages of failures, and Ctrl-C |
-#![expect(clippy::print_stdout, reason = "the report is the runner's output")]
+//! | `nextest`, `fuzz`, `mistakes` | the subcommands |
+//! | `kubernetes`, `temporary`, `control_groups` | resources of tests, and their removal after a killed run |
+//! | `tool`, `disk`, `interrupt` | pinned tools, the check for free disk space, and Ctrl-C |
+#![expect(clippy::print_stdout, reason = "the runner reports its progress")]
 
-mod artifacts;
-mod command;
 mod control_groups;
 mod disk;
 mod fuzz;
 mod interrupt;
-mod junit;
 mod kubernetes;
-mod message;
 mod mistakes;
-mod need;
-mod options;
-mod part;
-mod plan;
-mod report;
-mod result;
-mod run;
+mod nextest;
 mod temporary;
 mod tool;
 
 use std::process::ExitCode;
 
-use anyhow::{Result, ensure};
 use clap::Parser;
 
-use need::Need;
-use options::Options;
-use plan::Plan;
-
-/// Run parts of the tests, and count the results.
-///
-/// WARREN_SEED selects other seeds for random tests. If CI is set, a skipped part is a failure.
+/// Run the tests and tools that need more than cargo.
 #[derive(Parser)]
-struct Arguments {
-    /// Names of parts, or of the groups check, test and all.
-    #[arg(required_unless_present = "list")]
-    parts: Vec<String>,
-    /// List the parts with their group and their needs.
-    #[arg(long)]
-    list: bool,
-    #[command(flatten)]
-    options: Options,
+enum Arguments {
+    /// Run tests with cargo-nextest.
+    Nextest {
+        /// The profile in .config/nextest.toml, which selects the tests.
+        profile: nextest::Profile,
+        /// A filterset that narrows the selection, such as 'binary(faults) & test(disk)'.
+        #[arg(default_value = "all()")]
+        filter: String,
+    },
+    /// Run biome, cargo-deny, lychee or mdbook in its pinned version, and install it first if necessary.
+    Tool {
+        /// The name of the program.
+        program: String,
+        /// Its arguments.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
+    /// Run each fuzz target for a minute.
+    Fuzz,
+    /// Check that the cluster simulation finds each bug in tests/simulation/mistakes.txt.
+    Mistakes {
+        /// Plant only the bugs whose names contain this text.
+        #[arg(default_value = "")]
+        name: String,
+    },
 }
 
 fn main() -> ExitCode {
-    execute(Arguments::parse()).unwrap_or_else(|error| {
-        eprintln!("\nerror: {error:#}");
-        ExitCode::FAILURE
-    })
-}
-
-fn execute(arguments: Arguments) -> Result<ExitCode> {
-    let Arguments {
-        parts,
-        list,
-        options,
-    } = arguments;
-    if list {
-        report::print_parts(part::ALL);
-        return Ok(ExitCode::SUCCESS);
+    let result = match Arguments::parse() {
+        Arguments::Nextest { profile, filter } => nextest::run(profile, &filter),
+        Arguments::Tool { program, arguments } => tool::run(&program, &arguments),
+        Arguments::Fuzz => fuzz::run(),
+        Arguments::Mistakes { name } => mistakes::run(&name),
+    };
+    if let Err(error) = result {
+        eprintln!("error: {error:#}");
+        return ExitCode::FAILURE;
     }
-    let is_ci = std::env::var("CI").is_ok_and(|value| !["", "0", "false"].contains(&&*value));
-    let plan = Plan::new(&parts, is_ci, Need::is_met)?;
-    if let Some(test) = &options.only {
-        ensure!(
-            plan.parts.len() <= 1 && plan.parts.iter().all(|part| part.tests().is_some()),
-            "ONLY={test} needs one part with tests, such as PARTS=broker; `make test-list` shows the parts"
-        );
-    }
-    ensure!(
-        std::env::var_os("WARREN_BROKER").is_none(),
-        "WARREN_BROKER is set, but this command tests only the broker of the checkout: unset it, or use `cargo test`"
-    );
-    report::print_plan(&plan);
-    let steps = run::run(&plan.parts, options)?;
-    Ok(report::print_summary(&steps, &plan.skipped))
+    ExitCode::SUCCESS
 }

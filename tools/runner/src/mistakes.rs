@@ -2,21 +2,15 @@
 //!
 //! The product has no switches for them. This module changes a copy of the checkout, and compiles it for each mistake.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Instant;
-use std::{env, fs};
 
 use anyhow::{Context, Result, bail, ensure};
 use warren_host::cache::{Lock, cache_directory};
-use warren_images::release::workspace;
-
-use crate::result::{Failure, TestResult};
+use warren_testkit::release::workspace;
 
 const LIST: &str = "tests/simulation/mistakes.txt";
-
-/// The environment variable that selects the mistakes whose names contain its value.
-const FILTER_VARIABLE: &str = "WARREN_MISTAKE";
 
 /// Number of random clusters that may miss a mistake.
 const SEEDS: u32 = 1_000;
@@ -85,14 +79,13 @@ impl Mistake {
     }
 }
 
-/// Runs the simulation without a mistake, and then with each one. `command` runs this part again.
+/// Runs the simulation without a mistake, and then with each one whose name contains `filter`.
 ///
 /// # Errors
-/// The copy cannot be written or does not compile, or the simulation fails without a mistake.
-pub(crate) fn run(command: &str) -> Result<Vec<TestResult>> {
-    let filter = env::var(FILTER_VARIABLE).unwrap_or_default();
+/// The copy cannot be written or does not compile, or the simulation misses a mistake or fails without one.
+pub(crate) fn run(filter: &str) -> Result<()> {
     let mut mistakes = parse(&read(&workspace().join(LIST))?)?;
-    mistakes.retain(|mistake| mistake.name.contains(&filter));
+    mistakes.retain(|mistake| mistake.name.contains(filter));
     ensure!(
         !mistakes.is_empty(),
         "no mistake in {LIST} has `{filter}` in its name"
@@ -103,29 +96,24 @@ pub(crate) fn run(command: &str) -> Result<Vec<TestResult>> {
     if let Some(failure) = simulate(&copy)? {
         bail!("the simulation fails without a mistake: {failure}");
     }
-    let mut results = Vec::new();
+    let mut missed = Vec::new();
     for mistake in mistakes {
-        let start = Instant::now();
         let file = copy.join(&mistake.file);
         let source = read(&file)?;
         write(&file, &mistake.plant(&source)?)?;
         let found = simulate(&copy).with_context(|| format!("plant {}", mistake.name))?;
         write(&file, &source)?;
-        let mut failure = None;
         match found {
             Some(found) => println!("{}: {found}", mistake.name),
-            None => failure = Some(format!("{SEEDS} simulated clusters miss this mistake.")),
+            None => missed.push(mistake.name),
         }
-        results.push(TestResult {
-            name: format!("mistake {}", mistake.name),
-            failure: failure.map(|message| Failure {
-                command: Some(format!("{FILTER_VARIABLE}='{}' {command}", mistake.name)),
-                ..Failure::new(message)
-            }),
-            seconds: start.elapsed().as_secs_f64(),
-        });
     }
-    Ok(results)
+    ensure!(
+        missed.is_empty(),
+        "{SEEDS} simulated clusters miss these mistakes: {}",
+        missed.join(", ")
+    );
+    Ok(())
 }
 
 fn parse(list: &str) -> Result<Vec<Mistake>> {
@@ -168,7 +156,7 @@ fn copy_checkout() -> Result<PathBuf> {
     }
     write(&copy.join("simulation/Cargo.toml"), MANIFEST)?;
     let root = copy.join("Cargo.toml");
-    let manifest = read(&root)?.replacen("members = [", "members = [\"simulation\",", 1);
+    let manifest = read(&root)?.replacen("\nmembers = [", "\nmembers = [\"simulation\",", 1);
     write(&root, &(manifest + PROFILE))?;
     Ok(copy)
 }

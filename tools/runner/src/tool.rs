@@ -1,4 +1,4 @@
-//! The tools that the parts run. They are installed once, in the cache.
+//! The pinned tools that lints and tests need. They are installed once, in the cache.
 
 use std::fs;
 use std::path::PathBuf;
@@ -8,27 +8,27 @@ use anyhow::{Context, Result, ensure};
 use warren_host::cache::{Lock, cache_directory};
 use warren_host::command::output_of;
 use warren_host::conda::CondaPackage;
-use warren_images::release::workspace;
+use warren_testkit::release::workspace;
 
-pub(crate) const BIOME: CondaPackage = CondaPackage {
+const BIOME: CondaPackage = CondaPackage {
     name: "biome",
     version: "2.4.10",
     program: "biome",
 };
 
-pub(crate) const DENY: CondaPackage = CondaPackage {
+const DENY: CondaPackage = CondaPackage {
     name: "cargo-deny",
     version: "0.19.0",
     program: "cargo-deny",
 };
 
-pub(crate) const LYCHEE: CondaPackage = CondaPackage {
+const LYCHEE: CondaPackage = CondaPackage {
     name: "lychee",
     version: "0.23.0",
     program: "lychee",
 };
 
-pub(crate) const MDBOOK: CondaPackage = CondaPackage {
+const MDBOOK: CondaPackage = CondaPackage {
     name: "mdbook",
     version: "0.5.2",
     program: "mdbook",
@@ -40,7 +40,25 @@ const NEXTEST: CondaPackage = CondaPackage {
     program: "cargo-nextest",
 };
 
-/// Returns cargo-nextest. Every test needs it, so it is compiled if no ready-made binary is available.
+/// Runs `program` in the root of the checkout.
+///
+/// # Errors
+/// The tool is unknown, cannot be installed, or fails.
+pub(crate) fn run(program: &str, arguments: &[String]) -> Result<()> {
+    let package = [BIOME, DENY, LYCHEE, MDBOOK]
+        .into_iter()
+        .find(|package| package.program == program)
+        .with_context(|| format!("{program} is not one of the pinned tools"))?;
+    let status = Command::new(package.install()?)
+        .args(arguments)
+        .current_dir(workspace())
+        .status()
+        .with_context(|| format!("start {program}"))?;
+    ensure!(status.success(), "{program} ended with {status}");
+    Ok(())
+}
+
+/// Returns cargo-nextest. The system tests need it, so it is compiled if no ready-made binary is available.
 ///
 /// # Errors
 /// The installation fails.

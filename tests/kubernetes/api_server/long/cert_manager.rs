@@ -1,7 +1,5 @@
-//! Certificates from cert-manager, whose controller runs beside the operator. CERT_MANAGER names
-//! its program, and CERT_MANAGER_CRDS the directory with its definitions.
+//! Certificates from cert-manager, whose controller runs beside the operator.
 
-use std::path::PathBuf;
 use std::process::{Child, Command};
 
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -16,6 +14,7 @@ use serde_json::{Value, json};
 use warren_operator::api::MessageQueue;
 use warren_operator::message_queue::status::{DEGRADED, TLS_READY, find};
 use warren_operator::message_queue::tls::cert_manager::Certificate;
+use warren_testkit::machine::programs::{Programs, cert_manager_definitions};
 
 use crate::kubernetes::{define, within};
 use crate::test_namespace::{Controller, TestNamespace};
@@ -24,7 +23,7 @@ use crate::test_namespace::{Controller, TestNamespace};
 const MANAGER: &str = "warren-tests";
 
 /// A CA, its issuer, and a MessageQueue with a certificate from it.
-const SAMPLE: &str = include_str!("../../../deploy/samples/messagequeue-cert-manager.yaml");
+const SAMPLE: &str = include_str!("../../../../deploy/samples/messagequeue-cert-manager.yaml");
 
 /// Name of the Certificate and its Secret.
 const ISSUED: &str = "hello-cert-manager";
@@ -38,7 +37,8 @@ impl CertManager {
         for definition in definitions() {
             define(client, MANAGER, &definition).await;
         }
-        Self(Command::new(variable("CERT_MANAGER")).spawn().unwrap())
+        let controller = Programs::cert_manager().unwrap().path("cert-manager");
+        Self(Command::new(controller).spawn().unwrap())
     }
 }
 
@@ -49,15 +49,8 @@ impl Drop for CertManager {
     }
 }
 
-fn variable(name: &str) -> PathBuf {
-    let value = std::env::var_os(name);
-    value
-        .unwrap_or_else(|| panic!("{name} is not set: `make test PARTS=cert-manager` sets it"))
-        .into()
-}
-
 fn definitions() -> Vec<CustomResourceDefinition> {
-    let files = std::fs::read_dir(variable("CERT_MANAGER_CRDS"))
+    let files = std::fs::read_dir(cert_manager_definitions().unwrap())
         .unwrap()
         .map(|file| file.unwrap().path());
     let files = files.filter(|path| {
@@ -199,7 +192,8 @@ async fn cert_manager_issues_and_renews_the_certificate() {
     let mut objects: Vec<Value> = serde_saphyr::from_multiple(SAMPLE).unwrap();
     let queue = objects.pop().unwrap();
 
-    let cert_manager = arrival(&setup, &queue["spec"]["tls"]).await;
+    // Without the boxes, the futures of all steps together overflow the stack of the test thread.
+    let cert_manager = Box::pin(arrival(&setup, &queue["spec"]["tls"])).await;
     setup.make(objects).await;
     let ready = setup.until_tls_is("CertManager", "is valid until").await;
     assert_eq!(ready.status, "True");
@@ -210,16 +204,16 @@ async fn cert_manager_issues_and_renews_the_certificate() {
     assert_eq!(mounted.0, ISSUED);
 
     let first = setup.entry(ISSUED, "tls.crt").await;
-    renew(&setup).await;
+    Box::pin(renew(&setup)).await;
     setup.until_entry_is_not("tls.crt", &first).await;
-    repairs(&setup).await;
+    Box::pin(repairs(&setup)).await;
     assert_eq!(
         setup.mounted().await,
         mounted,
         "the operator has looked again, and nothing restarts"
     );
-    changes_of_the_mode(&setup).await;
-    an_issuer_that_is_missing(&setup).await;
+    Box::pin(changes_of_the_mode(&setup)).await;
+    Box::pin(an_issuer_that_is_missing(&setup)).await;
 
     setup
         .api::<MessageQueue>()
@@ -337,7 +331,7 @@ async fn an_issuer_that_is_missing(setup: &TestNamespace) {
         .ask_for(json!({"mode": "CertManager", "issuerRef": {"name": "nobody"}}))
         .await;
     setup
-        .until_tls_is("CertificateNotReady", "see whether Issuer nobody is ready")
+        .until_tls_is("CertificateNotReady", "check that Issuer nobody is ready")
         .await;
     setup
         .api::<Secret>()
@@ -345,7 +339,7 @@ async fn an_issuer_that_is_missing(setup: &TestNamespace) {
         .await
         .unwrap();
     setup
-        .until_tls_is("CertificateAwaited", "see whether Issuer nobody is ready")
+        .until_tls_is("CertificateAwaited", "check that Issuer nobody is ready")
         .await;
     assert_eq!(setup.mounted().await, mounted);
     assert_eq!(setup.entry("hello-default-user", "ca.crt").await, told);

@@ -244,6 +244,15 @@ impl<'a> Client<'a> {
         }
     }
 
+    /// Returns the lines that have arrived since the last call, without waiting for more.
+    ///
+    /// # Errors
+    /// The output cannot be read.
+    pub fn lines_so_far(&self) -> Result<Vec<String>> {
+        let lines: std::io::Result<_> = self.lines.try_iter().collect();
+        lines.with_context(|| format!("read what {} prints", self.name))
+    }
+
     /// Kills a program that runs [here](Self::here), and returns its unread lines.
     ///
     /// # Errors

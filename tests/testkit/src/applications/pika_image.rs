@@ -27,7 +27,7 @@ pub fn archive() -> Result<PathBuf> {
     let archive = directory.join(ARCHIVE);
     let _lock = Lock::of(&directory.join("lock"), "another run makes the pika image")?;
     if !archive.is_file() {
-        eprintln!("making the image {NAME}");
+        eprintln!("  Building the image {NAME}.");
         if is_installed("apt-get") && rustix::process::geteuid().is_root() {
             from_debian_packages(&directory, &archive)?;
         } else {

@@ -31,6 +31,9 @@ pub use pod_files::{PodFiles, PodSidecar};
 /// Status line of a successful request to [`Broker::http`].
 pub const HTTP_OK: &str = "HTTP/1.1 200 OK";
 
+/// The number of log lines of each broker in the output of a failed test, unless the runner keeps them in a file.
+const PRINTED_LINES: usize = 100;
+
 /// Settings of a broker that differ from the defaults.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Settings<'a> {
@@ -526,8 +529,13 @@ impl Drop for Broker {
         if let Some(reader) = self.reader.take() {
             reader.join().ok();
         }
-        if std::thread::panicking() && test_logs::current_directory().is_none() {
-            eprintln!("log of the broker:\n{}", lock(&self.log).join("\n"));
+        if test_logs::current_directory().is_none() {
+            let log = lock(&self.log);
+            let last_lines = log[log.len().saturating_sub(PRINTED_LINES)..].join("\n");
+            test_logs::print(&format!(
+                "end of the log of the broker at {}:\n{last_lines}",
+                self.address
+            ));
         }
     }
 }

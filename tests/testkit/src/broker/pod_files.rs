@@ -6,6 +6,7 @@ use std::process::{Child, Stdio};
 use std::thread;
 
 use anyhow::{Context, Result};
+use warren_host::test_logs;
 
 use super::Broker;
 use crate::pki::{Authority, Volume};
@@ -48,7 +49,7 @@ impl PodFiles {
         )
     }
 
-    /// Starts a sidecar that connects to this port of `localhost`. Its log goes to standard error.
+    /// Starts a sidecar that connects to this port of `localhost`. Its log is part of the test's output.
     ///
     /// # Errors
     /// The sidecar does not start.
@@ -75,7 +76,7 @@ impl PodFiles {
         let mut lines = BufReader::new(log)
             .lines()
             .map_while(Result::ok)
-            .inspect(|line| eprintln!("sidecar: {line}"));
+            .inspect(|line| test_logs::print(&format!("sidecar: {line}")));
         let address = lines.find_map(|line| line.split_once("address=")?.1.parse().ok());
         thread::spawn(move || lines.for_each(drop));
         Ok(PodSidecar {

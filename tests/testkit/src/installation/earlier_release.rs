@@ -9,7 +9,7 @@ use warren_images::Architecture;
 
 use crate::cache::{Lock, cache_directory};
 use crate::command::output_of;
-use crate::release::{BuiltImage, programs_directory, workspace};
+use crate::release::{BROKER, BuiltImage, programs_directory, workspace};
 
 /// Builds the image `earlier/broker` from `commit`, or finds it in the cache. The first build takes about ten minutes on
 /// two CPUs.
@@ -63,10 +63,13 @@ fn build(commit: &str, sources: &Path) -> Result<PathBuf> {
     output_of(
         Command::new("cargo")
             // The package of the sidecar depends on the commit.
-            .args(["build", "--workspace", "--bin", "warren"])
+            .args(["build", "--workspace", "--bin", "warren-broker"])
             .args(["--bin", "warren-sidecar", "--bin", "warren-volume"])
             .env("CARGO_TARGET_DIR", &target)
             .current_dir(sources),
     )?;
-    Ok(programs_directory(&target, "debug"))
+    let programs = programs_directory(&target, "debug");
+    // These commits predate the binary's current name, which the operator starts.
+    std::fs::rename(programs.join("warren-broker"), programs.join(BROKER))?;
+    Ok(programs)
 }

@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use crate::installation::wait_until_ready;
-use crate::kubernetes::{Container, Kubernetes};
+use crate::kubernetes::Kubernetes;
 use crate::machine::process::{HANG, wait_until};
 
 /// A MessageQueue whose number of replicas changes.
@@ -112,7 +112,7 @@ impl Replicas<'_> {
     /// # Errors
     /// The broker does not run on this machine, or the API server does not delete the pod.
     pub fn kill(&self, pod: &str) -> Result<()> {
-        Container::of(self.kubernetes, self.namespace, pod)?.kill()?;
+        self.kubernetes.kill_container(self.namespace, pod)?;
         self.force_delete(pod)
     }
 

@@ -148,6 +148,19 @@ pub(super) fn export_logs(name: &str, destination: &Path) -> Result<()> {
     output_of(Command::new("kind").args(arguments).arg(destination)).map(drop)
 }
 
+/// Sends SIGKILL to the container `id` on `node`. This goes through Docker, because its processes belong to another user.
+pub(super) fn kill_container(node: &str, id: &str) -> Result<()> {
+    let kill = [
+        "ctr",
+        "--namespace=k8s.io",
+        "tasks",
+        "kill",
+        "--signal=SIGKILL",
+        id,
+    ];
+    output_of(Command::new("docker").args(["exec", node]).args(kill)).map(drop)
+}
+
 /// Returns whether `directory` belongs to a kind cluster, complete or not.
 pub(super) fn exists(directory: &Path) -> bool {
     directory.join("kind.yaml").exists()
@@ -167,11 +180,10 @@ fn kind_name(name: &str) -> String {
     }
 }
 
+/// Returns the configuration that users get, with further nodes. Its last entry is the list of nodes.
 fn config_with(nodes: u8) -> String {
-    let workers = "- role: worker\n".repeat(usize::from(nodes.saturating_sub(1)));
-    format!(
-        "kind: Cluster\napiVersion: kind.x-k8s.io/v1alpha4\nnodes:\n- role: control-plane\n{workers}"
-    )
+    let workers = "  - role: worker\n".repeat(usize::from(nodes.saturating_sub(1)));
+    include_str!("../../../../deploy/kind.yaml").to_owned() + &workers
 }
 
 #[cfg(test)]
@@ -183,10 +195,13 @@ mod tests {
         let roles = |nodes| {
             config_with(nodes)
                 .lines()
-                .filter(|line| line.starts_with("- role"))
+                .filter(|line| line.starts_with("  - role"))
                 .count()
         };
         assert_eq!((roles(1), roles(3)), (1, 3));
-        assert!(config_with(3).contains("- role: control-plane\n- role: worker\n- role: worker\n"));
+        assert!(
+            config_with(3)
+                .ends_with("  - role: control-plane\n  - role: worker\n  - role: worker\n")
+        );
     }
 }

@@ -83,6 +83,16 @@ pub enum Provider {
     Local,
 }
 
+impl Provider {
+    /// Returns kind if it works on this machine.
+    pub fn preferred() -> Self {
+        match kind::check() {
+            Ok(()) => Self::Kind,
+            Err(_) => Self::Local,
+        }
+    }
+}
+
 /// A running Kubernetes cluster. It keeps running after the value is dropped, until [`Kubernetes::down`].
 #[derive(Debug)]
 pub struct Kubernetes {
@@ -123,12 +133,9 @@ impl Kubernetes {
             }
             (None, None) => match kind::check() {
                 Ok(()) => Self::up_kind(&directory, options),
-                Err(reason) => {
-                    eprintln!(
-                        "kind cannot be used, so Kubernetes runs as processes of this machine: {reason:#}"
-                    );
-                    Self::up_local(&directory, options)
-                }
+                Err(reason) => Self::up_local(&directory, options).with_context(|| {
+                    format!("kind cannot be used ({reason:#}), and neither can local processes")
+                }),
             },
         }
     }
@@ -262,6 +269,23 @@ impl Kubernetes {
             Running::Kind(kubernetes) => kubernetes.load_image(archive),
             Running::Local(kubernetes) => kubernetes.load_image(&self.programs, archive),
         }
+    }
+
+    /// Sends SIGKILL to the first container of `pod`.
+    ///
+    /// # Errors
+    /// The pod has no running container.
+    pub fn kill_container(&self, namespace: &str, pod: &str) -> Result<()> {
+        let Running::Kind(_) = self.running else {
+            return Container::of(self, namespace, pod)?.kill();
+        };
+        let output =
+            "--output=jsonpath={.spec.nodeName} {.status.containerStatuses[0].containerID}";
+        let location = self.kubectl_in(namespace, &["get", "pod", pod, output])?;
+        let (node, id) = location
+            .split_once(" containerd://")
+            .with_context(|| format!("the pod {pod} has no container"))?;
+        kind::kill_container(node, id)
     }
 
     /// Connects a node to all others and to the API server, or cuts it off. Its pods keep running.

@@ -26,7 +26,6 @@ impl Source {
             return Self::Compiled;
         }
         if !conda::has_installer() {
-            eprintln!("with micromamba on the PATH, Kubernetes is downloaded instead of compiled");
             return Self::Compiled;
         }
         if let Err(error) = Programs::install_kubernetes() {

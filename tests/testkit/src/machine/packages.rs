@@ -44,7 +44,7 @@ pub fn install_missing(commands: &[(&str, &str)]) -> Result<()> {
     if !is_installed("apt-get") {
         bail!("these programs are missing and there is no apt-get to install them: {programs}");
     }
-    eprintln!("installing the packages of {programs}");
+    eprintln!("  Installing the Debian packages for {programs}.");
     let packages: Vec<_> = missing.iter().map(|(_, package)| *package).collect();
     AptGet::new(lock)?.install(&packages)
 }

@@ -4,7 +4,7 @@
 //! checkout finds the programs that it needs.
 
 use std::fs::File;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, IsTerminal};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -68,7 +68,7 @@ const CERT_MANAGER: Module = Module {
 
 /// The checker of the histories that the tests of faults record.
 const HISTORY_CHECKER: Module = Module {
-    directory: "tests/faults/checker",
+    directory: "tests/system/faults/checker",
     principal: "github.com/anishathalye/porcupine",
     sources: &["main.go", "queue.go"],
     minutes: 1,
@@ -490,7 +490,7 @@ fn go_build(module: &Module, version: &str, bin: &Path, programs: &[Program]) ->
         .spawn()
         .context("cannot start go")?;
     eprintln!(
-        "compiling {names}: this takes up to {} minutes on two CPUs, and is done once",
+        "  Compiling {names}.\n  This happens once, and takes up to {} minutes on two cores.",
         module.minutes
     );
     if !wait_for_build(&mut go)? {
@@ -503,25 +503,22 @@ fn go_build(module: &Module, version: &str, bin: &Path, programs: &[Program]) ->
     std::fs::remove_dir_all(&unfinished).with_context(|| format!("remove {}", unfinished.display()))
 }
 
-/// Waits for `go build` and reports every 15 seconds that it still runs. Returns whether it
-/// succeeded.
+/// Waits for `go build`, and shows the elapsed time on a terminal. Returns whether the build succeeded.
 fn wait_for_build(go: &mut Child) -> Result<bool> {
-    const REPORT: Duration = Duration::from_secs(15);
+    let is_terminal = std::io::stderr().is_terminal();
     let start = Instant::now();
-    let mut reported = start;
     loop {
         if let Some(status) = go.try_wait().context("wait for go")? {
-            eprintln!("go build ended after {} s", start.elapsed().as_secs());
+            if is_terminal {
+                eprint!("\r\x1b[K");
+            }
             return Ok(status.success());
         }
-        if reported.elapsed() >= REPORT {
-            reported = Instant::now();
-            eprintln!(
-                "go build has been running for {} s",
-                start.elapsed().as_secs()
-            );
+        if is_terminal {
+            let seconds = start.elapsed().as_secs();
+            eprint!("\r  {}:{:02}", seconds / 60, seconds % 60);
         }
-        std::thread::sleep(Duration::from_millis(100));
+        std::thread::sleep(Duration::from_millis(250));
     }
 }
 

@@ -1,56 +1,8 @@
-//! Clusters of kind, with scripts in place of `kind` and `docker` that record their arguments.
+//! Clusters of kind, with scripts in place of `kind` and `docker`.
 //!
-//! The scripts answer like kind 0.30 and Docker 28. The test `kubernetes_provider` uses the real programs.
+//! The scripts answer like kind 0.30 and Docker 28. `tests/kubernetes/provider` uses the real programs.
 
-#![expect(clippy::unwrap_used, reason = "a failed call fails the test")]
-
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
-use std::process::{Command, Output};
-
-use tempfile::TempDir;
-
-/// A machine: a directory with the only programs on the search path, and a cache.
-struct Machine(TempDir);
-
-impl Machine {
-    /// `programs` are names and bodies of shell scripts. Each call is recorded with its arguments.
-    fn with(programs: &[(&str, &str)]) -> Self {
-        let machine = Self(TempDir::new().unwrap());
-        for (name, body) in programs {
-            let path = machine.0.path().join(name);
-            let calls = machine.0.path().join("calls").display().to_string();
-            let script = format!("#!/bin/sh\necho \"{name} $*\" >> {calls}\n{body}\n");
-            std::fs::write(&path, script).unwrap();
-            std::fs::set_permissions(&path, PermissionsExt::from_mode(0o755)).unwrap();
-        }
-        machine
-    }
-
-    fn path(&self) -> &Path {
-        self.0.path()
-    }
-
-    fn up(&self) -> Output {
-        Command::new(env!("CARGO_BIN_EXE_kubernetes"))
-            .arg("up")
-            .env_clear()
-            .env("PATH", self.path())
-            .env("WARREN_CACHE", self.path().join("cache"))
-            .output()
-            .unwrap()
-    }
-
-    /// The recorded calls, with `CACHE` in place of the cache directory.
-    fn calls(&self) -> Vec<String> {
-        let cache = self.path().join("cache").display().to_string();
-        let calls = std::fs::read_to_string(self.path().join("calls")).unwrap();
-        calls
-            .lines()
-            .map(|call| call.replace(&cache, "CACHE"))
-            .collect()
-    }
-}
+use crate::machine::Machine;
 
 /// kubectl reports one node, which is ready.
 const CLIENTS: [(&str, &str); 2] = [("kubectl", "echo True"), ("helm", "")];

@@ -1,10 +1,10 @@
 //! Backups in a real S3 server that fails.
 
 use std::net::Ipv4Addr;
-use std::thread;
+use std::{fs, thread};
 
 use anyhow::{Context, Result, ensure};
-use warren_testkit::services::seaweedfs::{SECRET_KEY, SeaweedFs};
+use warren_testkit::services::seaweedfs::{BUCKET, SECRET_KEY, SeaweedFs};
 use warren_testkit::{
     Broker, Cluster, Connection, DataDirectory, HANG, S3Fault, S3Proxy, wait_until,
 };
@@ -13,6 +13,23 @@ use crate::setup::{
     Node, Publisher, SMALL_LOG, Store, archived, assert_fails, numbers, publish, take_messages,
     wait_for, wait_for_problem, wait_for_reason,
 };
+
+impl Store {
+    pub(crate) fn behind(proxy: &S3Proxy, path: &str) -> Result<Self> {
+        let store = Self {
+            url: format!("s3://{BUCKET}/{path}"),
+            ..Self::in_directory()?
+        };
+        for (name, value) in proxy.credentials() {
+            store.set_credential(name, &value)?;
+        }
+        Ok(store)
+    }
+
+    fn set_credential(&self, name: &str, value: &str) -> Result<()> {
+        Ok(fs::write(self.directory.path().join(name), value)?)
+    }
+}
 
 type Scenario = fn(&S3Proxy) -> Result<()>;
 

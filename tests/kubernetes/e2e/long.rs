@@ -1,0 +1,61 @@
+//! Scenarios that take many minutes each, in a Kubernetes of their own. Only `make test-long` runs them.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use warren_testkit::command::output_of;
+use warren_testkit::kubernetes::KubernetesGuard;
+use warren_testkit::release::Release;
+
+use crate::{backup, recovery, shop, step, teams, with_kubernetes};
+
+/// Cordons the node, so it needs a Kubernetes of its own.
+#[test]
+fn recovery_after_lost_pods_and_volumes() -> Result<()> {
+    with_kubernetes(|kubernetes, _| {
+        step("a cluster is recovered", || recovery::check(kubernetes))?;
+        step("a zone is lost", || recovery::check_lost_zone(kubernetes))?;
+        step("replicas and all volumes are missing", || {
+            recovery::check_other_remedies(kubernetes)
+        })
+    })
+}
+
+#[test]
+fn backup_and_standby() -> Result<()> {
+    with_kubernetes(|kubernetes, _| step("a backup is restored", || backup::check(kubernetes)))
+}
+
+/// Needs Debian with Java and Maven.
+#[test]
+fn shop_runs_each_job_once() -> Result<()> {
+    with_kubernetes(|kubernetes, _| shop::check(kubernetes))
+}
+
+/// Needs Debian with Java and Maven.
+#[test]
+fn shops_of_two_teams_subscribe_to_each_other() -> Result<()> {
+    with_kubernetes(|kubernetes, _| teams::check_shops(kubernetes))
+}
+
+/// Needs Debian with Java and Maven.
+#[test]
+fn working_shop_moves_to_another_message_queue() -> Result<()> {
+    with_kubernetes(|kubernetes, _| teams::check_moving_shop(kubernetes))
+}
+
+/// Needs Debian with Java and Maven.
+#[test]
+fn shop_survives_a_purge_a_lost_cluster_and_two_swaps() -> Result<()> {
+    with_kubernetes(|kubernetes, _| teams::check_disasters(kubernetes))
+}
+
+#[test]
+fn demo_runs_each_job_once() -> Result<()> {
+    let name = format!("demo-{}", std::process::id());
+    let _guard = KubernetesGuard::new(&name)?;
+    let demo = Release::dev_program("demo")?;
+    let story = output_of(Command::new(demo).args(["--name", &name]))?;
+    ensure!(story.contains("ran exactly once"), "{story}");
+    Ok(())
+}

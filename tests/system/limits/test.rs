@@ -1,0 +1,7 @@
+//! Memory use and latency at the supported limits. These tests need an optimised broker and an idle machine, so only
+//! `make limits` runs them.
+
+mod cluster;
+mod half_open;
+mod memory;
+mod metrics;
