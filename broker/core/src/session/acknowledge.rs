@@ -85,7 +85,7 @@ impl Session {
             let text = format!("unknown delivery tag {tag}");
             Exception::channel(ReplyCode::PreconditionFailed, text)
         })?;
-        // In a transaction, `tx_commit` traces the settlements.
+        // In a transaction, the commit traces the settlements.
         if !in_transaction && let Some(tracing) = &mut self.tracing {
             tracing.settled(origin.channel, tag, multiple, settlement, out);
         }

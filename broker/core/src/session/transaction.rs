@@ -1,8 +1,10 @@
 //! Transactions of a channel (class `tx`).
 //!
-//! Messages are routed at `basic.publish` and sent to their queues at `tx.commit`. As in RabbitMQ,
-//! a commit is not atomic across queues. `tx.commit-ok` means that the published messages are
-//! durable. Acknowledgements may reach the log later, as they do outside transactions.
+//! Messages are routed at `basic.publish`. `tx.commit` then has two steps: it sends the messages to their queues, and
+//! applies the acknowledgements and rejections only when all of those messages are durable. A failover between the
+//! steps, or a refused publish, therefore redelivers a worker's input instead of losing its result.
+//!
+//! As in RabbitMQ, the first step is not atomic across queues, and acknowledgements may reach the log after `tx.commit-ok`.
 //!
 //! If another queue has taken the name of a queue on these routes, the commit fails and has no effect.
 
@@ -184,8 +186,8 @@ impl Session {
         Ok(())
     }
 
-    /// Sends publishes and settlements to the shards. The session reads no frames until all shards
-    /// have answered. The commit waits until the virtual host has space for the publishes.
+    /// Sends the publishes to the shards. The session reads no frames until all shards have answered, and
+    /// [`Self::finish_commit`] has run. The commit waits until the virtual host has space for the publishes.
     pub(super) fn tx_commit(
         &mut self,
         context: &mut SessionContext<'_>,
@@ -235,23 +237,27 @@ impl Session {
         transaction.admitted_space = 0;
         let bytes = core::mem::take(&mut transaction.bytes);
         out.absorb(core::mem::take(&mut transaction.output));
-        let holder = self.key_of(origin.channel);
-        if let Some(channel) = self.channels.get_mut(origin.channel)
-            && let Some(tracing) = &mut self.tracing
-        {
-            for (tag, settlement) in channel.unacked.uncommitted_settlements() {
-                tracing.settled(origin.channel, tag, false, settlement, out);
-            }
-        }
-        let channel = self.open_channel(origin)?;
-        let acknowledged = channel.unacked.commit(holder, out);
-        channel.counters.acknowledged += acknowledged;
-        out.counts.acknowledged += acknowledged;
         self.uncommitted_bytes -= bytes;
         self.waiting = Some(Waiting::Commit { origin });
         self.confirms_due(origin.channel);
-        self.resume_deliveries(origin.channel, out);
         Ok(())
+    }
+
+    /// Applies the acknowledgements and rejections of a channel's transaction.
+    fn commit_settlements(&mut self, number: u16, out: &mut SessionOutput) {
+        let holder = self.key_of(number);
+        let Some(channel) = self.channels.get_mut(number) else {
+            return;
+        };
+        if let Some(tracing) = &mut self.tracing {
+            for (tag, settlement) in channel.unacked.uncommitted_settlements() {
+                tracing.settled(number, tag, false, settlement, out);
+            }
+        }
+        let acknowledged = channel.unacked.commit(holder, out);
+        channel.counters.acknowledged += acknowledged;
+        out.counts.acknowledged += acknowledged;
+        self.resume_deliveries(number, out);
     }
 
     pub(super) fn tx_rollback(
@@ -286,7 +292,7 @@ impl Session {
         }
     }
 
-    /// Sends `tx.commit-ok` after all shards have answered.
+    /// Once all shards have answered the publishes, applies the settlements and sends `tx.commit-ok`.
     pub(super) fn finish_commit(&mut self, number: u16, out: &mut SessionOutput) {
         let Some(Waiting::Commit { origin }) = self.waiting else {
             return;
@@ -308,10 +314,12 @@ impl Session {
         }
         self.waiting = None;
         if transaction.refused {
+            // Closing the channel rolls back the settlements, and requeues their messages.
             let exception =
                 Exception::channel(ReplyCode::PreconditionFailed, "partial tx completion");
             return self.fail(origin, exception, out);
         }
+        self.commit_settlements(number, out);
         out.send(number, &ToClient::TxCommitOk(tx::CommitOk));
     }
 }

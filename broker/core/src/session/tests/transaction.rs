@@ -418,3 +418,42 @@ fn replacement_between_two_transactions_concerns_neither() {
     commit(&mut broker);
     assert_eq!(broker.count(OTHER, "q"), (1, 0));
 }
+
+/// Returns a broker whose client has taken a job, and has sent the commit of its result and acknowledgement.
+fn with_unfinished_commit() -> TestBroker {
+    let mut broker = with_transaction();
+    broker.queue(OTHER, "jobs");
+    broker.publish(OTHER, "jobs", "job");
+    broker.get(ME, "jobs");
+    broker.commits = false;
+    ack(&mut broker, 1, false);
+    broker.publish(ME, "q", "result");
+    broker.send(ME, 1, COMMIT);
+    broker
+}
+
+#[test]
+fn acknowledgement_waits_until_the_publishes_are_durable() {
+    let mut broker = with_unfinished_commit();
+    broker.disconnect(ME);
+    broker.commit();
+    assert_eq!(broker.count(OTHER, "jobs"), (1, 0), "the job returns");
+
+    let mut broker = with_unfinished_commit();
+    broker.commit();
+    assert_eq!(broker.received(ME)[0].method(), COMMIT_OK);
+    broker.disconnect(ME);
+    broker.commit();
+    assert_eq!(broker.count(OTHER, "jobs"), (0, 0));
+}
+
+#[test]
+fn refused_publish_cancels_the_acknowledgements() {
+    let mut broker = with_unfinished_commit();
+    let result = broker.batches.last().expect("the result").receipts[0].first;
+    broker.refuse(ME, 1, result, 1);
+    let text = "PRECONDITION_FAILED - partial tx completion";
+    broker.received(ME)[0].closes_channel(406, text, tx::Commit::ID);
+    broker.commit();
+    assert_eq!(broker.count(OTHER, "jobs"), (1, 0), "the job returns");
+}
