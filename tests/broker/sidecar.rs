@@ -319,3 +319,31 @@ fn sidecar_ends_after_an_application_that_has_not_read_its_messages() -> Result<
     ensure!(u64::from(ready) >= MESSAGES && consumers == 0, "{ready}");
     Ok(())
 }
+
+#[test]
+fn stall_of_the_broker_after_a_restart_neither_repeats_a_job_nor_expires_its_queue() -> Result<()> {
+    const CLAIM_TIMEOUT: Duration = Duration::from_secs(15);
+    let (setup, broker) = SidecarSetup::with_claim_timeout(CLAIM_TIMEOUT)?;
+    let policy = json!({"pattern": "^q$", "definition": {"expires": CLAIM_TIMEOUT.as_millis()}});
+    broker.put("/api/policies/%2F/expiry", &policy)?;
+    let sidecar = setup.start_sidecar()?;
+    let mut application = application_with_job(&sidecar)?;
+    let signal_sidecar = |signal| kill_process(Pid::from_child(&sidecar.process), signal);
+
+    // The stopped sidecar can't resume before the stall begins.
+    signal_sidecar(Signal::STOP)?;
+    broker.kill()?;
+    let broker = setup.start_broker()?;
+    let mut other = Connection::with_channel(broker.address)?;
+    other.declare_queue("q", true, true)?;
+    broker.freeze()?;
+    thread::sleep(CLAIM_TIMEOUT + Duration::from_secs(1));
+    broker.resume()?;
+    other.declare_queue("q", true, true)?;
+    signal_sidecar(Signal::CONT)?;
+
+    application.ack(1, false)?;
+    let next = application.receive_message()?;
+    ensure!(next.body == b"2", "{next:?}");
+    Ok(())
+}

@@ -214,6 +214,11 @@ impl Broker {
             .retain(|_, link| !link.session.is_closed() || !link.output.frames.is_empty());
     }
 
+    /// Tells the shard that no client can reach it for the next `millis` milliseconds.
+    pub(super) fn stall(&mut self, millis: u64) {
+        self.shard.postpone_client_timeouts(millis);
+    }
+
     pub(super) fn take_snapshot(&mut self) {
         self.snapshot = Some((self.shard.snapshot().encode(), self.committed));
     }

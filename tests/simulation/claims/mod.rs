@@ -219,6 +219,18 @@ impl World {
             let jobs = pod.application.job_count();
             self.coverage.add("jobs during a failover", jobs);
         }
+        if self.random.once_in(8) {
+            self.stall();
+        }
+    }
+
+    /// Lets the next leader stand still for longer than it waits for claims, before any sidecar has returned.
+    fn stall(&mut self) {
+        let millis = CLAIM_TIMEOUT_MILLIS + 1_000;
+        self.broker.stall(millis);
+        self.pass_time(millis);
+        self.broker.run_shard();
+        self.coverage.add("stalls after a failover", 1);
     }
 
     /// Runs without faults until the queue has been empty for longer than any claim can wait.
@@ -273,6 +285,7 @@ fn no_job_runs_twice_if_sidecars_return_in_time() {
     let events = [
         "jobs during a failover",
         "jobs during a lost connection",
+        "stalls after a failover",
         "stopped pods",
     ];
     check("no_job_runs_twice", true, &events);

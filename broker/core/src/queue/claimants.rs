@@ -266,6 +266,16 @@ impl Claimants {
         self.lost_until = Some(until);
     }
 
+    /// Gives all absent claimants `millis` more milliseconds to return.
+    pub(super) fn postpone_timeouts(&mut self, millis: u64) {
+        self.lost_until = self.lost_until.map(|until| until.saturating_add(millis));
+        for (until, token) in self.disconnected.clone() {
+            if let Some(Presence::Disconnected { key, .. }) = self.presence(token) {
+                self.disconnect(token, key, until.saturating_add(millis));
+            }
+        }
+    }
+
     /// Returns the time at which the next claimant times out.
     pub(super) fn deadline(&self) -> Option<u64> {
         let disconnected = self.disconnected.first().map(|(until, _)| *until);

@@ -73,6 +73,13 @@ impl AckTimeout {
         self.ages.iter_mut().for_each(|age| age.since_ms = now_ms);
     }
 
+    /// Lets all messages time out `millis` milliseconds later.
+    pub(super) fn postpone(&mut self, millis: u64) {
+        for age in &mut self.ages {
+            age.since_ms = age.since_ms.saturating_add(millis);
+        }
+    }
+
     /// Returns the latest deadline of a message that is delivered at `now_ms`.
     pub(super) fn deadline_from(&self, now_ms: u64) -> u64 {
         let step = (self.timeout_ms / AGES_PER_TIMEOUT).max(1);

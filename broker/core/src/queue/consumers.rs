@@ -664,6 +664,15 @@ impl Consumers {
             .for_each(|ack_timeout| ack_timeout.extend(now_ms));
     }
 
+    /// Lets all acknowledgement timeouts end `millis` milliseconds later.
+    pub(super) fn postpone_timeouts(&mut self, millis: u64) {
+        for holder in self.entries.values_mut() {
+            if let Some(ack_timeout) = &mut holder.ack_timeout {
+                ack_timeout.postpone(millis);
+            }
+        }
+    }
+
     /// Returns the time at which to call [`Self::timed_out`].
     pub(super) fn deadline(&self) -> Option<u64> {
         self.deadline

@@ -113,6 +113,11 @@ impl FeatureState {
         self.expired = false;
     }
 
+    /// Lets the unused queue expire `millis` milliseconds later.
+    pub(super) fn postpone_expiry(&mut self, millis: u64) {
+        self.used_at = self.used_at.saturating_add(millis);
+    }
+
     /// Returns true if the queue has reported its expiry and has not been used since.
     pub(super) fn has_expired(&self) -> bool {
         self.expired

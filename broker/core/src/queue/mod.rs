@@ -328,9 +328,10 @@ impl Queue {
     }
 
     /// Returns true if a client keeps the queue from expiring. As in RabbitMQ, an unacknowledged message does so only in a
-    /// quorum queue.
+    /// quorum queue. A sidecar counts for as long as the queue waits for its return.
     fn has_clients(&self) -> bool {
         self.consumers.consumer_count() > 0
+            || self.absent_claimants() > 0
             || self.settings.kind == QueueKind::Quorum && self.consumers.held() > 0
     }
 

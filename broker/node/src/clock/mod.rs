@@ -1,6 +1,7 @@
-//! The clocks of a node: the time that queues use, the time of the consensus, and the lease of a leader.
+//! The clocks of a node: the time that queues use, the time of the consensus, and the lease and downtime of a leader.
 
 pub(crate) mod boot_time;
+pub(crate) mod downtime;
 pub(crate) mod lease;
 
 use std::io::ErrorKind;

@@ -12,6 +12,7 @@ use crate::alarms::Alarms;
 use crate::amqp_server::AmqpServer;
 use crate::authentication::{Authenticator, MetricsToken};
 use crate::clock::Clock;
+use crate::clock::downtime::Downtime;
 use crate::cluster::ClusterHandle;
 use crate::connections::Connections;
 use crate::mailbox::metadata::MetadataHandle;
@@ -52,6 +53,8 @@ pub struct Handles {
     pub statistics: Arc<Statistics>,
     /// The time of day that shards use.
     pub clock: Clock,
+    /// The time in which clients could not reach this node.
+    pub(crate) downtime: Downtime,
     /// All addresses on which the node listens.
     pub listening: Vec<ListeningPort>,
     /// The cluster that this node leads.

@@ -248,6 +248,9 @@ impl Node {
         let amqp = &self.handles.amqp;
         self.servers = self.ports.serve(&self.tls, amqp, admission, management);
         self.servers.http.extend(metrics_servers);
+        if admission == Admission::Open {
+            tokio::spawn(self.handles.downtime.clone().track(amqp.lease.clone()));
+        }
         log_ports(&self.ports, amqp.started, "ready");
         banner::print(
             &self.config,

@@ -26,6 +26,7 @@ use crate::alarms::memory::MemoryMonitor;
 use crate::amqp_server::AmqpServer;
 use crate::authentication::Authenticator;
 use crate::clock::Clock;
+use crate::clock::downtime::Downtime;
 use crate::cluster::ClusterHandle;
 use crate::connections::Connections;
 use crate::limits::{SHARDS, UNREAD_INTERVAL};
@@ -278,6 +279,7 @@ fn create_handles(
         metrics,
         statistics,
         clock,
+        downtime: Downtime::start(),
         listening,
         cluster,
         log: log.retention.clone(),
@@ -305,6 +307,7 @@ fn shard_handles(node: &Handles, config: &Config) -> ShardHandles {
         alarms: Arc::clone(&node.alarms),
         large_messages: Arc::default(),
         clock: node.clock.clone(),
+        downtime: node.downtime.clone(),
         statistics: Arc::clone(&node.statistics),
         metrics: node.metrics.clone(),
         damage: DamageReport::new(Arc::clone(&node.topology), node.metrics.clone()),

@@ -24,6 +24,7 @@ use warren_storage::{AppendedRecord, Kind};
 
 use crate::alarms::{AlarmSet, Alarms};
 use crate::clock::Clock;
+use crate::clock::downtime::Downtime;
 use crate::connections::Connections;
 use crate::consensus::Consensus;
 use crate::limits::{
@@ -54,6 +55,9 @@ pub(crate) struct ShardTask {
     inputs: Inbox,
     signals: mpsc::UnboundedReceiver<ShardSignal>,
     clock: Clock,
+    downtime: Downtime,
+    /// The part of `downtime` by which the shard has already postponed its timeouts, in milliseconds.
+    postponed_ms: u64,
     connections: Arc<Connections>,
     metadata: MetadataHandle,
     deletions: Deletions,
@@ -113,6 +117,7 @@ pub(crate) struct ShardHandles {
     /// Memory of large messages that leave their queues.
     pub(crate) large_messages: Arc<LargeMessages>,
     pub(crate) clock: Clock,
+    pub(crate) downtime: Downtime,
     pub(crate) statistics: Arc<Statistics>,
     pub(crate) metrics: Metrics,
     pub(crate) damage: DamageReport,
@@ -151,6 +156,8 @@ impl ShardTask {
             inputs,
             signals,
             clock: handles.clock.clone(),
+            downtime: handles.downtime.clone(),
+            postponed_ms: 0,
             connections: handles.connections.clone(),
             metadata: handles.metadata.clone(),
             deletions,
@@ -265,8 +272,15 @@ impl ShardTask {
         let alarms = *self.alarms.borrow();
         self.shard.set_memory_alarm(alarms.memory().is_some());
         self.shard.set_disk_alarm(alarms.disk().is_some());
-        self.shard
-            .tick(self.clock.unix_millis(), &mut self.bodies, output);
+        // In this order, a stall between the two readings can't be in the clock but missing from the downtime.
+        let now_ms = self.clock.unix_millis();
+        let downtime_ms = self.downtime.millis();
+        if downtime_ms > self.postponed_ms {
+            self.shard
+                .postpone_client_timeouts(downtime_ms - self.postponed_ms);
+            self.postponed_ms = downtime_ms;
+        }
+        self.shard.tick(now_ms, &mut self.bodies, output);
     }
 
     fn handle_messages(&mut self, messages: &mut Vec<ShardMessage>, output: &mut ShardOutput) {

@@ -48,6 +48,23 @@ impl Shard {
         }
     }
 
+    /// Gives clients `millis` more milliseconds to resume a claim, acknowledge a message or use an expiring queue.
+    ///
+    /// Call this before [`Self::tick`] for any time in which clients could not reach the node, so that a stall doesn't
+    /// count as their absence. TTLs and delays of messages keep running. This visits every queue.
+    pub fn postpone_client_timeouts(&mut self, millis: u64) {
+        // The entries in `deadlines` are now early. That is harmless, because each one is recomputed when it is due.
+        for queue in self.queues.values_mut() {
+            queue.consumers.postpone_timeouts(millis);
+            if let Some(features) = &mut queue.features {
+                features.postpone_expiry(millis);
+            }
+            if let Some(claimants) = &mut queue.claimants {
+                claimants.postpone_timeouts(millis);
+            }
+        }
+    }
+
     /// Restarts the expiry times of queues and the timeouts of consumers and claims, after the clock was set.
     fn start_clock(&mut self, shard_context: &mut ShardContext<'_>) {
         let timed: Vec<QueueId> = self

@@ -338,3 +338,15 @@ fn range_settles_only_messages_of_its_channel() {
         }
     }
 }
+
+#[test]
+fn stall_does_not_count_towards_the_ack_timeout() {
+    let mut world = with_timeout();
+    join(&mut world, 1, 0, 1);
+    world.handle(ShardInput::Publish(publish(&["a"], false)));
+    world.shard.postpone_client_timeouts(10_000);
+    world.tick(NOW + 11_599);
+    assert_eq!(timed_out(&world), []);
+    world.tick(NOW + 11_700);
+    assert_eq!(timed_out(&world), [consumer(1)]);
+}

@@ -358,3 +358,42 @@ fn shard_keeps_the_messages_of_a_limited_number_of_failed_connections() {
     }
     assert_eq!(world.ready(), 1);
 }
+
+/// Queues that wait for claimant 1: one after its connection has failed, and two after a failover.
+fn with_absent_claimant(settings: QueueSettings) -> [World; 3] {
+    let mut world = with_job(settings, &["a"]);
+    let [from_log, from_snapshot] = next_leaders(&world);
+    world.handle(disconnect(1));
+    [world, from_log, from_snapshot]
+}
+
+#[test]
+fn stall_does_not_count_towards_the_claim_timeout() {
+    const STALL: u64 = 60_000;
+    let timeout = NOW + STALL + CLAIM_TIMEOUT_MILLIS;
+    for (now, is_kept) in [(timeout - 1, true), (timeout, false)] {
+        for mut world in with_absent_claimant(logged()) {
+            world.shard.postpone_client_timeouts(STALL);
+            world.tick(now);
+            assert_eq!(world.claim(2, 1, &[0]), [is_kept]);
+        }
+    }
+}
+
+#[test]
+fn queue_expiry_starts_after_the_wait_for_claims_and_pauses_in_a_stall() {
+    let settings = QueueSettings {
+        expires: Some(1_000),
+        ..logged()
+    };
+    let timeout = NOW + CLAIM_TIMEOUT_MILLIS;
+    for mut world in with_absent_claimant(settings) {
+        world.tick(timeout - 1);
+        world.tick(timeout);
+        world.shard.postpone_client_timeouts(5_000);
+        world.tick(timeout + 5_999);
+        assert_eq!(world.unused, []);
+        world.tick(timeout + 6_000);
+        assert_eq!(world.unused, [QUEUE]);
+    }
+}
