@@ -208,8 +208,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses more than 80 % of its global parameters. Assign new namespaces to another broker."
+      - alert: MessagesMayBeLost
+        expr: warren_problem{kind=~"messages_damaged|records_set_aside|node_stopped|migration_loss"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reports that confirmed messages may be lost ({{ $labels.kind }}). Run `warren status` to see what to do."
       - alert: NodeHasProblem
-        expr: warren_problem > 0
+        expr: warren_problem{kind!~"messages_damaged|records_set_aside|node_stopped|migration_loss"} > 0
         for: 1m
         labels: {severity: warning}
         annotations:
