@@ -342,3 +342,21 @@ fn http_requests_of_a_user_are_logged_as_one_login() -> Result<()> {
     );
     Ok(())
 }
+
+#[test]
+fn errors_of_clients_are_warnings_and_a_shutdown_is_not() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
+    ensure!(Connection::open_as(broker.address, "guest", "wrong", "/").is_err());
+    ensure!(Connection::open_as(broker.address, "guest", "guest", "nowhere").is_err());
+    let mut client = Connection::with_channel(broker.address)?;
+    ensure!(client.declare_queue("missing", true, true).is_err());
+    for words in ["login refused", "nowhere", "NOT_FOUND"] {
+        broker.wait_for_line(|line| line["level"] == "WARN" && line.to_string().contains(words))?;
+    }
+
+    broker.terminate()?;
+    let line = broker.wait_for_line(|line| line.to_string().contains("CONNECTION_FORCED"))?;
+    ensure!(line["level"] == "INFO", "{line}");
+    Ok(())
+}

@@ -32,7 +32,7 @@
 use std::fmt::Display;
 use std::net::IpAddr;
 
-use tracing::{Level, Span, debug, enabled, info};
+use tracing::{Level, Span, debug, enabled, info, warn};
 use warren_core::topology::{AdministrationChange, Change, Destination, Identity, Topology};
 
 /// Logs a login. `refused`: why it failed.
@@ -40,7 +40,7 @@ pub(crate) fn login(user: &str, mechanism: &str, refused: Option<&dyn Display>) 
     match refused {
         None => info!(target: "audit", user, mechanism, action = "login", outcome = "ok", "login"),
         Some(reason) => {
-            info!(target: "audit", user, mechanism, action = "login", outcome = "refused", %reason, "login refused");
+            warn!(target: "audit", user, mechanism, action = "login", outcome = "refused", %reason, "login refused");
         }
     }
 }
@@ -48,7 +48,7 @@ pub(crate) fn login(user: &str, mechanism: &str, refused: Option<&dyn Display>) 
 /// Logs the number of refused logins without a log line of their own.
 pub(crate) fn logins_refused(source: Option<IpAddr>, count: u64) {
     let source = source.map(tracing::field::display);
-    info!(target: "audit", source, count, action = "login", outcome = "refused", "logins refused");
+    warn!(target: "audit", source, count, action = "login", outcome = "refused", "logins refused");
 }
 
 /// The object of an action. Both names are empty if the action has none.
@@ -66,12 +66,12 @@ pub fn refused(user: &str, action: &str, object: Object<'_>, reason: &str) {
         vhost,
         name: object,
     } = object;
-    info!(target: "audit", user, action, vhost, object, outcome = "refused", reason, "refused");
+    warn!(target: "audit", user, action, vhost, object, outcome = "refused", reason, "refused");
 }
 
 /// Logs the number of refused HTTP requests without a log line of their own.
 pub(crate) fn denials(user: Option<&str>, count: u64) {
-    info!(target: "audit", user, count, outcome = "refused", "requests refused");
+    warn!(target: "audit", user, count, outcome = "refused", "requests refused");
 }
 
 /// Logs that an administrator has closed a connection.

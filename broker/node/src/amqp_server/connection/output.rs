@@ -1,7 +1,7 @@
 //! Carries out the output of a session: inputs for shards, replies, logins, requests and counters.
 
 use tokio::time::Instant;
-use tracing::info;
+use tracing::{info, warn};
 use warren_amqp::ReplyCode;
 use warren_core::limits::ROUTING_COST_OF_TURN;
 use warren_core::session::{Notice, Session};
@@ -223,6 +223,8 @@ fn log_notice(notice: &Notice, session: &Session, claimed: Option<&str>) {
         Some((method @ "connection.open", ReplyCode::NotAllowed)) => {
             audit_log::refused(user, method, Object::default(), &notice.text)
         }
-        _ => info!(user, reason = notice.text, "closed"),
+        // A shutdown or an administrator has closed the connection, so the client has done nothing wrong.
+        Some((_, ReplyCode::ConnectionForced)) => info!(user, reason = notice.text, "closed"),
+        _ => warn!(user, reason = notice.text, "closed"),
     }
 }

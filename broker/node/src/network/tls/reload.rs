@@ -76,15 +76,15 @@ impl ReloadableTls {
             return;
         }
         match error {
-            Some(error) if is_plain_text(error) => info!(
+            Some(error) if is_plain_text(error) => warn!(
                 "the client does not speak TLS, which this port requires; check the client's port, and that its URL begins \
                  with amqps: or https:"
             ),
             Some(error) if has_old_certificate(error) => {
-                info!("the client's certificate has X.509 version 1; {RENEWAL}");
+                warn!("the client's certificate has X.509 version 1; {RENEWAL}");
             }
-            Some(error) => info!(%error, "the TLS handshake failed"),
-            None => info!("the client did not finish its TLS handshake in time"),
+            Some(error) => warn!(%error, "the TLS handshake failed"),
+            None => warn!("the client did not finish its TLS handshake in time"),
         }
     }
 
@@ -92,7 +92,7 @@ impl ReloadableTls {
     pub(crate) fn log_suppressed(&self) {
         for suppressed in self.failed.take_suppressed() {
             let source = suppressed.cause.map(tracing::field::display);
-            info!(
+            warn!(
                 source,
                 count = suppressed.count,
                 "more TLS handshakes failed"
