@@ -335,3 +335,13 @@ fn each_setting_behind_an_application_applies_or_is_reported() {
     assert!(lines.contains("max_message_size is lowered"), "{lines}");
     assert!(!lines.contains("cd") && !lines.contains(":2"), "{lines}");
 }
+
+#[test]
+fn sizes_can_have_the_units_of_kubernetes() {
+    for size in ["2Gi", "2048Mi", "2097152Ki"] {
+        let text = format!("vm_memory_high_watermark.absolute = {size}");
+        let (converted, invalid) = read_file("rabbitmq.conf", &text, &[]);
+        assert_eq!(invalid, "");
+        assert_eq!(settings(&converted), ["memory.high_watermark = 2147483648"]);
+    }
+}
