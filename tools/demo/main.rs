@@ -6,6 +6,7 @@
 //!
 //! ```sh
 //! asciinema rec --cols 90 --rows 30 --idle-time-limit 3 --command 'make demo; sleep 3; echo' demo.cast
+//! sed -i "s|$HOME|~|g" demo.cast
 //! npx svg-term-cli --window --no-cursor --in demo.cast --out docs/demo.svg
 //! ```
 //!
