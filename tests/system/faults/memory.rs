@@ -49,7 +49,9 @@ fn count_log_lines(broker: &Broker, words: &str) -> usize {
 
 #[test]
 fn backlog_that_cannot_go_to_disk_raises_the_memory_alarm_until_it_is_consumed() -> Result<()> {
-    let group = MemoryGroup::new(LIMIT)?;
+    // The code of a debug build takes up to 60 MiB, which would leave the alarm of a smaller broker no room to clear.
+    let limit = LIMIT + 48 * MIB;
+    let group = MemoryGroup::new(limit)?;
     let directory = DataDirectory::new()?;
     directory.prevent_paging()?;
     let mut broker = small_broker(&directory, &group)?;
@@ -57,7 +59,7 @@ fn backlog_that_cannot_go_to_disk_raises_the_memory_alarm_until_it_is_consumed()
     let mut bystander = Connection::with_channel(broker.address)?;
     ensure!(!has_memory_alarm(&broker)?);
     let flood = Flood::start(&shared, &broker, false)?;
-    flood.wait_until_blocked(LIMIT)?;
+    flood.wait_until_blocked(limit)?;
     ensure!(
         count_log_lines(
             &broker,
@@ -71,7 +73,7 @@ fn backlog_that_cannot_go_to_disk_raises_the_memory_alarm_until_it_is_consumed()
         broker.resident_bytes()? / MIB
     );
     ensure!(
-        broker.resident_bytes()? < LIMIT * 85 / 100,
+        broker.resident_bytes()? < limit * 85 / 100,
         "{} bytes are resident",
         broker.resident_bytes()?
     );

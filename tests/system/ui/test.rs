@@ -374,7 +374,8 @@ fn names_of_clients_are_shown_as_text() -> Result<()> {
 
 #[test]
 fn memory_alarm_names_the_queue_and_the_publisher() -> Result<()> {
-    let config = "[memory]\nhigh_watermark = 67108864\n";
+    // An idle debug build can use more than 64 MiB, and the alarm must begin only after the publishes.
+    let config = "[memory]\nhigh_watermark = 134217728\n";
     let directory = DataDirectory::new()?;
     directory.prevent_paging()?;
     let mut ui = UiSession::log_in_to(directory, config)?;
