@@ -1517,6 +1517,13 @@ spec:
                         minimum: 1.0
                         nullable: true
                         type: integer
+                      waitForAllNodes:
+                        description: |-
+                          If a broker restarts while another one is down, elect no leader until all brokers are back or you recover the cluster.
+                          This prevents message loss from a volume that has silently reverted to an older state, at the cost of availability.
+                          Default: false, which continues with a majority after 15 seconds.
+                        nullable: true
+                        type: boolean
                     type: object
                   heartbeatSeconds:
                     description: |-

@@ -58,8 +58,9 @@ spec:
     maxMessageBytes: 33554432
     maxHeaderBytes: 65536
     heartbeatSeconds: 30
+    rabbitmqCompatibility: "4.3"
     accept: {perSecond: 500, perSecondAndSource: 50, unlimitedSources: [10.0.0.0/8], proxySources: [192.0.2.0/24]}
-    cluster: {compression: true, electionTimeoutSeconds: 10}
+    cluster: {compression: true, electionTimeoutSeconds: 10, waitForAllNodes: true}
     limits:
       {topologyBytes: 134217728, userConnections: 1000, userChannels: 10000, vhostConnections: 5000, userBytesPerSecond: 104857600,
        users: 1000, permissions: 2000, vhosts: 100, vhostQueues: 10000, vhostExchanges: 1000, vhostBindings: 100000,

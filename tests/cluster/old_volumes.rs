@@ -23,7 +23,12 @@ struct Accident {
 
 impl Accident {
     fn prepare() -> Result<Self> {
-        let mut cluster = Cluster::start(3)?;
+        Self::prepare_with("")
+    }
+
+    /// `settings`: additional lines of the `[cluster]` section.
+    fn prepare_with(settings: &str) -> Result<Self> {
+        let mut cluster = Cluster::start_with(3, "", settings)?;
         let first = cluster.leader()?;
         let [late, current] = cluster.followers()?[..] else {
             bail!("two nodes follow");
@@ -124,6 +129,29 @@ fn loss_through_an_old_volume_and_a_long_absence_is_reported() -> Result<()> {
     ensure!(message.contains("lost"), "{message}");
     ensure!(has_bytes(cluster.directory(current), b"message")?);
     Ok(())
+}
+
+#[test]
+fn old_volume_and_a_long_absence_lose_nothing_with_wait_for_all_nodes() -> Result<()> {
+    let Accident {
+        mut cluster,
+        first,
+        old_volume,
+        late,
+        current,
+    } = Accident::prepare_with("wait_for_all_nodes = true")?;
+    cluster.replace_directory(first, old_volume);
+    cluster.start_node(first)?;
+    cluster.start_node(late)?;
+    // Nodes report the missing leader only after the default wait would have ended.
+    wait_until(HANG, || {
+        let (_, one) = cluster.node(first)?.http("/readyz")?;
+        let (_, other) = cluster.node(late)?.http("/readyz")?;
+        Ok((one + &other).contains("wait_for_all_nodes"))
+    })?;
+    cluster.node(current)?.resume()?;
+    ensure!(cluster.leader()? == current);
+    check_all_nodes(&cluster, 20)
 }
 
 #[test]

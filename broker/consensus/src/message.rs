@@ -111,8 +111,8 @@ pub struct Support {
     pub process: ProcessId,
     /// See [`Node::is_proven`](crate::Node::is_proven).
     pub is_proven: bool,
-    /// True if the vote counts in an election [after the wait](Ballot::AfterWait). The voter has no damage, and knows no node
-    /// with a newer log than the candidate's.
+    /// True if the vote counts in an election [after the wait](Ballot::AfterWait). The voter's configuration allows it, its log
+    /// isn't corrupt, and it knows of no newer log than the candidate's.
     pub may_omit_others: bool,
     /// False if the voter has lost records that the candidate may lack.
     pub has_compared: bool,

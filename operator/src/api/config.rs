@@ -118,6 +118,12 @@ pub struct ClusterConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 30))]
     pub election_timeout_seconds: Option<i32>,
+
+    /// If a broker restarts while another one is down, elect no leader until all brokers are back or you recover the cluster.
+    /// This prevents message loss from a volume that has silently reverted to an older state, at the cost of availability.
+    /// Default: false, which continues with a majority after 15 seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wait_for_all_nodes: Option<bool>,
 }
 
 /// Limits for users and virtual hosts without a limit of their own, and numbers of objects.

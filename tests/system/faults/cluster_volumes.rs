@@ -185,6 +185,20 @@ fn hand_over_avoids_a_follower_that_is_low_on_space() -> Result<()> {
 }
 
 #[test]
+fn follower_takes_over_when_only_the_leaders_volume_is_full() -> Result<()> {
+    let volume = || DataDirectory::on_volume(128);
+    let cluster = Cluster::start_on(vec![volume()?, volume()?, volume()?], "", "")?;
+    let leader = cluster.leader()?;
+    let _filler = Filler::write(cluster.directory(leader).path())?;
+    let successor = cluster.leader_after(leader)?;
+    let mut client = Connection::with_channel(cluster.node(successor)?.address)?;
+    client.declare_queue("orders", true, false)?;
+    client.confirm_select()?;
+    client.publish(to_queue("orders"), true, b"message")?;
+    client.wait_for_confirms(1).map(drop)
+}
+
+#[test]
 fn hand_over_is_refused_if_no_follower_stores_messages() -> Result<()> {
     let volume = || DataDirectory::on_volume(64);
     let mut cluster = Cluster::start_on(vec![volume()?, volume()?, volume()?], "", "")?;
@@ -313,6 +327,45 @@ fn freeze(directory: &Path, duration: Duration) -> Result<Child> {
     let line = BufReader::new(output).lines().next().transpose()?;
     ensure!(line.is_some(), "the volume cannot be frozen");
     Ok(shell)
+}
+
+/// Starts a cluster whose election timeout is far shorter than [`LONG_FREEZE`], and a publisher on its leader.
+fn start_with_publisher() -> Result<(Cluster, Connection)> {
+    let volume = || DataDirectory::on_disk(VOLUME_MIB);
+    let volumes = vec![volume()?, volume()?, volume()?];
+    let cluster = Cluster::start_on(volumes, "", "election_timeout_seconds = 3")?;
+    let mut client = Connection::with_channel(cluster.node(cluster.leader()?)?.address)?;
+    client.declare_queue("orders", true, false)?;
+    client.confirm_select()?;
+    cluster.wait_until_complete()?;
+    Ok((cluster, client))
+}
+
+const LONG_FREEZE: Duration = Duration::from_secs(8);
+
+#[test]
+fn clients_stay_connected_while_all_volumes_are_frozen() -> Result<()> {
+    let (cluster, mut client) = start_with_publisher()?;
+    let freezes = (0..3).map(|node| freeze(cluster.directory(node).path(), LONG_FREEZE));
+    let freezes = freezes.collect::<Result<Vec<_>>>()?;
+    client.publish(to_queue("orders"), true, b"during")?;
+    client.wait_for_confirms(1)?;
+    for mut frozen in freezes {
+        frozen.wait()?;
+    }
+    client.publish(to_queue("orders"), true, b"after")?;
+    client.wait_for_confirms_after(1, 2).map(drop)
+}
+
+#[test]
+fn follower_takes_over_when_only_the_leaders_volume_is_frozen() -> Result<()> {
+    let (cluster, mut client) = start_with_publisher()?;
+    let leader = cluster.leader()?;
+    let mut frozen = freeze(cluster.directory(leader).path(), LONG_FREEZE)?;
+    client.publish(to_queue("orders"), true, b"message")?;
+    cluster.leader_after(leader)?;
+    frozen.wait()?;
+    Ok(())
 }
 
 #[test]

@@ -25,6 +25,9 @@ pub struct ClusterConfig {
     /// Seconds for which nodes wait for a silent leader, and a leader for a silent majority, 1 to 30. Clients keep their
     /// connections during a shorter stall. Default: 5.
     pub election_timeout_seconds: u64,
+    /// If a restarted node can't prove that its volume is current, elect no leader until all nodes answer or an administrator
+    /// recovers the cluster. Default: false, which continues with a majority after 15 seconds.
+    pub wait_for_all_nodes: bool,
     /// Certificate of this node for connections between nodes, followed by its intermediate certificates. Required
     /// unless all nodes run on this host.
     pub certificate: Option<PathBuf>,
@@ -45,6 +48,7 @@ impl Default for ClusterConfig {
             bootstrap: false,
             compression: false,
             election_timeout_seconds: 5,
+            wait_for_all_nodes: false,
             certificate: None,
             key: None,
             ca: None,

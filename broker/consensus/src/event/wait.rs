@@ -31,6 +31,8 @@ pub enum WaitReason {
     LoneVoter,
     /// A majority would elect this node, but some of its processes are not proven. The wait ends by itself.
     Unproven,
+    /// Like [`Unproven`](Self::Unproven), but the configuration makes the wait last until all nodes answer.
+    AllNodes,
     /// A majority would elect this node, but one of them is damaged or knows of a newer log, or most listed nodes are absent.
     Doubtful,
 }
@@ -50,6 +52,9 @@ impl fmt::Display for Wait {
             WaitReason::LoneVoter => {
                 "This node is the only voter according to its volume, which may be an old copy. It leads when all nodes in \
                  cluster.nodes answer and none has newer records"
+            }
+            WaitReason::AllNodes => {
+                "A restarted node can't prove that its volume is current, and cluster.wait_for_all_nodes is set"
             }
             WaitReason::Doubtful => {
                 "Most voters answer, but may lack confirmed records: one of their logs is damaged, another node has a newer \

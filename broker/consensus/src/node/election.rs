@@ -26,6 +26,12 @@ impl Node {
         self.election_timeout
     }
 
+    /// Turns off rule 4 of the specification, so that this node's vote never helps an unproven majority to continue after
+    /// [`WAIT`]. That is the only kind of election that can lose confirmed records.
+    pub fn set_wait_for_all_nodes(&mut self, waits: bool) {
+        self.waits_for_all_nodes = waits;
+    }
+
     /// Sends heartbeats and starts elections that are due. Call it at the time of
     /// [`next_tick`](Self::next_tick).
     ///

@@ -163,6 +163,8 @@ pub struct Node {
     /// See [`Node::tick`].
     election_delay: Duration,
     election_timeout: Duration,
+    /// See [`Node::set_wait_for_all_nodes`].
+    waits_for_all_nodes: bool,
     /// Running time before which this node starts no election against its leader. `None`: the leader seems to have ended.
     awaits_leader_until: Option<Duration>,
     /// Number of terms without a heartbeat. The more elections fail, the longer the node waits for the next one, because the
@@ -234,6 +236,7 @@ impl Node {
             election_at: now + start.election_delay,
             election_delay: start.election_delay,
             election_timeout: ELECTION_TIMEOUT,
+            waits_for_all_nodes: false,
             awaits_leader_until: None,
             failed_elections: 0,
             repeat_at: now,

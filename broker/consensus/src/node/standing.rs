@@ -162,7 +162,7 @@ impl Node {
         Support {
             process: self.process,
             is_proven: self.is_proven,
-            may_omit_others: damage.is_none() && !knows_newer_log,
+            may_omit_others: damage.is_none() && !knows_newer_log && !self.waits_for_all_nodes,
             has_compared: self.has_compared(end),
         }
     }

@@ -44,10 +44,12 @@ impl Node {
         let granted = voters.iter().filter(|it| candidacy.votes.contains_key(it));
         if self.has_willing_majority(candidacy) {
             Some(WaitReason::Unproven)
-        } else if granted.count() > voters.len() / 2 {
-            Some(WaitReason::Doubtful)
-        } else {
+        } else if granted.count() <= voters.len() / 2 {
             None
+        } else if self.waits_for_all_nodes {
+            Some(WaitReason::AllNodes)
+        } else {
+            Some(WaitReason::Doubtful)
         }
     }
 }

@@ -1,14 +1,24 @@
-//! Lets another node lead.
+//! Transfers the leadership: on request, and when this node's disk holds up a cluster that would work without it.
+//!
+//! A transfer disconnects clients, so the automatic ones first check that a majority of the other nodes is better off.
 
+use std::fs::File;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use rustix::fs::{Timespec, Timestamps, UTIME_NOW, futimens};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
+use warren_platform::blocking;
 use warren_replication::{Member, SharedMember};
 use warren_storage::{FileDisk, LogHandle, LogReader};
 
-use super::Cluster;
-use super::status::MemberReport;
+use super::status::{MemberReport, MemberRole};
+use super::wire::Purpose;
+use super::{Cluster, LocalNode};
+use crate::alarms::{Alarms, DiskLevel};
 use crate::consensus::Consensus;
 use crate::statistics::resources::NodeResources;
 
@@ -17,6 +27,15 @@ const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time between two checks of the disk.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long a record waits for the leader's disk before the leader probes the disks of its followers.
+const PROBE_AFTER: Duration = Duration::from_millis(500);
+
+/// How long a follower has to answer that probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long the leader's disk alarm lasts before it transfers the leadership. A checkpoint often clears the alarm sooner.
+const ALARM_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Cluster {
     /// Lets a follower lead, if possible one with disk space, and waits for it. Call this when the log accepts no more records.
@@ -51,13 +70,101 @@ fn would_accept_publishes(member: &MemberReport) -> bool {
     member.stores_messages() && !resources.is_some_and(NodeResources::has_disk_alarm)
 }
 
-/// Hands over the leadership if the disk of this node holds up the cluster. Never returns.
-pub(super) async fn leave_slow_disk(consensus: Consensus, log: LogHandle) {
+/// Returns whether a follower could lead without running into its own disk alarm soon.
+fn has_spare_space(member: &MemberReport) -> bool {
+    let Some(resources) = &member.resources else {
+        return false;
+    };
+    let volume = DiskLevel {
+        free: resources.disk_free,
+        reserve: resources.disk_limit,
+    };
+    member.role == MemberRole::Follower && member.stores_messages() && volume.spare_bytes() > 0
+}
+
+impl LocalNode {
+    /// Writes to this node's volume and syncs it, without using any space.
+    pub(super) async fn probe_disk(&self) -> anyhow::Result<()> {
+        // A frozen disk must tie up only one thread, however often the leader asks.
+        let permit = Arc::clone(&self.disk_probes).try_acquire_owned()?;
+        let data_dir = self.data_dir.clone();
+        blocking::run_with_permit(permit, move || {
+            let now = Timespec {
+                tv_sec: 0,
+                tv_nsec: UTIME_NOW,
+            };
+            let times = Timestamps {
+                last_access: now,
+                last_modification: now,
+            };
+            let directory = File::open(data_dir)?;
+            futimens(&directory, &times)?;
+            Ok(directory.sync_all()?)
+        })
+        .await?
+    }
+
+    /// Returns whether the followers that can sync their disks right now are a majority of the voters.
+    ///
+    /// Replication doesn't tell: while the leader's write is blocked, followers get no records and so seem up to date.
+    async fn majority_of_followers_can_sync(&self) -> bool {
+        let voters = self.consensus.members().voters;
+        let mut probes: FuturesUnordered<_> = voters
+            .iter()
+            .filter(|voter| **voter != self.dialer.identity.node)
+            .map(|follower| timeout(PROBE_TIMEOUT, self.open(*follower, Purpose::ProbeDisk)))
+            .collect();
+        let mut synced = 0;
+        while let Some(answer) = probes.next().await {
+            if matches!(answer, Ok(Ok(_))) {
+                synced += 1;
+            }
+            if synced > voters.len() / 2 {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Returns whether the followers with spare disk space are a majority of the voters.
+    fn majority_of_followers_has_space(&self) -> bool {
+        let members = self.members();
+        let with_space = members.iter().filter(|member| has_spare_space(member));
+        with_space.count() > self.consensus.members().voters.len() / 2
+    }
+}
+
+/// Transfers the leadership once only this node's volume has been blocking publishers for [`ALARM_TIMEOUT`].
+pub(super) async fn leave_full_volume(node: Arc<LocalNode>, alarms: Arc<Alarms>) {
+    let mut since = Instant::now();
+    while since.elapsed() < ALARM_TIMEOUT {
+        sleep(CHECK_INTERVAL).await;
+        if alarms.current().disk().is_none() || !node.majority_of_followers_has_space() {
+            since = Instant::now();
+        }
+    }
+    warn!(
+        "the leader's volume is almost full, so a follower with free space takes over; enlarge this volume"
+    );
+    node.hand_over_request.notify_one();
+}
+
+/// Transfers the leadership if this node's disk delays commits. Never returns.
+pub(super) async fn leave_slow_disk(node: Arc<LocalNode>, log: LogHandle) {
     loop {
         sleep(CHECK_INTERVAL).await;
-        let unsynced_for = log.unsynced_for().unwrap_or_default();
+        let all_disks_stall =
+            log.unsynced_for() > Some(PROBE_AFTER) && !node.majority_of_followers_can_sync().await;
+        // Time in which another leader would have waited too doesn't count against this one.
+        let unsynced_for = if all_disks_stall {
+            Duration::ZERO
+        } else {
+            log.unsynced_for().unwrap_or_default()
+        };
         let is_full = log.waits_for_space();
-        let successor = consensus.step(|member| member.leave_slow_disk(unsynced_for, is_full));
+        let successor = node
+            .consensus
+            .step(|member| member.leave_slow_disk(unsynced_for, is_full));
         if let Some(successor) = successor {
             warn!(
                 ?unsynced_for,

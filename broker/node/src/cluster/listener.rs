@@ -176,6 +176,10 @@ impl LocalNode {
                 Ok(wire::send(&mut stream, &status).await?)
             }
             Purpose::Survey => Ok(wire::send(&mut stream, &Answer::State(self.state())).await?),
+            Purpose::ProbeDisk => {
+                self.probe_disk().await?;
+                self.welcome(&mut stream).await
+            }
             Purpose::Client(client) => self.serve_client(stream, from, client, clients).await,
             Purpose::Join(nodes) => {
                 let answer = match self.add_member(from, nodes).await {

@@ -1,8 +1,9 @@
 //! The state that all tasks of a cluster's node share.
 
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use warren_platform::sync::Mutex;
 use warren_replication::OfferedLog;
 use warren_storage::{FileDisk, LogHandle, Retention};
@@ -22,6 +23,9 @@ pub struct LocalNode {
     pub(super) clock: Clock,
     /// `backup.destination`, or an empty text.
     pub(super) backup_destination: String,
+    pub(super) data_dir: PathBuf,
+    /// Admits one probe of the disk at a time.
+    pub(super) disk_probes: Arc<Semaphore>,
     /// Progress of a copy of the whole log.
     pub(crate) copy: CopyProgress,
     /// The records for nodes with a damaged log. Used until [`log`](Self::log) is set.
@@ -32,7 +36,7 @@ pub struct LocalNode {
     pub(super) writer: OnceLock<LogHandle>,
     /// Locked during a change of the members.
     pub(super) changes: Arc<tokio::sync::Mutex<()>>,
-    /// Notified when an administrator wants another node to lead.
+    /// Notified to shut down gracefully and let another node lead.
     pub hand_over_request: Notify,
     /// The token of [`LocalAccess`](warren_contract::local_access::LocalAccess), for commands on the hosts of followers. Set when the node
     /// serves clients.
@@ -45,12 +49,15 @@ impl LocalNode {
         dialer: Dialer,
         clock: Clock,
         backup_destination: String,
+        data_dir: PathBuf,
     ) -> Self {
         Self {
             consensus,
             dialer,
             clock,
             backup_destination,
+            data_dir,
+            disk_probes: Arc::new(Semaphore::new(1)),
             peers: Peers::default(),
             copy: CopyProgress::default(),
             offered_log: Mutex::new(OfferedLog::Closed),
@@ -76,9 +83,8 @@ impl LocalNode {
         let metrics = crate::observability::metrics::Metrics::new().expect("registered");
         let dialer = Dialer::new(&settings, &member.content, metrics.problems);
         let consensus = member.lead_alone(&mut log).expect("there are no others");
-        (
-            Self::new(consensus, dialer, Clock::start(directory), String::new()).into(),
-            log,
-        )
+        let clock = Clock::start(directory);
+        let node = Self::new(consensus, dialer, clock, String::new(), directory.into());
+        (node.into(), log)
     }
 }

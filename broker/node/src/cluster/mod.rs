@@ -84,6 +84,7 @@ use tokio::time::timeout;
 use warren_replication::SharedMember;
 use warren_storage::{LogHandle, Record};
 
+use crate::alarms::Alarms;
 use crate::connections::Connections;
 use crate::consensus::Consensus;
 
@@ -117,12 +118,15 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Adds nodes from now on, and lets another node lead if the disk of this one does not respond.
-    /// `log`: the log of this node. `connections`: those of clients, some of which other nodes forward.
-    pub(crate) fn serve(&self, log: LogHandle, connections: Arc<Connections>) {
+    /// Starts the leader's tasks, which add new nodes and transfer the leadership if this node's disk is slow or full.
+    pub(crate) fn serve(&self, log: LogHandle, connections: Arc<Connections>, alarms: Arc<Alarms>) {
         let consensus = &self.node.consensus;
         tokio::spawn(forwarding::end_abandoned(consensus.clone(), connections));
-        tokio::spawn(hand_over::leave_slow_disk(consensus.clone(), log.clone()));
+        tokio::spawn(hand_over::leave_slow_disk(
+            Arc::clone(&self.node),
+            log.clone(),
+        ));
+        tokio::spawn(hand_over::leave_full_volume(Arc::clone(&self.node), alarms));
         tokio::spawn(append_proofs(consensus.clone(), log.clone()));
         // A process serves clients once.
         let _ = self.node.writer.set(log);

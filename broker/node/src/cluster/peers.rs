@@ -369,6 +369,7 @@ impl LocalNode {
             self.consensus.step(|member| {
                 member.configure(&current.nodes);
                 member.set_election_timeout(current.election_timeout());
+                member.set_wait_for_all_nodes(current.wait_for_all_nodes);
             });
             let nodes = current.nodes;
             connections.retain(|address, _| nodes.contains(address));

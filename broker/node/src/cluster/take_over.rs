@@ -118,6 +118,7 @@ impl LocalNode {
             dialer,
             ports.clock.clone(),
             backup_destination,
+            config.data_dir.clone(),
         ));
         ports.node.send_replace(Some(Arc::clone(&node)));
         let clients = ports.clients.clone();

@@ -78,6 +78,8 @@ pub(super) enum Purpose {
     StoredMessage(Position),
     /// Only the answer [`Answer::State`]. Nodes of any cluster and generation send it, and so do nodes that have not joined one.
     Survey,
+    /// The leader checks that the receiver's disk works. The receiver answers after it has written and synced.
+    ProbeDisk,
 }
 
 /// A client of a follower.

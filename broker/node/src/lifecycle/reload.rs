@@ -155,7 +155,7 @@ impl ConfigWatcher {
         changes
     }
 
-    /// Applies the nodes, the compression and the election timeout. A node whose file gets or loses the section starts again, and then
+    /// Applies the reloadable cluster settings. A node whose file gets or loses the section starts again, and then
     /// applies all settings.
     fn apply_cluster(&mut self, next: Option<&ClusterConfig>) -> Option<String> {
         let change = match (&mut self.current.cluster, next) {
@@ -165,6 +165,7 @@ impl ConfigWatcher {
                 current.nodes.clone_from(&next.nodes);
                 current.compression = next.compression;
                 current.election_timeout_seconds = next.election_timeout_seconds;
+                current.wait_for_all_nodes = next.wait_for_all_nodes;
                 if *current == before {
                     return None;
                 }

@@ -185,7 +185,11 @@ impl Startup {
         };
         let (handles, writer) = start_tasks(&self.config, state, opened, resources)?;
         if let Some(cluster) = &cluster {
-            cluster.serve(writer.handle(), Arc::clone(&handles.connections));
+            cluster.serve(
+                writer.handle(),
+                Arc::clone(&handles.connections),
+                Arc::clone(&handles.alarms),
+            );
         }
         // Dead letters already move, and must not grow without a limit while the definitions are applied.
         let meter = QuotaMeter {

@@ -314,6 +314,11 @@ impl Member {
         self.node.set_election_timeout(timeout);
     }
 
+    /// See [`Node::set_wait_for_all_nodes`].
+    pub fn set_wait_for_all_nodes(&mut self, waits: bool) {
+        self.node.set_wait_for_all_nodes(waits);
+    }
+
     /// Reports the answer from a listed address. See [`Node::found`].
     pub fn found(&mut self, address: &str, answer: Listed) {
         self.node.found(self.now, address, answer);

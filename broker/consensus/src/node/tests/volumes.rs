@@ -82,6 +82,23 @@ fn old_volume_and_late_node_lose_nothing_if_the_third_returns_in_time() {
 }
 
 #[test]
+fn waiting_for_all_nodes_loses_nothing_however_late_the_third_returns() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    let (record, old) = cluster.commit_without_b();
+    cluster.volumes.insert(A, old);
+    for node in [A, B] {
+        cluster.start(node);
+        cluster.node(node).set_wait_for_all_nodes(true);
+    }
+    assert_eq!(cluster.leader_after(LONG), None);
+    let reasons = [cluster.reason(A), cluster.reason(B)];
+    assert!(reasons.contains(&Some(WaitReason::AllNodes)), "{reasons:?}");
+    cluster.paused.clear();
+    assert_eq!(cluster.leader_after(SOON), Some(C));
+    assert!(cluster.has_record(A, record) && cluster.has_record(B, record));
+}
+
+#[test]
 fn wait_does_not_end_while_the_newest_log_appears_for_moments() {
     let mut cluster = Cluster::new(&[A, B, C]);
     let (record, old) = cluster.commit_without_b();
