@@ -306,13 +306,13 @@ impl ManagementClient {
             None => Config::default().data_dir,
         };
         let Ok(access) = LocalAccess::read(&directory) else {
+            let directory = std::path::absolute(&directory).unwrap_or(directory);
             let reason = format!(
                 "no running node is accessible in {}, or its cluster has no leader",
                 directory.display()
             );
-            let hint = "start the node, set WARREN_DATA_DIR to its directory, run the command as the node's user or root, or \
-                        use --url and --user. Without a leader, the node's log and its /readyz have the cause; see also \
-                        `warren cluster inspect`";
+            let hint = "start it with `warren serve`, or select another broker with WARREN_DATA_DIR or --url. If it is running, \
+                        run this command as its user or root. In a cluster, see `warren cluster inspect`";
             return Err(call.error(error::NOT_REACHABLE, reason, hint));
         };
         // Only the token proves that the port still belongs to this node. So `--user` requires `--url`.

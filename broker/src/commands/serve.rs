@@ -25,7 +25,7 @@ pub(super) const EXAMPLES: &str = "\
 Examples:
   warren serve
   warren serve --config /etc/warren/warren.toml
-  warren serve --data-dir /tmp/warren --amqp 127.0.0.1:5673 --metrics 127.0.0.1:0
+  warren serve --data-dir /tmp/warren --amqp 5673 --management 15673 --metrics 15693
   warren serve --set log.segment_bytes=4194304
 
 The variable WARREN_DEFAULTS selects the defaults: host (default) or container, which listens on all addresses and keeps its \
