@@ -1,6 +1,6 @@
 //! Measures the time in which clients could not reach this leader, so that queues don't count it as their absence.
 //!
-//! A task [checks in](Downtime::track) twice a second, as long as the process runs and holds the lease. Once a check-in is
+//! A task [checks in](Downtime::track) twice a second, as long as the process runs, holds the lease and can write its log. Once a check-in is
 //! overdue, all further time counts as downtime. Readers work that out themselves: after a stall, a queue's timer may fire
 //! before the task has had a chance to run.
 
@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use tokio::time::sleep;
+use warren_storage::LogHandle;
 
 use super::lease::Lease;
 
@@ -45,10 +46,12 @@ impl Downtime {
         super::millis(total).next_multiple_of(1_000)
     }
 
-    /// Records that clients can reach the node whenever it holds the lease. Never returns.
-    pub(crate) async fn track(self, lease: Lease) {
+    /// Records that clients can reach the node whenever it holds the lease and its disk responds. Never returns.
+    pub(crate) async fn track(self, lease: Lease, log: LogHandle) {
         loop {
-            if lease.is_valid() {
+            // Shards stop reading acks and claims while their records pile up, except on a full disk.
+            let disk_stalls = log.unsynced_for() > Some(OVERDUE_AFTER) && !log.waits_for_space();
+            if lease.is_valid() && !disk_stalls {
                 let at = Instant::now();
                 let total = self.0.load().total_at(at);
                 self.0.store(Arc::new(CheckIn { at, total }));

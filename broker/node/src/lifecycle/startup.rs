@@ -253,7 +253,8 @@ impl Node {
         self.servers = self.ports.serve(&self.tls, amqp, admission, management);
         self.servers.http.extend(metrics_servers);
         if admission == Admission::Open {
-            tokio::spawn(self.handles.downtime.clone().track(amqp.lease.clone()));
+            let downtime = self.handles.downtime.clone();
+            tokio::spawn(downtime.track(amqp.lease.clone(), self.writer.handle()));
         }
         log_ports(&self.ports, amqp.started, "ready");
         banner::print(

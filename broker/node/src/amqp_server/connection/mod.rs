@@ -411,6 +411,9 @@ impl<S: ClientStream> Connection<S> {
         if self.deadline().is_some_and(|at| at.elapsed() > STALL) {
             // The client, or the follower that forwards it, may have stalled together with this node.
             self.session.extend_deadline(now);
+            if self.socket.deadline().is_some() {
+                self.socket.restart_deadline();
+            }
         }
         self.check_at = None;
         self.session.close_if_expired(now, &mut self.output);
