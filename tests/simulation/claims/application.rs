@@ -14,7 +14,7 @@ use super::ledger::{KEYS, Ledger};
 
 const FRAME_MAX: u32 = 4_096;
 const CHANNEL: u16 = 1;
-const QUEUE: &str = "jobs";
+pub(super) const QUEUE: &str = "jobs";
 const CONSUMER_TAG: &str = "worker";
 
 /// The way in which an application gets its jobs.
@@ -26,6 +26,13 @@ pub(super) enum Source {
     Poll,
     /// It only publishes.
     None,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Delivery {
+    pub(super) tag: u64,
+    redelivered: bool,
+    pub(super) job: u64,
 }
 
 #[derive(Debug)]
@@ -61,8 +68,16 @@ impl Application {
             has_closed: false,
         };
         application.open();
-        application.send(&ToServer::QueueDeclare(queue::Declare {
-            queue: QUEUE,
+        application.declare(QUEUE, arguments);
+        if let Source::Consumer(prefetch_count) = source {
+            application.consume(QUEUE, prefetch_count);
+        }
+        application
+    }
+
+    pub(super) fn declare(&mut self, queue: &str, arguments: &[u8]) {
+        self.send(&ToServer::QueueDeclare(queue::Declare {
+            queue,
             passive: false,
             durable: true,
             exclusive: false,
@@ -70,10 +85,6 @@ impl Application {
             no_wait: false,
             arguments: Table::new(arguments),
         }));
-        if let Source::Consumer(prefetch_count) = source {
-            application.consume(prefetch_count);
-        }
-        application
     }
 
     fn open(&mut self) {
@@ -94,14 +105,14 @@ impl Application {
         self.send(&ToServer::ChannelOpen(channel::Open { out_of_band: "" }));
     }
 
-    fn consume(&mut self, prefetch_count: u16) {
+    pub(super) fn consume(&mut self, queue: &str, prefetch_count: u16) {
         self.send(&ToServer::BasicQos(basic::Qos {
             prefetch_size: 0,
             prefetch_count,
             global: false,
         }));
         self.send(&ToServer::BasicConsume(basic::Consume {
-            queue: QUEUE,
+            queue,
             consumer_tag: CONSUMER_TAG,
             no_local: false,
             no_ack: false,
@@ -111,15 +122,15 @@ impl Application {
         }));
     }
 
-    fn send(&mut self, method: &ToServer<'_>) {
+    pub(super) fn send(&mut self, method: &ToServer<'_>) {
         method.encode(CHANNEL, &mut self.output);
     }
 
     /// Publishes a persistent job.
-    pub(super) fn publish(&mut self, job: u64, priority: u8) {
+    pub(super) fn publish(&mut self, queue: &str, job: u64, priority: u8) {
         self.send(&ToServer::BasicPublish(basic::Publish {
             exchange: "",
-            routing_key: QUEUE.as_bytes(),
+            routing_key: queue.as_bytes(),
             mandatory: false,
             immediate: false,
         }));
@@ -138,6 +149,14 @@ impl Application {
 
     /// Handles bytes of the sidecar.
     pub(super) fn read(&mut self, bytes: &[u8], ledger: &mut Ledger) {
+        for delivery in self.deliveries(bytes) {
+            self.begin(delivery, ledger);
+        }
+    }
+
+    /// Decodes the next bytes of the connection, and returns the messages in them.
+    pub(super) fn deliveries(&mut self, bytes: &[u8]) -> Vec<Delivery> {
+        let mut deliveries = Vec::new();
         let mut input = std::mem::take(&mut self.input);
         input.extend_from_slice(bytes);
         let mut at = 0;
@@ -150,12 +169,18 @@ impl Application {
                 }
                 Frame::Body { payload, .. } => {
                     let job = u64::from_be_bytes(payload.try_into().expect("8 bytes"));
-                    self.begin(job, ledger);
+                    let (tag, redelivered) = self.delivery;
+                    deliveries.push(Delivery {
+                        tag,
+                        redelivered,
+                        job,
+                    });
                 }
                 Frame::Header { .. } | Frame::Heartbeat { .. } => {}
             }
         }
         self.input = input.split_off(at);
+        deliveries
     }
 
     fn method(&mut self, method: &ToClient<'_>) {
@@ -176,8 +201,12 @@ impl Application {
         self.delivery = delivery;
     }
 
-    fn begin(&mut self, job: u64, ledger: &mut Ledger) {
-        let (tag, redelivered) = self.delivery;
+    fn begin(&mut self, delivery: Delivery, ledger: &mut Ledger) {
+        let Delivery {
+            tag,
+            redelivered,
+            job,
+        } = delivery;
         self.is_polling = false;
         ledger.begin(job, self.number, redelivered);
         self.jobs.insert(tag, job);

@@ -1,4 +1,4 @@
-//! A leader with real sessions and one real shard, on a log in memory whose last entries are not committed.
+//! A leader with real sessions and shards, on a log in memory whose last entries are not committed.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
@@ -14,11 +14,12 @@ use warren_core::topology::{Identity, Topology};
 use warren_core::{BodyReader, ConnectionId, Instant, Location, Message, ShardId};
 use warren_storage::Random;
 
-const SHARD: ShardId = ShardId(1);
-
-/// Entries, each in a segment of its own.
+/// Entries with the index of their shard, each in a segment of its own.
 #[derive(Default)]
-struct Log(Vec<Bytes>);
+struct Log(Vec<(usize, Bytes)>);
+
+/// The inputs that are on their way from the sessions to each shard.
+type Inputs = Vec<Vec<ShardInput>>;
 
 /// A client's connection.
 struct Link {
@@ -29,30 +30,32 @@ struct Link {
 
 pub(super) struct Broker {
     topology: Topology,
-    shard: Shard,
+    shards: Vec<Shard>,
     log: Log,
     committed: usize,
-    /// A snapshot, and the number of entries that it covers.
-    snapshot: Option<(Vec<u8>, usize)>,
+    /// A snapshot of each shard, and the number of entries that they cover.
+    snapshot: Option<(Vec<Vec<u8>>, usize)>,
     links: BTreeMap<ConnectionId, Link>,
     connections: u64,
-    /// Inputs on their way from the sessions to the shard.
-    inputs: Vec<ShardInput>,
+    inputs: Inputs,
     random: Random,
     now: u64,
 }
 
 impl Broker {
-    pub(super) fn new(seed: u64, now: u64) -> Self {
+    pub(super) fn new(seed: u64, now: u64, shards: u16) -> Self {
         Self {
-            topology: Topology::new(NonZeroU16::MIN, TopologyLimits::default()),
-            shard: Shard::new(),
+            topology: Topology::new(
+                NonZeroU16::new(shards).expect("at least one shard"),
+                TopologyLimits::default(),
+            ),
+            shards: (0..shards).map(|_| Shard::new()).collect(),
             log: Log::default(),
             committed: 0,
             snapshot: None,
             links: BTreeMap::new(),
             connections: 0,
-            inputs: Vec::new(),
+            inputs: (0..shards).map(|_| Vec::new()).collect(),
             random: Random(seed),
             now,
         }
@@ -121,7 +124,7 @@ impl Broker {
             for change in &prepared.changes {
                 self.topology.apply(change);
             }
-            self.inputs.extend(creations(&self.topology));
+            create_queues(&self.topology, &mut self.inputs);
             let answer = MetadataAnswer::Outcome(prepared.outcome);
             link.session.handle_metadata_answer(Ok(answer), output);
             take_inputs(output, &mut self.inputs);
@@ -145,50 +148,60 @@ impl Broker {
         bytes
     }
 
-    /// Passes the waiting inputs to the shard.
-    pub(super) fn run_shard(&mut self) {
-        let mut out = ShardOutput::default();
-        self.shard.tick(self.now, &mut self.log, &mut out);
-        for input in self.inputs.drain(..) {
-            self.shard.handle(input, &mut self.log, &mut out);
+    /// Passes the waiting inputs to their shards.
+    pub(super) fn run_shards(&mut self) {
+        for index in 0..self.shards.len() {
+            let mut out = ShardOutput::default();
+            self.shards[index].tick(self.now, &mut self.log, &mut out);
+            for input in self.inputs[index].drain(..) {
+                self.shards[index].handle(input, &mut self.log, &mut out);
+            }
+            self.pass_events(index, out);
         }
-        self.pass_events(out);
     }
 
-    /// Appends the next entry to the log.
+    /// Appends the next entry of a random shard to the log.
     pub(super) fn append(&mut self) {
-        if let Some(entry) = self.shard.take_entry(self.now) {
+        let index = self.random.below(self.shards.len());
+        self.append_from(index);
+    }
+
+    fn append_from(&mut self, index: usize) {
+        if let Some(entry) = self.shards[index].take_entry(self.now) {
             let entry = entry.seal();
             let at = Location {
                 segment: self.log.0.len() as u32,
                 offset: 0,
                 len: entry.len() as u32,
             };
-            self.log.0.push(entry.place(at).concat().into());
+            self.log.0.push((index, entry.place(at).concat().into()));
         }
     }
 
     /// Commits the next entry.
     pub(super) fn commit(&mut self) {
-        if self.committed < self.log.0.len() {
+        if let Some(&(index, _)) = self.log.0.get(self.committed) {
             let at = self.log.location(self.committed);
             self.committed += 1;
             let mut out = ShardOutput::default();
-            self.shard.committed(at, &mut self.log, &mut out);
-            self.pass_events(out);
+            self.shards[index].committed(at, &mut self.log, &mut out);
+            self.pass_events(index, out);
         }
     }
 
-    /// Commits all commands of the shard.
+    /// Commits all commands of the shards.
     pub(super) fn commit_all(&mut self) {
-        self.append();
-        while self.committed < self.log.0.len() {
+        loop {
+            (0..self.shards.len()).for_each(|index| self.append_from(index));
+            if self.committed == self.log.0.len() {
+                return;
+            }
             self.commit();
-            self.append();
         }
     }
 
-    fn pass_events(&mut self, mut out: ShardOutput) {
+    fn pass_events(&mut self, index: usize, mut out: ShardOutput) {
+        let shard = ShardId(index as u16 + 1);
         for (id, events) in out.take_events() {
             let Some(Link {
                 session, output, ..
@@ -197,7 +210,7 @@ impl Broker {
                 continue;
             };
             for event in events {
-                session.handle_shard_event(SHARD, event, output);
+                session.handle_shard_event(shard, event, output);
             }
             session.send_confirms(output);
             take_inputs(output, &mut self.inputs);
@@ -214,13 +227,19 @@ impl Broker {
             .retain(|_, link| !link.session.is_closed() || !link.output.frames.is_empty());
     }
 
-    /// Tells the shard that no client can reach it for the next `millis` milliseconds.
+    /// Tells the shards that no client can reach them for the next `millis` milliseconds.
     pub(super) fn stall(&mut self, millis: u64) {
-        self.shard.postpone_client_timeouts(millis);
+        for shard in &mut self.shards {
+            shard.postpone_client_timeouts(millis);
+        }
     }
 
     pub(super) fn take_snapshot(&mut self) {
-        self.snapshot = Some((self.shard.snapshot().encode(), self.committed));
+        let snapshots = self
+            .shards
+            .iter_mut()
+            .map(|shard| shard.snapshot().encode());
+        self.snapshot = Some((snapshots.collect(), self.committed));
     }
 
     /// Replaces the leader. The next one has all committed entries, and any number of the others.
@@ -241,39 +260,47 @@ impl Broker {
         self.links.clear();
         self.log.0.truncate(entries);
         self.committed = entries;
-        let covered;
-        (self.shard, covered) = match &self.snapshot {
-            Some((bytes, covered)) => (Shard::restore(bytes).expect("a valid snapshot"), *covered),
-            None => (Shard::new(), 0),
-        };
-        for index in covered..entries {
-            self.shard
-                .replay(self.log.location(index), &self.log.0[index])
+        let covered = self.snapshot.as_ref().map_or(0, |(_, covered)| *covered);
+        for (index, shard) in self.shards.iter_mut().enumerate() {
+            *shard = match &self.snapshot {
+                Some((bytes, _)) => Shard::restore(&bytes[index]).expect("a valid snapshot"),
+                None => Shard::new(),
+            };
+        }
+        for number in covered..entries {
+            let (index, entry) = &self.log.0[number];
+            self.shards[*index]
+                .replay(self.log.location(number), entry)
                 .expect("a valid entry");
         }
-        self.shard.become_leader();
-        self.inputs = creations(&self.topology).collect();
-        self.run_shard();
+        self.shards.iter_mut().for_each(Shard::become_leader);
+        self.inputs.iter_mut().for_each(Vec::clear);
+        create_queues(&self.topology, &mut self.inputs);
+        self.run_shards();
     }
 
     /// Returns the number of ready and unacknowledged messages.
     pub(super) fn messages(&self) -> u64 {
-        let totals = self.shard.totals();
-        totals.messages.total()
+        self.shards
+            .iter()
+            .map(|shard| shard.totals().messages.total())
+            .sum()
     }
 }
 
-/// Returns the inputs that create all queues. They have no effect on existing ones.
-fn creations(topology: &Topology) -> impl Iterator<Item = ShardInput> {
-    topology.queues().map(|queue| ShardInput::Create {
-        queue: queue.id,
-        settings: topology.settings(queue),
-    })
+/// Adds the inputs that create all queues. They have no effect on existing ones.
+fn create_queues(topology: &Topology, inputs: &mut Inputs) {
+    for queue in topology.queues() {
+        inputs[usize::from(queue.shard.0) - 1].push(ShardInput::Create {
+            queue: queue.id,
+            settings: topology.settings(queue),
+        });
+    }
 }
 
-fn take_inputs(output: &mut SessionOutput, inputs: &mut Vec<ShardInput>) {
-    while let Some((_, more)) = output.next_shard_inputs() {
-        inputs.extend(more);
+fn take_inputs(output: &mut SessionOutput, inputs: &mut Inputs) {
+    while let Some((shard, more)) = output.next_shard_inputs() {
+        inputs[usize::from(shard.0) - 1].extend(more);
     }
 }
 
@@ -282,7 +309,7 @@ impl Log {
         Location {
             segment: index as u32,
             offset: 0,
-            len: self.0[index].len() as u32,
+            len: self.0[index].1.len() as u32,
         }
     }
 }
@@ -290,7 +317,9 @@ impl Log {
 impl BodyReader for Log {
     fn read(&mut self, at: Location) -> Option<Message> {
         let start = at.offset as usize;
-        let bytes = self.0[at.segment as usize].slice(start..start + at.len as usize);
+        let bytes = self.0[at.segment as usize]
+            .1
+            .slice(start..start + at.len as usize);
         Some(Message::from_log(&bytes, at).expect("the location of a publish"))
     }
 }

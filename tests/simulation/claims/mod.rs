@@ -7,6 +7,7 @@ mod application;
 mod broker;
 mod ledger;
 mod pod;
+mod transactions;
 
 use warren_amqp::TableBuilder;
 use warren_core::limits::CLAIM_TIMEOUT_MILLIS;
@@ -91,7 +92,7 @@ impl World {
 
     fn without_pods(seed: u64, random: Random, promises: Promises, arguments: Vec<u8>) -> Self {
         let mut world = Self {
-            broker: Broker::new(seed, START),
+            broker: Broker::new(seed, START, 1),
             pods: Vec::new(),
             ledger: Ledger::default(),
             arguments,
@@ -123,7 +124,7 @@ impl World {
         match self.random.below(16) {
             0..4 => pod.send(len, &mut self.broker, self.now),
             4..7 => pod.receive(len, &mut self.broker, self.now),
-            7..9 => self.broker.run_shard(),
+            7..9 => self.broker.run_shards(),
             9 => self.broker.append(),
             10 => self.broker.commit(),
             11 => pod.application.settle(&mut self.ledger, &mut self.random),
@@ -154,7 +155,7 @@ impl World {
             self.ledger.published += 1;
             let priority = self.random.below(3) as u8;
             let publisher = &mut self.pods[PUBLISHER].application;
-            publisher.publish(self.ledger.published, priority);
+            publisher.publish(application::QUEUE, self.ledger.published, priority);
         }
     }
 
@@ -229,7 +230,7 @@ impl World {
         let millis = CLAIM_TIMEOUT_MILLIS + 1_000;
         self.broker.stall(millis);
         self.pass_time(millis);
-        self.broker.run_shard();
+        self.broker.run_shards();
         self.coverage.add("stalls after a failover", 1);
     }
 
