@@ -48,10 +48,15 @@ impl Broker {
 
         let parameters = Arc::new(Parameters::new(node.handles()));
         // The shovels of a restored broker must not start, and its archiver has to know whose backup it may continue.
-        node.while_leading(parameters.record_restore(&config.data_dir))
+        let is_just_restored = node
+            .while_leading(parameters.record_restore(&config.data_dir))
             .await??;
         if let Some(restore) = &config.restore {
-            parameters.check_restore(restore, &node.handles().metrics.problems)?;
+            let problems = &node.handles().metrics.problems;
+            parameters.check_restore(restore, problems)?;
+            if !is_just_restored {
+                parameters.check_source(restore, problems);
+            }
         }
         let backup = match config.backup.clone() {
             Some(settings) => Some(start_archiver(

@@ -131,10 +131,7 @@ fn standby_that_replaces_a_demoted_broker_completes_its_switch_without_a_loss() 
     let original = prepare(&source, &store)?;
     hold_switch(&original)?;
     let token = original.run(&["demote"])?;
-    let standby = Node::start(&format!(
-        "{}standby = true\npromotion_token = {token:?}",
-        store.source()
-    ))?;
+    let standby = Node::promoted(&store, &format!("promotion_token = {token:?}"))?;
     setup::wait_for(&standby.broker, |state| state["restored"].is_object())?;
     standby.broker.put(RATE_LIMIT, &json!({"value": -1}))?;
     step(&standby, "switch")?;

@@ -299,10 +299,7 @@ fn demoted_broker_fills_an_emptied_destination_again() -> Result<()> {
     let token = node.run(&["demote"])?;
     fs::rename(store.path("manifests"), store.path("removed"))?;
     wait_for_repair(&store)?;
-    let standby = Node::start(&format!(
-        "{}standby = true\npromotion_token = {token:?}",
-        store.source()
-    ))?;
+    let standby = Node::promoted(&store, &format!("promotion_token = {token:?}"))?;
     wait_for(&standby.broker, |it| {
         it["restored"]["takeover"] == "planned"
     })
@@ -388,8 +385,10 @@ fn heartbeat_names_the_changes_whose_parts_the_store_refuses() -> Result<()> {
     let expected = store.run("list", &[])?["missing_until"].take();
     assert_eq!(store.run("verify", &[])?["missing_until"], expected);
     assert_eq!(store.restore(None)?.1["missing_until"], expected);
-    for keys in ["", "standby = true\naccept_loss = true"] {
-        let restored = Node::start(&(store.source() + keys))?;
+    for restored in [
+        Node::start(&store.source())?,
+        Node::promoted(&store, "accept_loss = true")?,
+    ] {
         wait_for(&restored.broker, |it| {
             it["restored"]["missing_until"] == expected
         })?;

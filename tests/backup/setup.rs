@@ -109,6 +109,12 @@ impl Node {
         Self::start_at(directory, ports, config)
     }
 
+    /// Starts a standby of `source`, and promotes it with the setting `promotion`.
+    pub(crate) fn promoted(source: &Store, promotion: &str) -> Result<Self> {
+        let following = format!("{}standby = true\n", source.source());
+        Self::start(&following)?.restart(&format!("{following}{promotion}"))
+    }
+
     /// Kills the broker, and starts it with another configuration.
     pub(crate) fn restart(self, config: &str) -> Result<Self> {
         self.broker.kill()?;

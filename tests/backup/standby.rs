@@ -332,7 +332,8 @@ fn other_nodes_of_a_promoted_standby_restart_without_the_token() -> Result<()> {
     ];
     let first = directories[0].path().to_owned();
     let promotion = thread::spawn(move || {
-        let config = retry(HANG, || Ok(fs::read_to_string(first.join("warren.toml"))?))?;
+        retry(HANG, || Ok(fs::metadata(first.join("standby.url"))?))?;
+        let config = fs::read_to_string(first.join("warren.toml"))?;
         let keys = format!("standby = true\npromotion_token = {token:?}");
         fs::write(
             first.join("promoted.toml"),

@@ -251,10 +251,7 @@ fn shovels_of_a_restored_broker_wait_for_an_administrator() -> Result<()> {
 
     // A planned swap does not start them either.
     let token = copy.run(&["demote"])?;
-    let restored = Node::start(&format!(
-        "{}standby = true\npromotion_token = {token:?}",
-        next.source()
-    ))?;
+    let restored = Node::promoted(&next, &format!("promotion_token = {token:?}"))?;
     wait_for(&restored.broker, |it| {
         it["restored"]["takeover"] == "planned"
     })?;

@@ -1,10 +1,12 @@
-//! The settings of a restore or a promotion on a volume that has a log already.
+//! Settings and volumes that are left over from an earlier restore or promotion.
 
 use anyhow::{Context, Result};
 use serde_json::json;
 use warren_testkit::{Connection, request_as};
 
-use crate::setup::{Node, Store, archived, assert_fails, publish, wait_for, wait_for_problem};
+use crate::setup::{
+    Node, Store, archived, assert_fails, publish, wait_for, wait_for_problem, wait_for_reason,
+};
 
 #[test]
 fn promotion_does_not_serve_the_messages_of_an_old_volume() -> Result<()> {
@@ -23,6 +25,40 @@ fn promotion_does_not_serve_the_messages_of_an_old_volume() -> Result<()> {
         assert!(log.contains("has no effect"), "{log}");
     }
     Ok(())
+}
+
+#[test]
+fn leftover_setting_does_not_promote_a_new_standby() -> Result<()> {
+    let store = Store::in_directory()?;
+    let writer = Node::start(&store.backup())?;
+    publish(&writer.broker, 0..1)?;
+    let token = writer.run(&["demote"])?;
+    for promotion in [
+        "accept_loss = true",
+        &format!("promotion_token = {token:?}"),
+    ] {
+        let config = format!("{}standby = true\n{promotion}", store.source());
+        let standby = Node::start(&config)?.restart(&config)?;
+        wait_for_reason(&standby, "from an earlier promotion")?;
+        assert!(Connection::open(standby.broker.address).is_err());
+    }
+    Ok(())
+}
+
+#[test]
+fn volume_of_a_drill_reports_that_its_source_has_newer_data() -> Result<()> {
+    let store = Store::in_directory()?;
+    let writer = Node::start(&store.backup())?;
+    publish(&writer.broker, 0..1)?;
+    archived(&writer.broker)?;
+    let drill = Node::start(&store.source())?;
+    wait_for(&drill.broker, |it| it["restored"].is_object())?;
+    publish(&writer.broker, 1..2)?;
+    archived(&writer.broker)?;
+    writer.broker.kill()?;
+
+    let reused = drill.restart(&store.source())?;
+    wait_for_problem(&reused.broker, "restore_failed", true)
 }
 
 #[test]

@@ -105,8 +105,7 @@ impl Destination {
         let last = last_intact(&bucket, number).await?;
         let remedy = if last.demotion.is_some() {
             "Its writer was demoted, so a standby may have the messages now. Choose an empty destination, and make this \
-             broker a standby or restore the backup. A new standby needs the current broker's backup as its source, and \
-             neither a promotion token nor accept_loss, which would promote it at once"
+             broker a standby or restore the backup. A new standby needs the current broker's backup as its source"
                 .to_owned()
         } else if self.prefers_source(&last).await {
             format!(

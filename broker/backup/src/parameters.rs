@@ -22,9 +22,11 @@ use warren_node::lifecycle::Handles;
 use warren_node::mailbox::metadata::MetadataHandle;
 use warren_node::observability::problems::{ProblemKind, Problems};
 use warren_platform::random::random;
-use warren_platform::wall_clock::wall_clock_ms;
+use warren_platform::wall_clock::{rfc3339, wall_clock_ms};
 
+use crate::destination::last_manifest;
 use crate::files::{remove_if_present, replace_file};
+use crate::location::Location;
 use crate::manifest::{Manifest, cluster_name};
 use crate::restore_settings::{Effect, RestoreSettings};
 
@@ -150,13 +152,13 @@ impl Parameters {
         demotion(topology, self.cluster_id).is_some()
     }
 
-    /// Writes the origin of a restored data directory to the log, at its first start.
+    /// Writes the origin of a restored data directory to the log at its first start, and returns whether this is that start.
     ///
     /// # Errors
     /// The parameters cannot be stored, so that the shovels would start.
-    pub async fn record_restore(&self, data_dir: &Path) -> anyhow::Result<()> {
+    pub async fn record_restore(&self, data_dir: &Path) -> anyhow::Result<bool> {
         let Some(restored) = Restored::read(data_dir)? else {
-            return Ok(());
+            return Ok(false);
         };
         let topology = self.topology.load_full();
         let mut shovels = topology.vhosts().flat_map(Vhost::shovels);
@@ -175,7 +177,8 @@ impl Parameters {
             warn!("{SHOVELS_STOPPED_REASON}");
         }
         self.change(put(RESTORED, &json!(restored))).await?;
-        Ok(remove_if_present(&data_dir.join(RESTORED_FILE))?)
+        remove_if_present(&data_dir.join(RESTORED_FILE))?;
+        Ok(true)
     }
 
     /// Reports a problem if the section `[restore]` asks for another moment than the one with which this cluster began.
@@ -201,6 +204,37 @@ impl Parameters {
         ensure!(effect == Effect::Ignored, message);
         problems.set(ProblemKind::RestoreFailed, message);
         Ok(())
+    }
+
+    /// Reports a problem if `config` asks for the latest data of a backup that has grown since this cluster was restored from it.
+    ///
+    /// Either the volume is left from a drill, or the original broker is running again. A broker can't tell these apart, and
+    /// in the second case it must keep serving. The check runs in the background, because the store may be in a lost region.
+    pub fn check_source(&self, config: &RestoreConfig, problems: &Problems) {
+        let Some(restored) = self.origin().filter(|_| config.time.is_none()) else {
+            return;
+        };
+        let Ok(restored_ms) = parse_time(&restored.time) else {
+            return;
+        };
+        let source = Location::of_restore(config);
+        let problems = problems.clone();
+        tokio::spawn(async move {
+            if let Ok(Some(last)) = last_manifest(&source).await
+                && last.end.time > restored_ms
+                && last.demotion.is_none()
+            {
+                let message = format!(
+                    "this volume was restored to {}, but {} now has data up to {}. A restore happens only once, so use empty \
+                     volumes to get that data. To keep this volume, make sure that no client uses the original broker, remove \
+                     the section [restore] (spec.restore or spec.standbyOf), and restart",
+                    restored.time,
+                    source.url,
+                    rfc3339(last.end.time)
+                );
+                problems.set(ProblemKind::RestoreFailed, message);
+            }
+        });
     }
 
     fn origin(&self) -> Option<Restored> {

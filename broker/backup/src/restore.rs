@@ -3,7 +3,6 @@
 //! ```text
 //! restoring/     the files of the log; the name of a checkpoint identifies its upload
 //! restoring.json the moment for which `restoring/` has all bytes
-//! restoring.url  the backup from which a broker downloads them
 //! replacement/   both of these for a moment that shares no files with them, until a standby has downloaded it
 //! ```
 //!
@@ -48,7 +47,6 @@ use crate::verify::{Verified, replay};
 
 const STAGING_DIRECTORY: &str = "restoring";
 const STATE_FILE: &str = "restoring.json";
-const SOURCE_FILE: &str = "restoring.url";
 const REPLACEMENT_DIRECTORY: &str = "replacement";
 
 /// Memory limit of the process for each part that is downloaded at once, in bytes. A download needs up to 12 MiB.
@@ -115,12 +113,6 @@ pub(crate) fn is_unfinished(data_dir: &Path) -> bool {
     data_dir.join(STAGING_DIRECTORY).exists() && !data_dir.join("log").exists()
 }
 
-/// Returns whether a broker has begun to download this backup to a data directory.
-pub(crate) fn is_download_from(data_dir: &Path, source: &str) -> bool {
-    is_unfinished(data_dir)
-        && fs::read(data_dir.join(SOURCE_FILE)).is_ok_and(|url| url == source.as_bytes())
-}
-
 /// A data directory during a restore. No other process can open it meanwhile.
 pub(crate) struct RestoredDirectory {
     data_dir: PathBuf,
@@ -179,11 +171,6 @@ impl RestoredDirectory {
             directory.save(None)?;
         }
         Ok(directory)
-    }
-
-    /// See [`is_download_from`].
-    pub(crate) fn record_source(&self, source: &str) -> anyhow::Result<()> {
-        replace_file(&self.data_dir, SOURCE_FILE, source.as_bytes())
     }
 
     /// Returns the moment for which the directory has all files.
@@ -503,7 +490,6 @@ impl RestoredDirectory {
         fs::rename(staging, &log)?;
         File::open(&self.data_dir)?.sync_all()?;
         remove_if_present(&self.data_dir.join(STATE_FILE))?;
-        remove_if_present(&self.data_dir.join(SOURCE_FILE))?;
         if let Some(name) = &state.checkpoint {
             remove_if_present(&log.join(name))?;
         }

@@ -42,21 +42,27 @@ use crate::bucket::Bucket;
 use crate::catalog::RestorePoint;
 use crate::destination::{Destination, Finding, last_manifest};
 use crate::disk_loss::NO_TOKEN;
-use crate::files::replace_file;
+use crate::files::{remove_if_present, replace_file};
 use crate::heartbeat::Beat;
 use crate::lag::LagWatch;
 use crate::location::Location;
 use crate::manifest::{DAMAGED_RECORDS, Damaged, Manifest, Moment};
 use crate::parameters::Takeover;
-use crate::restore::{RestoredDirectory, has_data, is_download_from, is_unfinished};
+use crate::restore::{RestoredDirectory, has_data, is_unfinished};
 use crate::restore_settings::RestoreSettings;
 use crate::salvage::{self, Salvaged};
 use crate::scheduled_check::ScheduledCheck;
 use crate::status::{catch_panic, reason};
 
-/// A file with the source of the standby that this node was to join with an empty directory. Such a node needs no token, because
-/// it gets a log only after the promotion. Without the file, its log may be that of a cluster that must not serve clients.
-const JOINED_FILE: &str = "standby.url";
+/// Marks a volume that has waited as a standby, and contains the URL of its source. Only such a volume can be promoted, so a
+/// leftover setting can't promote a new standby.
+///
+/// A node that has joined a promoted standby needs no token if it has this file, because it got its log after the promotion.
+const STANDBY_FILE: &str = "standby.url";
+
+const LEFTOVER_PROMOTION: &str = "this standby was created with promotion_token or accept_loss already set, probably from an \
+     earlier promotion, so it serves no clients. Create it again without them. To start a new broker from the backup instead, \
+     restore it";
 
 /// Time between two searches for later manifests. A listing costs more than a read.
 const SEARCH_PERIOD: Duration = Duration::from_secs(20);
@@ -140,16 +146,14 @@ impl Standby {
             .cluster
             .as_ref()
             .is_none_or(|cluster| cluster.bootstrap);
+        let standby_of = fs::read_to_string(data_dir.join(STANDBY_FILE)).ok();
         if has_data(data_dir) && (founds || data_dir.join("log").exists()) {
-            let joined = data_dir.join(JOINED_FILE);
             let Some(waiting) = restore.filter(|it| it.is_waiting()) else {
-                if joined.exists() {
-                    fs::remove_file(joined)?;
-                }
+                remove_if_present(&data_dir.join(STANDBY_FILE))?;
                 return Ok(None);
             };
             ensure!(
-                fs::read(joined).is_ok_and(|url| url == waiting.source.as_bytes()),
+                standby_of.as_ref() == Some(&waiting.source),
                 "restore.standby is true, but {shown} is the data directory of a broker. If this cluster has taken over, remove \
                  the section [restore]. A new standby needs an empty directory"
             );
@@ -157,7 +161,7 @@ impl Standby {
         }
         // The promotion of a standby must not depend on another store.
         let is_standby = restore.is_some_and(|it| {
-            it.is_waiting() || (it.standby && is_download_from(data_dir, &it.source))
+            it.is_waiting() || (it.standby && standby_of.as_ref() == Some(&it.source))
         });
         if founds
             && !is_standby
@@ -180,9 +184,9 @@ impl Standby {
             );
             return Ok(None);
         };
-        if !founds && restore.is_waiting() {
+        if restore.is_waiting() {
             data_directory::create(data_dir)?;
-            replace_file(data_dir, JOINED_FILE, restore.source.as_bytes())?;
+            replace_file(data_dir, STANDBY_FILE, restore.source.as_bytes())?;
         }
         let next_backup = config.backup.as_ref().map(Location::of_backup);
         Ok(founds.then(|| Self::new(restore.clone(), None, next_backup, metrics)))
@@ -233,6 +237,11 @@ impl Standby {
     /// # Errors
     /// The data directory cannot be changed.
     pub async fn run(&self, data_dir: &std::path::Path) -> anyhow::Result<bool> {
+        if self.config.standby && !data_dir.join(STANDBY_FILE).try_exists()? {
+            self.set_problem(LEFTOVER_PROMOTION.to_owned());
+            // A change of the settings restarts the process.
+            return std::future::pending().await;
+        }
         let mut destination = self.destination.clone();
         let (directory, takeover) = loop {
             if let Some(destination) = &mut destination {
@@ -244,7 +253,6 @@ impl Standby {
                 self.metrics.problems.clear(ProblemKind::RestoreFailed);
             }
             let mut directory = RestoredDirectory::open(data_dir)?;
-            directory.record_source(&self.config.source)?;
             self.report(&directory);
             if self.config.standby && self.config.accept_loss {
                 self.follow_while_possible(&mut directory).await;
