@@ -67,7 +67,7 @@ spec:
        vhostPolicies: 100, exchangeBindings: 10000}
     log: {segmentBytes: 67108864, checkpointBytes: 67108864}
     logging: {filter: "info,warren=debug", format: JSON}
-    management: {requestsPerSecond: 500, pathPrefix: /rabbitmq}
+    management: {requestsPerSecond: 500, pathPrefix: /rabbitmq, corsOrigins: ["https://admin.example.com"]}
     memory: {highWatermark: 0.5}
     shutdown: {graceSeconds: 40}
     telemetry:

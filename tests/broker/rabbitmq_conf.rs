@@ -1,5 +1,8 @@
 //! The users and virtual hosts of a container with a `rabbitmq.conf`.
 
+use std::io::{self, Write};
+use std::net::TcpStream;
+
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use warren_testkit::{
@@ -554,5 +557,62 @@ fn limits_that_an_entry_does_not_name_stay() -> Result<()> {
         broker.api("/api/vhost-limits/shop")?[0]["value"],
         json!({"max-connections": 0})
     );
+    Ok(())
+}
+
+#[test]
+fn per_object_metrics_apply_and_a_tls_port_without_a_certificate_is_ignored() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let conf = "prometheus.return_per_object_metrics = true\nlisteners.ssl.default = 5671";
+    let broker = start(&directory, conf)?;
+    ensure!(broker.has_logged("this TLS port has no certificate"));
+    Connection::with_channel(broker.address)?.declare_queue("orders", true, false)?;
+    ensure!(broker.http("/metrics")?.1.contains("queue=\"orders\""));
+    Ok(())
+}
+
+#[test]
+fn only_the_configured_origins_can_call_the_api() -> Result<()> {
+    const SHOP: &str = "https://shop.example";
+    for (setting, origin, is_allowed) in [
+        (SHOP, SHOP, true),
+        (SHOP, "https://evil.example", false),
+        ("*", SHOP, true),
+    ] {
+        let directory = DataDirectory::new()?;
+        let broker = start(
+            &directory,
+            &format!("management.cors.allow_origins.1 = {setting}"),
+        )?;
+        let send = |request: &str, header: &str| -> Result<String> {
+            let mut stream = TcpStream::connect(broker.management)?;
+            write!(
+                stream,
+                "{request} HTTP/1.1\r\nHost: broker\r\nConnection: close\r\nOrigin: {origin}\r\n{header}\r\n\r\n"
+            )?;
+            Ok(io::read_to_string(stream)?)
+        };
+        let preflight = send(
+            "OPTIONS /api/queues/%2F/orders",
+            "Access-Control-Request-Method: PUT",
+        )?;
+        let login = "Authorization: Basic Z3Vlc3Q6Z3Vlc3Q=";
+        let response = send("PUT /api/queues/%2F/orders", login)?;
+        let permission = format!("access-control-allow-origin: {origin}");
+        assert_eq!(preflight.contains(&permission), is_allowed, "{preflight}");
+        assert_eq!(response.contains(&permission), is_allowed, "{response}");
+        let status = if is_allowed {
+            "HTTP/1.1 201"
+        } else {
+            "HTTP/1.1 403"
+        };
+        ensure!(response.starts_with(status), "{response}");
+        let form = send("POST /api/definitions", login)?;
+        assert_eq!(
+            form.starts_with("HTTP/1.1 403"),
+            setting != origin,
+            "{form}"
+        );
+    }
     Ok(())
 }

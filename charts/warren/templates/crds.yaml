@@ -1687,6 +1687,12 @@ spec:
                     description: Management API.
                     nullable: true
                     properties:
+                      corsOrigins:
+                        description: "Websites whose scripts may call the API (CORS), for example `https://admin.example.com`, or `*` for all. Default: none."
+                        items:
+                          type: string
+                        nullable: true
+                        type: array
                       pathPrefix:
                         description: |-
                           Path prefix of the API and the management UI behind an Ingress, for example /rabbitmq. Paths without

@@ -273,6 +273,10 @@ pub struct ManagementConfig {
         "config.management.pathPrefix must be a path such as /rabbitmq, and not /api or /page"
     ))]
     pub path_prefix: Option<String>,
+
+    /// Websites whose scripts may call the API (CORS), for example `https://admin.example.com`, or `*` for all. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cors_origins: Option<Vec<String>>,
 }
 
 /// Memory alarm.

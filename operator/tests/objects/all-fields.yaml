@@ -191,6 +191,7 @@ data:
     format = "json"
 
     [management]
+    cors_origins = ["https://admin.example.com"]
     path_prefix = "/rabbitmq"
     requests_per_second = 500
 

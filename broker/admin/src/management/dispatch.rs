@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use axum::body::{Body, HttpBody};
 use axum::extract::{ConnectInfo, FromRequestParts, RawPathParams};
-use axum::http::header::ORIGIN;
+use axum::http::header::{CONTENT_TYPE, ORIGIN};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
+use warren_config::ManagementConfig;
 use warren_node::network::http::server::ClientAddress;
 use warren_node::observability::audit_log;
 use warren_node::throttling::permits::KeyedPermits;
@@ -36,6 +37,7 @@ use crate::limits::{
 /// Serves requests within the limits that all of them share.
 pub(super) struct Dispatcher {
     handles: Arc<ApiHandles>,
+    config: ManagementConfig,
     request_rates: Option<RequestRates>,
     /// Limits requests that use an AMQP client inside the broker.
     amqp_clients: Arc<KeyedPermits<Arc<str>>>,
@@ -90,11 +92,11 @@ struct ReceivedRequest {
 }
 
 impl Dispatcher {
-    /// `requests_per_second`: the limit of each user; 0 is no limit.
-    pub(super) fn new(handles: Arc<ApiHandles>, requests_per_second: u32) -> Self {
+    pub(super) fn new(handles: Arc<ApiHandles>, config: &ManagementConfig) -> Self {
         Self {
             handles,
-            request_rates: RequestRates::new(requests_per_second),
+            config: config.clone(),
+            request_rates: RequestRates::new(config.requests_per_second),
             statistics_readers: Arc::new(Semaphore::new(STATISTICS_AT_ONCE)),
             // One tenant gets at most half of the permits, so that others do not wait for it.
             amqp_clients: Arc::new(KeyedPermits::new(INTERNAL_CLIENTS, INTERNAL_CLIENTS / 2)),
@@ -114,7 +116,9 @@ impl Dispatcher {
 
     async fn authenticate(&self, request: Request<Body>) -> Result<ReceivedRequest, ApiError> {
         let (mut parts, body) = request.into_parts();
-        refuse_cross_site(&parts.headers)?;
+        if !self.is_allowed_by_cors(&parts) {
+            refuse_cross_site(&parts.headers)?;
+        }
         let client = parts
             .extensions
             .get::<ConnectInfo<ClientAddress>>()
@@ -134,6 +138,20 @@ impl Dispatcher {
             caller,
             client,
         })
+    }
+
+    /// Returns whether `management.cors_origins` admits a request.
+    fn is_allowed_by_cors(&self, request: &Parts) -> bool {
+        let Some(origin) = request.headers.get(ORIGIN) else {
+            return false;
+        };
+        // A browser submits a form without a preflight request, and adds the password that it remembers.
+        let content_type = request.headers.get(CONTENT_TYPE);
+        let is_json = content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/json"));
+        if self.config.allows_all_origins() && request.method == axum::http::Method::POST {
+            return is_json;
+        }
+        self.config.allows_origin(origin.as_bytes())
     }
 
     /// Handles the request of an authenticated user, and writes to the audit log if that user lacks a right.
@@ -367,7 +385,7 @@ fn refuse_cross_site(headers: &HeaderMap) -> Result<(), ApiError> {
     if is_own_origin && (is_own_fetch || value("sec-fetch-mode") == Some("navigate")) {
         return Ok(());
     }
-    let reason = "the request comes from a page of another site, which may not use this API";
+    let reason = "the request comes from a page of another site; list it in management.cors_origins, and send application/json";
     Err(ApiError::new(StatusCode::FORBIDDEN, "forbidden", reason))
 }
 

@@ -35,6 +35,7 @@ use axum::http::{Request, Uri};
 use axum::response::{IntoResponse, Redirect};
 use axum::routing::on;
 use tower::Service;
+use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, CorsLayer};
 use warren_config::ManagementConfig;
 
 use dispatch::Dispatcher;
@@ -46,8 +47,12 @@ pub use set_aside::export_set_aside;
 /// Returns the router of the API and the management UI.
 pub(crate) fn router(handles: Arc<ApiHandles>, config: &ManagementConfig) -> Router {
     let page = ui::router(&handles);
-    let dispatcher = Arc::new(Dispatcher::new(handles, config.requests_per_second));
-    let routes = router_by_path(&dispatcher).merge(page);
+    let dispatcher = Arc::new(Dispatcher::new(handles, config));
+    let mut api = router_by_path(&dispatcher);
+    if !config.cors_origins.is_empty() {
+        api = api.layer(cors(config.clone()));
+    }
+    let routes = api.merge(page);
     let prefix: Arc<str> = config.normalized_prefix().into();
     Router::new().fallback(async move |mut request: Request<Body>| {
         // The page has relative links, which need the slash.
@@ -57,6 +62,19 @@ pub(crate) fn router(handles: Arc<ApiHandles>, config: &ManagementConfig) -> Rou
         normalize_path(request.uri_mut(), &prefix);
         routes.clone().call(request).await
     })
+}
+
+/// Answers preflight requests, and lets the pages of the allowed origins read responses.
+fn cors(config: ManagementConfig) -> CorsLayer {
+    // With `*`, a page has to know the password. It can't read with the one that the browser remembers.
+    let is_public = config.allows_all_origins();
+    CorsLayer::new()
+        .allow_origin(AllowOrigin::predicate(move |origin, _| {
+            config.allows_origin(origin.as_bytes())
+        }))
+        .allow_methods(AllowMethods::mirror_request())
+        .allow_headers(AllowHeaders::mirror_request())
+        .allow_credentials(!is_public)
 }
 
 fn router_by_path(dispatcher: &Arc<Dispatcher>) -> Router {

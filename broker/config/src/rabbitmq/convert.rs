@@ -17,7 +17,7 @@ use crate::defaults::is_rabbitmq_volume;
 use crate::limits::{CHANNEL_MAX, FRAME_MAX, MESSAGE_BYTES_MAX};
 
 /// Settings that describe what Warren always does.
-const FIXED_VALUES: [(&str, &str); 16] = [
+const FIXED_VALUES: [(&str, &str); 15] = [
     (
         "credential_validator.validation_backend",
         "rabbit_credential_validator_accept_everything",
@@ -32,7 +32,6 @@ const FIXED_VALUES: [(&str, &str); 16] = [
     ("management.ssl", "none"),
     ("management.tcp", "none"),
     ("management_agent.disable_metrics_collector", "false"),
-    ("prometheus.return_per_object_metrics", "false"),
     ("prometheus.ssl", "none"),
     ("ssl_cert_login_san_index", "0"),
     ("ssl_options", "none"),
@@ -53,6 +52,8 @@ pub(super) fn convert(entries: &[Entry], invalid: &mut InvalidSettings) -> Conve
     };
     let https = listeners::convert(&mut converter);
     tls::convert(&mut converter, &https);
+    converter.close_tls_ports_without_certificate();
+    converter.convert_cors_origins();
     logins::convert(&mut converter);
     cluster::check(&mut converter);
     converter.converted.token_restrictions = tokens::restrictions(&converter);
@@ -163,6 +164,36 @@ impl<'e> Converter<'e> {
         self.converted.unsupported.push(line);
     }
 
+    /// RabbitMQ starts with such a port, and fails each handshake on it.
+    fn close_tls_ports_without_certificate(&mut self) {
+        if self.values.contains_key("tls.certificate") {
+            return;
+        }
+        for setting in [
+            "listeners.amqps",
+            "listeners.management_https",
+            "listeners.metrics_https",
+        ] {
+            let is_open = |(addresses, _): &(Value, Origin)| {
+                addresses.as_array().is_some_and(|it| !it.is_empty())
+            };
+            if self.values.get(setting).is_some_and(is_open)
+                && let Some((_, origin)) = self.values.remove(setting)
+            {
+                self.note(format!("{origin}: this TLS port has no certificate, so it is ignored; set ssl_options.certfile and ssl_options.keyfile"));
+            }
+        }
+    }
+
+    fn convert_cors_origins(&mut self) {
+        let entries = self.take_section("management.cors.allow_origins");
+        if let Some(first) = entries.first() {
+            let origins = entries.iter().map(|entry| entry.value.as_str());
+            let origins: Vec<_> = origins.filter(|origin| *origin != "none").collect();
+            self.set("management.cors_origins", origins, first);
+        }
+    }
+
     /// Converts, reports or refuses a setting that does not depend on others.
     fn add_remaining(&mut self, entry: &Entry) {
         match self.add(entry) {
@@ -188,6 +219,9 @@ impl<'e> Converter<'e> {
         }
         match key {
             "management.path_prefix" => self.set("management.path_prefix", value, entry),
+            "prometheus.return_per_object_metrics" => {
+                self.set("metrics.per_object", boolean(value)?, entry)
+            }
             "default_queue_type" => self.set("default_queue_type", queue_type(value)?, entry),
             "definitions.skip_if_unchanged" => {
                 self.set("skip_unchanged_definitions", boolean(value)?, entry);

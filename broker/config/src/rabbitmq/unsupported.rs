@@ -187,7 +187,6 @@ const HARMLESS: &[(&str, &str)] = &[
     ("management_agent.", STATISTICS),
     ("collect_statistics", STATISTICS),
     ("prometheus.path", METRICS),
-    ("prometheus.return_per_object_metrics", METRICS),
     (
         "prometheus.filter_aggregated_queue_metrics_pattern",
         METRICS,

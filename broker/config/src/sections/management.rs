@@ -13,6 +13,8 @@ pub struct ManagementConfig {
     pub requests_per_second: u32,
     /// Path prefix of the API and the management UI behind a reverse proxy, such as `/rabbitmq`. Default: empty.
     pub path_prefix: String,
+    /// Websites whose scripts may call the API (CORS), such as `https://admin.example.com`, or `*` for all. Default: none.
+    pub cors_origins: Vec<String>,
 }
 
 impl Default for ManagementConfig {
@@ -20,6 +22,7 @@ impl Default for ManagementConfig {
         Self {
             requests_per_second: 1_000,
             path_prefix: String::new(),
+            cors_origins: Vec::new(),
         }
     }
 }
@@ -31,6 +34,17 @@ impl ManagementConfig {
             "" => String::new(),
             path => format!("/{path}"),
         }
+    }
+
+    /// Returns whether `cors_origins` contains `*`.
+    pub fn allows_all_origins(&self) -> bool {
+        self.cors_origins.iter().any(|allowed| allowed == "*")
+    }
+
+    /// Returns whether `cors_origins` allows the value of an `Origin` header.
+    pub fn allows_origin(&self, origin: &[u8]) -> bool {
+        let matches = |allowed: &String| allowed.trim_end_matches('/').as_bytes() == origin;
+        self.allows_all_origins() || self.cors_origins.iter().any(matches)
     }
 
     pub(super) fn check(&self, invalid: &mut InvalidSettings) {

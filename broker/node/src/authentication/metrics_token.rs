@@ -90,6 +90,7 @@ mod tests {
     async fn guesses_of_one_source_are_delayed() {
         let token = MetricsToken::new(&MetricsConfig {
             token_file: Some("unread".into()),
+            ..MetricsConfig::default()
         });
         let began = Instant::now();
         for guess in 0..FAILURES_PER_MINUTE_AND_SOURCE + 5 {

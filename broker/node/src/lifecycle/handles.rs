@@ -83,6 +83,7 @@ impl Handles {
             quotas: Arc::clone(&self.quotas),
             cluster: self.cluster.clone(),
             stopping: self.stopping.clone(),
+            per_object: config.per_object,
             metrics_token: MetricsToken::new(config),
             authentication: Arc::clone(&self.authentication),
         })

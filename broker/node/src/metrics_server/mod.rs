@@ -59,6 +59,8 @@ pub(crate) struct MonitoringHandles {
     pub(crate) cluster: ClusterHandle,
     pub(crate) stopping: Stopping,
     pub(crate) metrics_token: MetricsToken,
+    /// The setting `metrics.per_object`.
+    pub(crate) per_object: bool,
     /// Logs refused tokens.
     pub(crate) authentication: Arc<Authenticator>,
 }
@@ -144,7 +146,7 @@ impl FromRequestParts<Arc<MonitoringHandles>> for MetricsAccess {
     }
 }
 
-/// Responds with the totals.
+/// Responds with the totals, unless `metrics.per_object` is set.
 async fn metrics(
     State(handles): State<Arc<MonitoringHandles>>,
     Extension(cached): Extension<CachedPages>,
@@ -152,6 +154,9 @@ async fn metrics(
 ) -> Response {
     let cached = match access {
         MetricsAccess::Totals => cached.totals,
+        MetricsAccess::All if handles.per_object => {
+            return objects(handles, access, Selection::all());
+        }
         MetricsAccess::All => cached.all,
     };
     page_response(cached.page(pages::aggregated(&handles, access)).await)

@@ -386,7 +386,7 @@ fn http_ports_are_those_of_rabbitmq() {
         ("management.ssl.port = 1", no_management),
         ("management.listener.ssl = true", no_management),
         (
-            "management.listener.ssl = true",
+            "management.listener.ssl = true\nssl_options.certfile = tls.pem",
             r#"listeners.management_https = ["[::]:15672"]"#,
         ),
         (
