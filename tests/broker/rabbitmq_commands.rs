@@ -404,3 +404,17 @@ fn connection_is_closed_by_the_first_word_of_its_row() -> Result<()> {
     host.output(&format!("rabbitmqctl close_connection {pid} maintenance"))
         .map(drop)
 }
+
+#[test]
+fn refused_join_is_a_health_issue() -> Result<()> {
+    let host = Host::start()?;
+    assert_eq!(
+        host.run("rabbitmqctl join_cluster rabbit@first")?.code,
+        Some(70)
+    );
+    assert_eq!(
+        host.broker.api("/api/warren/problems")?[0]["kind"],
+        "join_refused"
+    );
+    Ok(())
+}

@@ -463,7 +463,7 @@ fn delayed_messages_are_listed_and_can_be_purged() -> Result<()> {
         "{listed}"
     );
     let in_ui = &broker.api("/api/warren/queues?name=later")?["items"][0];
-    ensure!(in_ui["diagnosis"]["condition"] == "delayed", "{in_ui}");
+    ensure!(in_ui["diagnosis"]["condition"] == "healthy", "{in_ui}");
     let peeked = broker.api("/api/warren/queues/team/amq.delayed.later/messages")?;
     ensure!(peeked[0]["exchange"] == "later", "{peeked}");
     let page = broker.http("/metrics/per-object")?.1;

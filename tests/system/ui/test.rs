@@ -246,7 +246,7 @@ fn dead_letters_return_to_their_queue_in_order() -> Result<()> {
     ui.reject_orders()?;
     ui.browser.click("Dead letters")?;
     ui.browser
-        .wait_for("2 messages wait. The queue can receive dead letters")?;
+        .wait_for("2 messages are waiting in this dead-letter queue")?;
     ui.browser.click("orders.dead")?;
     ui.submit("Replay all", &[])?;
     ui.browser.wait_for("2 messages replayed")?;
@@ -550,7 +550,7 @@ fn overview_shows_the_urgent_queues_first() -> Result<()> {
     let bodies = vec!["{}"; 2_340];
     ui.publish("invoices", &bodies)?;
     ui.client.consume("labels", false, 10)?;
-    ui.browser.wait_for("2 queues need attention")?;
+    ui.browser.wait_for("1 queue needs attention")?;
     let names = ui.browser.run(
         "return [...document.querySelectorAll('tbody .name')].slice(0, 2).map((name) => name.textContent)",
     )?;

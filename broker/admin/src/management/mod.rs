@@ -11,7 +11,6 @@ mod form;
 mod handles;
 mod listing;
 mod memory;
-mod queue_activity;
 mod queue_restore_report;
 mod request;
 mod request_body;

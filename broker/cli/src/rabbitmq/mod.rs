@@ -186,6 +186,10 @@ impl Control {
             ControlCommand::Operation(command) => command.run(&node),
             ControlCommand::Other(arguments) => {
                 let name = arguments.first().map_or("", String::as_str);
+                if name == "join_cluster" {
+                    // The refusal below matters more than a failure to report it.
+                    let _ = node.put("/api/warren/problems/join-refused", &serde_json::json!({}));
+                }
                 let commands = Self::command();
                 let known = commands.get_subcommands().map(clap::Command::get_name);
                 Err(unsupported::error(name, known))

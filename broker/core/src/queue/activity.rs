@@ -197,6 +197,17 @@ impl FirstSettlements {
     }
 }
 
+/// How often consumers have received the oldest redelivered message again, since the process started.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Redeliveries {
+    /// The number of redeliveries, at least 1.
+    pub count: u32,
+    /// Time of the first one, in milliseconds since the Unix epoch.
+    pub first_ms: u64,
+    /// Time of the last one.
+    pub last_ms: u64,
+}
+
 /// Activity of one queue. `None` until the first use after the start of the process, because a node
 /// may have many idle queues.
 #[derive(Debug, Default)]
@@ -221,10 +232,11 @@ struct ActivityRecord {
     unsettled_since_ms: u64,
     /// Acknowledged and rejected messages at the last update of `unsettled_since_ms`.
     settled: u64,
-    /// Time of the last redelivery, or 0.
-    redelivered_at_ms: u64,
-    /// Redeliveries at that time.
-    redelivered: u64,
+    /// The position of the oldest redelivered message, which may have left the queue since. Classic queues count no
+    /// deliveries for each message.
+    oldest_redelivered: Option<(u64, Redeliveries)>,
+    /// The reason and the time of the last loss of a message for lack of a dead-letter exchange.
+    last_drop: Option<(DeadLetterReason, u64)>,
     /// Time at which a length limit last dropped or rejected a message, or 0.
     overflowed_at_ms: u64,
     /// Time at which a message last expired, or 0.
@@ -292,12 +304,12 @@ impl Activity {
             .filter(|since| *since > 0)
     }
 
-    /// Time of the last redelivery.
-    pub(super) fn redelivered_at_ms(&self) -> Option<u64> {
-        self.0
-            .as_ref()
-            .map(|record| record.redelivered_at_ms)
-            .filter(|at| *at > 0)
+    pub(super) fn record_drop(&mut self, reason: DeadLetterReason, now_ms: u64) {
+        self.record().last_drop = Some((reason, now_ms));
+    }
+
+    pub(super) fn last_drop(&self) -> Option<(DeadLetterReason, u64)> {
+        self.0.as_ref()?.last_drop
     }
 
     pub(super) fn record_overflow(&mut self, now_ms: u64) {
@@ -435,6 +447,30 @@ impl Queue {
         counters.redelivered += u64::from(got.is_some_and(|delivery| delivery.redelivered));
     }
 
+    /// Returns the position and the redeliveries of the oldest redelivered message that is still in the queue.
+    pub(super) fn oldest_redelivered(&self) -> Option<(u64, Redeliveries)> {
+        let oldest = self.activity.0.as_ref()?.oldest_redelivered;
+        oldest.filter(|(position, _)| self.store.contains(*position))
+    }
+
+    /// Counts the redelivery of the message at `position`, unless an older one is being counted.
+    #[cold]
+    pub(super) fn count_redelivery(&mut self, position: u64, now_ms: u64) {
+        let (count, first_ms) = match self.oldest_redelivered() {
+            Some((oldest, _)) if oldest < position => return,
+            Some((oldest, before)) if oldest == position => {
+                (before.count.saturating_add(1), before.first_ms)
+            }
+            _ => (1, now_ms),
+        };
+        let redeliveries = Redeliveries {
+            count,
+            first_ms,
+            last_ms: now_ms,
+        };
+        self.activity.record().oldest_redelivered = Some((position, redeliveries));
+    }
+
     /// Records activity after an input was handled.
     pub(super) fn record_activity(&mut self, now_ms: u64) {
         let stalled = self.is_stalled();
@@ -443,10 +479,6 @@ impl Queue {
         let record = self.activity.record();
         record.stalled(stalled, now_ms);
         record.await_settlement(unacked, now_ms);
-        if record.redelivered != record.counters.redelivered {
-            record.redelivered = record.counters.redelivered;
-            record.redelivered_at_ms = now_ms;
-        }
         let completed = record.counters.completed();
         record.completion_rate.update(completed, now_ms);
     }

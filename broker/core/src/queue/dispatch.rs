@@ -219,6 +219,8 @@ pub(super) struct DeliveredCounts {
     messages: u64,
     no_ack: u64,
     redelivered: u64,
+    /// Position of the first redelivered message.
+    pub(super) first_redelivered: Option<u64>,
 }
 
 impl DeliveredCounts {
@@ -301,7 +303,12 @@ impl RoundRobinRecipient<'_, '_> {
         delivery.sequence = self.sequence;
         self.delivered.messages += 1;
         self.delivered.no_ack += u64::from(self.no_ack);
-        self.delivered.redelivered += u64::from(delivery.redelivered);
+        if delivery.redelivered {
+            self.delivered.redelivered += 1;
+            self.delivered
+                .first_redelivered
+                .get_or_insert(delivery.position);
+        }
         self.out.send(key.connection, Event::Deliver(key, delivery));
     }
 

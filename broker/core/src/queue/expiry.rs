@@ -57,6 +57,12 @@ impl Queue {
         let dead_lettering = self.settings.dead_lettering;
         let counts = &mut context.budget.dead_letters;
         counts.add(kind, dead_lettering, reason, count);
+        if count > 0
+            && dead_lettering == DeadLettering::None
+            && reason != DeadLetterReason::DelayElapsed
+        {
+            self.activity.record_drop(reason, context.now_ms);
+        }
         match reason {
             DeadLetterReason::Expired => self.activity.record_expiry(context.now_ms),
             DeadLetterReason::MaxLength => self.activity.record_overflow(context.now_ms),

@@ -95,7 +95,7 @@ pub use crate::queue_settings::{
     DeadLettering, Deduplication, OrderingKey, Overflow, QueueKind, QueueSettings, RetryDelay,
     RetryType,
 };
-pub use activity::{DeadLetterCounts, FirstSettlements, QueueCounters, QueueSample};
+pub use activity::{DeadLetterCounts, FirstSettlements, QueueCounters, QueueSample, Redeliveries};
 pub use compaction::{CompactionLimits, CompactionPlan, CompactionPlanner, RunLimits, live_bytes};
 pub use consumer::{StreamOffset, StreamSubscription, Subscription};
 pub use contents::Contents;
@@ -464,7 +464,11 @@ impl Queue {
         if stop == StopReason::Empty && recipient.may_scan() {
             stop = self.store.deliver(now_ms, &mut recipient, settlements);
         }
-        recipient.delivered.count(self.activity.counters_mut());
+        let delivered = recipient.delivered;
+        delivered.count(self.activity.counters_mut());
+        if let Some(position) = delivered.first_redelivered {
+            self.count_redelivery(position, now_ms);
+        }
         stop
     }
 

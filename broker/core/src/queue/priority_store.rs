@@ -260,6 +260,12 @@ impl PriorityStore {
         })
     }
 
+    /// See [`Store::contains`].
+    pub(super) fn contains(&self, position: u64) -> bool {
+        self.store(position)
+            .is_some_and(|store| store.contains(position))
+    }
+
     /// Returns one message, see [`Store::peek_at`].
     pub(super) fn peek_at(&self, position: u64) -> Option<FoundMessage> {
         self.store(position)?

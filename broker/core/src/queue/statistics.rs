@@ -7,7 +7,7 @@ use super::activity::{DeadLetterCounts, FirstSettlements, QueueCounters, QueueSa
 use super::expiry::HELD_BY_ROUTER;
 use super::key_order::KeyStatistics;
 use super::publish_once::Publishers;
-use super::{Amount, Contents, Queue, QueueKind, Shard};
+use super::{Amount, Contents, DeadLetterReason, Queue, QueueKind, Redeliveries, Shard};
 use crate::identity::{ConnectionId, ConsumerKey, QueueId};
 
 /// Selects the queues and details that [`Shard::statistics`] returns.
@@ -15,7 +15,7 @@ use crate::identity::{ConnectionId, ConsumerKey, QueueId};
 pub struct QueueFilter {
     /// Ids of the queues. `None` selects all queues.
     pub queues: Option<BTreeSet<QueueId>>,
-    /// Selects only queues with messages or consumers.
+    /// Selects only queues that have messages or consumers, or have lost messages.
     pub in_use: bool,
     /// Includes the statistics of consumers.
     pub consumers: bool,
@@ -78,8 +78,10 @@ pub struct QueueStatistics {
     /// Time since which clients hold messages and have neither acknowledged nor rejected one, in
     /// milliseconds since the Unix epoch. `None` if they hold none.
     pub unsettled_since_ms: Option<u64>,
-    /// Time of the last redelivery, in milliseconds since the Unix epoch.
-    pub redelivered_at_ms: Option<u64>,
+    /// The redeliveries of the oldest redelivered message in the queue.
+    pub redeliveries: Option<Redeliveries>,
+    /// Why and when the queue last dropped a message because it has no dead-letter exchange, in milliseconds since the Unix epoch.
+    pub last_drop: Option<(DeadLetterReason, u64)>,
     /// Time at which a length limit last dropped or rejected a message, in milliseconds since the Unix epoch.
     pub overflowed_at_ms: Option<u64>,
     /// Time at which a message last expired, in milliseconds since the Unix epoch.
@@ -376,7 +378,10 @@ impl Queue {
             counters: self.activity.counters(),
             unacked_message_ms: self.activity.held_message_ms(messages.unacked, now_ms),
             unsettled_since_ms: self.activity.unsettled_since_ms(),
-            redelivered_at_ms: self.activity.redelivered_at_ms(),
+            redeliveries: self
+                .oldest_redelivered()
+                .map(|(_, redeliveries)| redeliveries),
+            last_drop: self.activity.last_drop(),
             overflowed_at_ms: self.activity.overflowed_at_ms(),
             expired_at_ms: self.activity.expired_at_ms(),
             absent_claimants: self.absent_claimants(),
@@ -417,7 +422,10 @@ impl Queue {
     }
 
     fn is_in_use(&self) -> bool {
-        self.messages().total() > 0 || self.consumers.consumer_count() > 0
+        self.messages().total() > 0
+            || self.consumers.consumer_count() > 0
+            || self.activity.last_drop().is_some()
+            || self.activity.overflowed_at_ms().is_some()
     }
 
     fn consumer_statistics(&self) -> Vec<ConsumerStatistics> {

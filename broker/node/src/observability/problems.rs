@@ -24,6 +24,8 @@ pub enum ProblemKind {
     QuorumLost,
     /// All nodes of a cluster are empty, and none creates the cluster.
     NoCluster,
+    /// A script has run `rabbitmqctl join_cluster` on a standalone broker.
+    JoinRefused,
     /// A listed node belongs to another cluster.
     SecondCluster,
     /// A follower cannot copy the leader's log.
@@ -77,7 +79,8 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    const ALL: [Self; 28] = [
+    const ALL: [Self; 29] = [
+        Self::JoinRefused,
         Self::RepairFailed,
         Self::FilesMissing,
         Self::SecondCluster,
@@ -129,6 +132,7 @@ impl ProblemKind {
             Self::NoLeader => "no_leader",
             Self::QuorumLost => "quorum_lost",
             Self::NoCluster => "no_cluster",
+            Self::JoinRefused => "join_refused",
             Self::SecondCluster => "second_cluster",
             Self::CopyFailed => "copy_failed",
             Self::VolumeFull => "volume_full",

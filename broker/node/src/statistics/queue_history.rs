@@ -34,10 +34,6 @@ pub struct QueuePoint {
     pub acknowledged: f32,
     /// Messages per second that left the queue by acknowledgement, rejection or automatic acknowledgement.
     pub settled: f32,
-    /// The part of `settled` that consumers have rejected.
-    pub rejected: f32,
-    /// The part of `delivered` that had been delivered before.
-    pub redelivered: f32,
     /// Messages that wait in the queue.
     pub ready: u64,
     /// Messages that consumers have not acknowledged.
@@ -96,8 +92,6 @@ impl QueuePoint {
             delivered: rates.per_second(counters.all_deliveries()) as f32,
             acknowledged: rates.per_second(counters.acknowledged) as f32,
             settled: rates.per_second(settled) as f32,
-            rejected: rates.per_second(counters.rejected) as f32,
-            redelivered: rates.per_second(counters.redelivered) as f32,
             ready: sample.messages.ready,
             unacked: sample.messages.unacked,
         }

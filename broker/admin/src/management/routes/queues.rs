@@ -321,8 +321,8 @@ async fn one(request: ApiRequest) -> ApiResult {
     if report.statistics.consumer_count == 0 && report.statistics.messages.ready > 0 {
         collectors = request.topology.dead_letter_collectors(vhost);
     }
-    let condition = diagnosed_queues::condition(&request, report, &statistics.rates(), &collectors);
-    out.insert("diagnosis".to_owned(), json!(condition.explained()));
+    let facts = diagnosed_queues::facts(&request, report, &statistics.rates(), &collectors);
+    out.insert("diagnosis".to_owned(), json!(facts.diagnosis()));
     for (name, key) in [
         (
             "exclusive_consumer_tag",

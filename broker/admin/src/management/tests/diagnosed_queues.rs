@@ -114,9 +114,29 @@ async fn empty_queue_that_has_dropped_a_dead_letter_needs_attention() {
     let end = tokio::time::Instant::now() + HANG;
     loop {
         let answer = world.get("/warren/queues").await;
-        if answer["items"][0]["diagnosis"]["condition"] == "drops_dead_letters"
+        if answer["items"][0]["diagnosis"]["condition"] == "drops_messages"
             && answer["severities"]["warning"] == 1
         {
+            break;
+        }
+        assert!(tokio::time::Instant::now() < end, "{answer}");
+        tokio::task::yield_now().await;
+    }
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_queue_that_drops_every_message_needs_attention() {
+    let world = World::start().await;
+    for (name, argument) in [("expires", "x-message-ttl"), ("overflows", "x-max-length")] {
+        let queue = json!({"arguments": {argument: 0}});
+        world.put(&format!("/queues/%2F/{name}"), queue).await;
+        world.publish(name, "x").await;
+    }
+    let end = tokio::time::Instant::now() + HANG;
+    loop {
+        let answer = world.get("/warren/queues").await;
+        if answer["severities"]["warning"] == 2 {
             break;
         }
         assert!(tokio::time::Instant::now() < end, "{answer}");

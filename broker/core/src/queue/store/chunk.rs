@@ -446,6 +446,13 @@ impl Chunk {
         })
     }
 
+    /// Returns whether the slot has a message that is not removed.
+    pub(super) fn contains(&self, index: usize) -> bool {
+        self.slots
+            .get(index)
+            .is_some_and(|slot| slot.state != State::Removed)
+    }
+
     /// Returns the body of a message.
     pub(super) fn body(&self, index: usize) -> Option<Body> {
         let slot = self.slots.get(index)?;

@@ -597,6 +597,16 @@ impl Store {
         chunk.peek(index as usize, redelivered_below)
     }
 
+    /// Returns whether the message at `position` is still in the store, in any state.
+    pub(super) fn contains(&self, position: u64) -> bool {
+        let Some(chunk) = self.chunks.get(self.chunk_at(position)) else {
+            return false;
+        };
+        position
+            .checked_sub(chunk.position)
+            .is_some_and(|index| chunk.contains(index as usize))
+    }
+
     /// Changes the state of the message at `position` if its state is `from`. Returns the message.
     pub(super) fn transition(
         &mut self,

@@ -471,16 +471,29 @@ fn time_without_settlements_starts_with_the_first_delivery_and_after_each_settle
 }
 
 #[test]
-fn time_of_the_last_redelivery_is_reported() {
+fn redeliveries_of_the_oldest_message_are_reported_until_it_leaves() {
     let mut world = World::with_queue(true, false);
-    put(&mut world, &["a"], false);
-    world.subscribe(consumer(1), false, 1);
-    assert_eq!(statistics(&mut world).redelivered_at_ms, None);
-    world.tick(NOW + 500);
-    world.settle(&[0], Settlement::Requeue);
-    world.tick(NOW + 900);
-    put(&mut world, &["b"], false);
-    assert_eq!(statistics(&mut world).redelivered_at_ms, Some(NOW + 500));
+    put(&mut world, &["poison", "other"], false);
+    world.subscribe(consumer(1), false, 2);
+    assert_eq!(statistics(&mut world).redeliveries, None);
+    for (millis, positions) in [(100, &[0, 1][..]), (200, &[1]), (300, &[0])] {
+        world.tick(NOW + millis);
+        world.settle(positions, Settlement::Requeue);
+    }
+    let expected = Redeliveries {
+        count: 2,
+        first_ms: NOW + 100,
+        last_ms: NOW + 300,
+    };
+    assert_eq!(statistics(&mut world).redeliveries, Some(expected));
+
+    world.settle(&[0], Settlement::Reject);
+    let statistics = statistics(&mut world);
+    assert_eq!(statistics.redeliveries, None);
+    assert_eq!(
+        statistics.last_drop,
+        Some((DeadLetterReason::Rejected, NOW + 300))
+    );
 }
 
 #[test]

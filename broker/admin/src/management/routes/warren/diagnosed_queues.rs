@@ -13,9 +13,10 @@ use warren_node::statistics::{QueueReport, Rates};
 use warren_platform::blocking;
 
 use super::declared;
-use crate::management::diagnosis::{Diagnosis, QueueCondition, Severity};
+use crate::management::diagnosis::{
+    Loss, MEAN_INTERVALS, MeanRates, QueueFacts, Severity, Verdict,
+};
 use crate::management::listing::Page;
-use crate::management::queue_activity::{MEAN_INTERVALS, QueueActivity};
 use crate::management::request::ApiRequest;
 use crate::management::response::{ApiError, ApiResponse, ApiResult};
 use crate::management::route_types::Handler::Async;
@@ -51,13 +52,13 @@ struct SelectedQueues {
     answer: Map<String, Json>,
 }
 
-/// Returns the condition of a queue. `collectors`: the queues that collect dead letters.
-pub(crate) fn condition(
+/// Returns the facts about a queue. `collectors`: the queues that collect dead letters.
+pub(crate) fn facts(
     request: &ApiRequest,
     report: &QueueReport,
     rates: &Rates,
     collectors: &BTreeSet<QueueId>,
-) -> QueueCondition {
+) -> QueueFacts {
     let is_empty = report.statistics.messages.total() == 0;
     // Most queues are empty, and their settings take longer to compute than the rest.
     let settings = if is_empty && !request.topology.is_paused(report.record.id) {
@@ -66,23 +67,23 @@ pub(crate) fn condition(
         request.topology.settings(&report.record)
     };
     let now_ms = request.handles.clock.unix_millis();
-    let activity = activity(request, report, rates);
-    QueueCondition {
-        collects_dead_letters: collectors.contains(&report.record.id),
-        has_dropped_dead_letters: has_dropped_dead_letters(request, &report.record),
-        ..QueueCondition::new(report, settings, activity, now_ms)
+    let mut facts = QueueFacts::new(report, settings, mean_rates(request, report, rates), now_ms);
+    facts.collects_dead_letters = collectors.contains(&report.record.id);
+    if facts.loss.is_none() && has_dropped_dead_letters(request, &report.record) {
+        facts.loss = Some(Loss::NotRouted);
     }
+    facts
 }
 
-fn activity(request: &ApiRequest, report: &QueueReport, rates: &Rates) -> QueueActivity {
+fn mean_rates(request: &ApiRequest, report: &QueueReport, rates: &Rates) -> MeanRates {
     let history = &request.handles.statistics.queue_history;
     let known = history.of_last(report.record.id, MEAN_INTERVALS);
     if known.is_empty() {
         // With very many active queues, the history does not even keep the last interval.
-        return QueueActivity::new(&[QueuePoint::new(&report.sample, rates)]);
+        return MeanRates::new(&[QueuePoint::new(&report.sample, rates)]);
     }
     let points: Vec<QueuePoint> = known.into_iter().map(|(_, point)| point).collect();
-    QueueActivity::new(&points)
+    MeanRates::new(&points)
 }
 
 fn has_dropped_dead_letters(request: &ApiRequest, queue: &QueueRecord) -> bool {
@@ -242,16 +243,16 @@ fn list_all<'a>(
         });
     let listed = records.map(|record| {
         let report = reports.get(&record.id).copied();
-        let diagnosis = match report {
-            Some(report) => condition(request, report, &rates, collectors).diagnosis(),
-            None if record.is_replaced() => Diagnosis::Replaced,
-            None if has_dropped_dead_letters(request, record) => Diagnosis::DropsDeadLetters,
-            None => Diagnosis::Idle,
+        let verdict = match report {
+            Some(report) => facts(request, report, &rates, collectors).verdict(),
+            None if record.is_replaced() => Verdict::Replaced,
+            None if has_dropped_dead_letters(request, record) => Verdict::DropsMessages,
+            None => Verdict::Healthy,
         };
         ListedQueue {
             record,
             name: &record.name,
-            severity: diagnosis.severity(),
+            severity: verdict.severity(),
             value: order.value(record.id, report, &rates),
         }
     });
@@ -294,14 +295,14 @@ fn answer(request: &ApiRequest, selected: SelectedQueues, reports: &[QueueReport
         let mut object = queues::to_json(request, request.topology.vhost(&record.vhost)?, record);
         // A shard may not have created a new queue yet.
         let report = reports.iter().find(|report| report.record.id == record.id);
-        let condition = match report {
+        let facts = match report {
             Some(report) => {
                 statistics_json::put_queue(&mut object, report, &rates);
-                condition(request, report, &rates, &collectors)
+                facts(request, report, &rates, &collectors)
             }
-            None => QueueCondition::default(),
+            None => QueueFacts::default(),
         };
-        object.insert("diagnosis".to_owned(), json!(condition.explained()));
+        object.insert("diagnosis".to_owned(), json!(facts.diagnosis()));
         if let Some(declaration) = declared.get(&record.id) {
             object.insert("declared".to_owned(), declaration.clone());
         }

@@ -2,20 +2,43 @@
 
 use serde_json::{Value as Json, json};
 use warren_contract::node;
-use warren_node::observability::problems::Problem;
+use warren_node::observability::problems::{Problem, ProblemKind};
 
 use crate::management::request::ApiRequest;
 use crate::management::response::{ApiResponse, ApiResult};
 use crate::management::route_types::Handler::Sync;
-use crate::management::route_types::{Access, ResponseSize, Route, get};
+use crate::management::route_types::{Access, ResponseSize, Route, get, put};
 
-pub(crate) const ROUTES: &[Route] = &[get(
-    "/api/warren/problems",
-    Access::Monitoring,
-    ResponseSize::Fixed,
-    "The problems of all nodes that an administrator has to solve: `node`, `kind`, `message` with the remedy, `since` in seconds since 1970, and whether the node does not store new messages (`lacks_messages`).",
-    Sync(list),
-)];
+pub(crate) const ROUTES: &[Route] = &[
+    get(
+        "/api/warren/problems",
+        Access::Monitoring,
+        ResponseSize::Fixed,
+        "The problems of all nodes that an administrator has to solve: `node`, `kind`, `message` with the remedy, `since` in seconds since 1970, and whether the node does not store new messages (`lacks_messages`).",
+        Sync(list),
+    ),
+    put(
+        "/api/warren/problems/join-refused",
+        Access::Administrator,
+        "Report that a script has tried to join this broker to a cluster. `rabbitmqctl join_cluster` calls this.",
+        Sync(report_refused_join),
+    ),
+];
+
+const JOIN_REFUSED: &str = "`rabbitmqctl join_cluster` was refused, so this broker runs alone and shares no queues with the \
+     other nodes. List the nodes in cluster.nodes instead (see docs/cluster.md), remove the command, and restart";
+
+/// Start scripts often ignore the command's error. The problem lasts until a restart, at which such a script runs again.
+fn report_refused_join(request: &ApiRequest) -> ApiResult {
+    if request.handles.cluster.other_members().is_empty() {
+        request
+            .handles
+            .metrics
+            .problems
+            .set(ProblemKind::JoinRefused, JOIN_REFUSED);
+    }
+    Ok(ApiResponse::Done)
+}
 
 fn list(request: &ApiRequest) -> ApiResult {
     let own = request.handles.metrics.problems.list();
