@@ -59,7 +59,7 @@ pub use error::{DecodeError, ReplyCode, Severity, TableError};
 pub use frame::{Frame, FrameError, decode_frame};
 pub use limits::TableLimits;
 pub use publish::{WholePublish, decode_whole_publish};
-pub use server_properties::{CLAIM_CAPABILITY, server_properties};
+pub use server_properties::{CLAIM_CAPABILITY, RabbitMqVersion, server_properties};
 pub use spec::{
     ToClient, ToServer, access, basic, channel, claim, confirm, connection, exchange, queue, tx,
 };

@@ -39,7 +39,7 @@ pub use sections::{
     ClientCertificates, ClusterConfig, Config, DefaultCredentials, DefaultQueueType,
     DefaultUserConfig, DefaultVariables, FirstUser, IfExists, IssuerConfig, KubernetesConfig,
     LimitsConfig, ListenersConfig, LogConfig, LoggingConfig, ManagementConfig, MemoryConfig,
-    MemoryWatermark, MetricsConfig, Network, PasswordMechanism, Provider, RestoreConfig,
-    RightsFrom, ShutdownConfig, SignatureAlgorithm, StoredUser, TelemetryConfig, TlsConfig,
-    TlsVersion, TracesConfig, WATERMARK_MAX, parse_time,
+    MemoryWatermark, MetricsConfig, Network, PasswordMechanism, Provider, RabbitMqCompatibility,
+    RestoreConfig, RightsFrom, ShutdownConfig, SignatureAlgorithm, StoredUser, TelemetryConfig,
+    TlsConfig, TlsVersion, TracesConfig, WATERMARK_MAX, parse_time,
 };

@@ -162,6 +162,8 @@ pub struct QueueSettings {
     pub dead_lettering: DeadLettering,
     /// Maximum number of failed deliveries of a message. `None` is unlimited.
     pub delivery_limit: Option<u32>,
+    /// True if an argument or a policy has set `delivery_limit`.
+    pub has_explicit_delivery_limit: bool,
     /// Delay of returned messages.
     pub retry_delay: Option<RetryDelay>,
     /// Acknowledgement timeout in milliseconds.
@@ -192,6 +194,7 @@ impl QueueSettings {
         max_priority: 0,
         dead_lettering: DeadLettering::None,
         delivery_limit: None,
+        has_explicit_delivery_limit: false,
         retry_delay: None,
         consumer_timeout: None,
         single_active_consumer: false,
@@ -401,6 +404,11 @@ static FIELDS: &[Field] = &[
         tag: 20,
         get: |settings| settings.ordering_key.map(|key| key.0),
         set: |settings, value| store(&mut settings.ordering_key, Some(OrderingKey(value))),
+    },
+    Field {
+        tag: 21,
+        get: |settings| flag(settings.has_explicit_delivery_limit),
+        set: |settings, value| store(&mut settings.has_explicit_delivery_limit, value == 1),
     },
 ];
 

@@ -165,7 +165,7 @@ async fn accept(
                 let relay = Relay::new(Arc::clone(shared), application, is_stopping.clone());
                 relays.spawn(async move {
                     let _permit = permit;
-                    relay.run().await;
+                    relay.await.run().await;
                 });
             }
             Err(error) => {

@@ -90,15 +90,17 @@ enum WakeReason {
 }
 
 impl Relay {
-    pub(crate) fn new(
+    pub(crate) async fn new(
         shared: Arc<Shared>,
         application: TcpStream,
         is_stopping: watch::Receiver<bool>,
     ) -> Self {
         let _ = application.set_nodelay(true);
+        let version = shared.upstream.rabbitmq_version().await;
         let now = millis_since(shared.started);
         Self {
-            connection: Connection::new(Arc::clone(&shared.settings), random(), now),
+            connection: Connection::new(Arc::clone(&shared.settings), random(), now)
+                .with_rabbitmq_version(version),
             output: Output::default(),
             application: Some(Peer::new(application)),
             broker: Broker::Disconnected,

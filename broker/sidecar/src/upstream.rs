@@ -13,9 +13,11 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use warren_amqp::{Frame, RabbitMqVersion, ToClient, decode_frame};
 use warren_platform::blocking;
 use warren_platform::https_client::{Authorities, HttpsError, tls_config};
 use warren_sidecar_protocol::PROTOCOL_HEADER;
+use warren_sidecar_protocol::limits::FRAME_MAX;
 
 use crate::token::Token;
 
@@ -35,6 +37,8 @@ pub(crate) struct Upstream {
     ca: PathBuf,
     tls: Arc<Mutex<Option<TlsSettings>>>,
     token: Token,
+    /// What the broker announced in its last greeting.
+    rabbitmq_version: watch::Sender<Option<RabbitMqVersion>>,
 }
 
 /// TLS settings that all connections share, so that they can resume sessions.
@@ -58,7 +62,17 @@ impl Upstream {
             ca,
             tls: Arc::default(),
             token,
+            rabbitmq_version: watch::Sender::new(None),
         }
+    }
+
+    /// Returns the RabbitMQ version that the broker announces. Asks the broker if it has never answered, and returns the
+    /// default if it doesn't answer now, because applications may start first.
+    pub(crate) async fn rabbitmq_version(&self) -> RabbitMqVersion {
+        if self.rabbitmq_version.borrow().is_none() {
+            let _ = timeout(SHORT_TIMEOUT, self.connect_without_limit()).await;
+        }
+        self.rabbitmq_version.borrow().unwrap_or_default()
     }
 
     /// Returns a receiver for renewed tokens.
@@ -117,9 +131,11 @@ impl Upstream {
             .await
             .map_err(|error| format!("the TLS handshake with {address} failed: {error}"))?;
         // A leader that has paused its clients still completes TLS handshakes.
-        wait_for_greeting(&mut stream)
+        let greeting = wait_for_greeting(&mut stream)
             .await
             .map_err(|error| format!("{address} has not begun the AMQP handshake: {error}"))?;
+        let version = announced_version(greeting).unwrap_or_default();
+        self.rabbitmq_version.send_replace(Some(version));
         Ok(Connected {
             stream: Box::new(stream),
             token,
@@ -137,14 +153,26 @@ impl Upstream {
     }
 }
 
-/// Sends the protocol header, and waits until the answer can be read.
-async fn wait_for_greeting(stream: &mut TlsStream<TcpStream>) -> io::Result<()> {
+/// Sends the protocol header, and returns the start of the answer without consuming it.
+async fn wait_for_greeting(stream: &mut TlsStream<TcpStream>) -> io::Result<&[u8]> {
     stream.write_all(&PROTOCOL_HEADER).await?;
     stream.flush().await?;
-    if stream.fill_buf().await?.is_empty() {
+    let greeting = stream.fill_buf().await?;
+    if greeting.is_empty() {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    Ok(())
+    Ok(greeting)
+}
+
+/// Returns the version in `connection.start`, which the broker sends in one TLS record.
+fn announced_version(greeting: &[u8]) -> Option<RabbitMqVersion> {
+    let (Frame::Method { payload, .. }, _) = decode_frame(greeting, FRAME_MAX).ok()?? else {
+        return None;
+    };
+    let ToClient::ConnectionStart(start) = ToClient::decode(payload).ok()? else {
+        return None;
+    };
+    RabbitMqVersion::announced_in(start.server_properties)
 }
 
 /// Returns the last settings, or new ones if the CA file has changed. The kubelet removes the file while its ConfigMap is deleted,

@@ -1747,6 +1747,13 @@ spec:
                             0.8, or at least 16777216 bytes
                           rule: self >= 0.001 && self <= 0.8 || self >= 16777216.0
                     type: object
+                  rabbitmqCompatibility:
+                    description: A release of RabbitMQ.
+                    enum:
+                    - "3.13"
+                    - "4.3"
+                    nullable: true
+                    type: string
                   shutdown:
                     description: Shutdown of the broker.
                     nullable: true

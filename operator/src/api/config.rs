@@ -31,6 +31,11 @@ pub struct BrokerConfig {
     #[schemars(range(min = 0, max = 65_535))]
     pub heartbeat_seconds: Option<i64>,
 
+    /// The RabbitMQ release that AMQP clients see. With "3.13", `basic.nack` counts towards an explicit delivery limit; with
+    /// "4.3", it never does. Default: "3.13".
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rabbitmq_compatibility: Option<RabbitMqCompatibility>,
+
     /// Limits for new connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accept: Option<AcceptConfig>,
@@ -373,6 +378,17 @@ pub struct TlsConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "LoginFrom")]
     pub login_from: Option<LoginFrom>,
+}
+
+/// A release of RabbitMQ.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RabbitMqCompatibility {
+    /// Recommended for Celery.
+    #[serde(rename = "3.13")]
+    V3_13,
+    /// For clients that enable features such as delayed retries only from 4.3 on.
+    #[serde(rename = "4.3")]
+    V4_3,
 }
 
 /// Version of TLS.

@@ -135,6 +135,7 @@ data:
     heartbeat_seconds = 30
     max_header_bytes = 65536
     max_message_bytes = 33554432
+    rabbitmq_compatibility = "4.3"
 
     [listeners]
     amqp = ["[::]:5672"]

@@ -8,6 +8,7 @@ mod authentication;
 mod backup;
 mod backup_url;
 mod cluster;
+mod compatibility;
 mod default_queue_type;
 mod default_user;
 pub(crate) mod default_variables;
@@ -40,6 +41,7 @@ pub use authentication::{
 pub use backup::{BackupConfig, IfExists, RestoreConfig, parse_time};
 pub use backup_url::{BackupUrl, Provider};
 pub use cluster::ClusterConfig;
+pub use compatibility::RabbitMqCompatibility;
 pub use default_queue_type::DefaultQueueType;
 pub use default_user::DefaultUserConfig;
 pub use default_variables::{DefaultCredentials, DefaultVariables, FirstUser, StoredUser};
@@ -70,6 +72,9 @@ pub struct Config {
     /// Heartbeat interval that the broker proposes, in seconds. Clients may choose another one. 0 proposes no
     /// heartbeats. Default: 60, as in RabbitMQ.
     pub heartbeat_seconds: u16,
+    /// The RabbitMQ release that AMQP clients see, `3.13` or `4.3`. With 3.13, `basic.nack` counts towards an explicit delivery
+    /// limit. Default: `3.13`.
+    pub rabbitmq_compatibility: RabbitMqCompatibility,
     /// SASL mechanisms with which AMQP clients can send a password or token. Default: `PLAIN` and `AMQPLAIN`.
     pub password_mechanisms: Vec<PasswordMechanism>,
     /// Milliseconds in which a consumer of a quorum queue must acknowledge a message, unless an argument or a policy sets
@@ -131,6 +136,7 @@ impl Default for Config {
             max_message_bytes: MESSAGE_BYTES,
             max_header_bytes: FRAME_MAX as usize,
             heartbeat_seconds: HEARTBEAT_SECS,
+            rabbitmq_compatibility: RabbitMqCompatibility::default(),
             password_mechanisms: vec![PasswordMechanism::Plain, PasswordMechanism::Amqplain],
             consumer_timeout_ms: CONSUMER_TIMEOUT_MILLIS,
             claim_timeout_ms: CLAIM_TIMEOUT_MILLIS,
@@ -171,6 +177,7 @@ impl Config {
             max_message_bytes,
             max_header_bytes,
             heartbeat_seconds: _,
+            rabbitmq_compatibility: _,
             password_mechanisms,
             consumer_timeout_ms: _,
             claim_timeout_ms: _,

@@ -127,7 +127,7 @@ impl Queue {
                         is_holder
                     });
                 }
-                Settlement::Requeue | Settlement::Fail | Settlement::Return => {
+                Settlement::Requeue | Settlement::Nack | Settlement::Fail | Settlement::Return => {
                     let redelivered = settlement != Settlement::Return;
                     self.store.requeue(*range, redelivered, |holder| {
                         self.consumers.release_on(holder, channel)
@@ -202,7 +202,7 @@ impl Queue {
                         .and_then(|features| features.dead.finish(position, context.budget));
                     self.remove(position, State::Held, context);
                 }
-                Settlement::Requeue | Settlement::Fail | Settlement::Return => {
+                Settlement::Requeue | Settlement::Nack | Settlement::Fail | Settlement::Return => {
                     self.retry_later(position, context)
                 }
             };
@@ -217,15 +217,20 @@ impl Queue {
                 self.store
                     .transition(position, State::Held, to, context.settlements);
             }
-            Settlement::Requeue => self.requeue(held, RetryType::Returned, context),
-            Settlement::Fail => self.fail(held, context),
+            Settlement::Nack if self.settings.has_explicit_delivery_limit => {
+                self.fail(held, RetryType::Returned, context);
+            }
+            Settlement::Requeue | Settlement::Nack => {
+                self.requeue(held, RetryType::Returned, false, context);
+            }
+            Settlement::Fail => self.fail(held, RetryType::Failed, context),
         }
     }
 
     /// Handles a failed delivery. Quorum queues count it and apply their delivery limit.
-    fn fail(&mut self, held: Held, context: &mut QueueContext<'_>) {
+    fn fail(&mut self, held: Held, returned: RetryType, context: &mut QueueContext<'_>) {
         if self.settings.kind != QueueKind::Quorum {
-            return self.requeue(held, RetryType::Failed, context);
+            return self.requeue(held, returned, false, context);
         }
         let delivery_count = held.delivery_count.saturating_add(1);
         self.store.set_count(held.position, delivery_count);
@@ -241,11 +246,17 @@ impl Queue {
             delivery_count,
             ..held
         };
-        self.requeue(held, RetryType::Failed, context);
+        self.requeue(held, returned, true, context);
     }
 
-    /// Makes a message ready, after the retry delay if one applies.
-    fn requeue(&mut self, held: Held, returned: RetryType, context: &mut QueueContext<'_>) {
+    /// Makes a message ready, after the retry delay if one applies. `is_counted`: its delivery count has increased.
+    fn requeue(
+        &mut self,
+        held: Held,
+        returned: RetryType,
+        is_counted: bool,
+        context: &mut QueueContext<'_>,
+    ) {
         let Held {
             position,
             sequence,
@@ -263,7 +274,6 @@ impl Queue {
                 .min(delay.max_millis);
             context.now_ms.saturating_add(millis)
         });
-        let is_counted = self.settings.kind == QueueKind::Quorum && returned == RetryType::Failed;
         if (is_counted || ready_at.is_some())
             && let Some(sequence) = sequence
         {

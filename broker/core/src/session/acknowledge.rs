@@ -2,7 +2,7 @@
 
 use alloc::format;
 
-use warren_amqp::{ReplyCode, ToClient, basic};
+use warren_amqp::{RabbitMqVersion, ReplyCode, ToClient, basic};
 
 use super::{Origin, Session, SessionOutput};
 use crate::error::Exception;
@@ -28,10 +28,13 @@ impl Session {
         nack: basic::Nack,
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
-        let settlement = if nack.requeue {
+        // The node's own clients return messages that nobody has tried to process.
+        let settlement = if !nack.requeue {
+            Settlement::Reject
+        } else if self.rabbitmq_version == RabbitMqVersion::V4_3 || self.is_internal {
             Settlement::Requeue
         } else {
-            Settlement::Reject
+            Settlement::Nack
         };
         self.settle(origin, nack.delivery_tag, nack.multiple, settlement, out)
             .map(drop)
@@ -43,8 +46,6 @@ impl Session {
         reject: basic::Reject,
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
-        // Quorum queues count `basic.reject` as a failed delivery, but not `basic.nack` (RabbitMQ
-        // 4.3).
         let settlement = if reject.requeue {
             Settlement::Fail
         } else {

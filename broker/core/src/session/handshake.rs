@@ -32,8 +32,11 @@ impl Session {
         match decode_protocol_header(bytes) {
             Ok(None) => 0,
             Ok(Some(len)) => {
-                let properties =
-                    server_properties("Warren", &["warren.publish_once", CLAIM_CAPABILITY]);
+                let properties = server_properties(
+                    self.rabbitmq_version,
+                    "Warren",
+                    &["warren.publish_once", CLAIM_CAPABILITY],
+                );
                 let start = connection::Start {
                     version_major: 0,
                     version_minor: 9,

@@ -67,6 +67,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::num::NonZeroU32;
 
+use warren_amqp::RabbitMqVersion;
+
+pub use blocked::VHOST_FULL;
 pub use connection_counter::{ConnectionCounter, SpaceAnswer, SpaceRequest};
 pub use credentials::AuthenticatedUser;
 pub use direct_reply::{DirectReply, ReplyAddress};
@@ -211,6 +214,7 @@ pub struct Session {
     /// Heartbeat interval in `connection.tune`, in seconds.
     proposed_heartbeat_secs: u16,
     passwords: PasswordMechanisms,
+    rabbitmq_version: RabbitMqVersion,
     /// Unconfirmed publishes on all channels.
     unconfirmed: u64,
     /// Bytes of publishes that wait for `tx.commit` on all channels.
@@ -276,6 +280,7 @@ impl Session {
             message_limits: MessageLimits::default(),
             proposed_heartbeat_secs: HEARTBEAT_SECS,
             passwords: PasswordMechanisms::ALL,
+            rabbitmq_version: RabbitMqVersion::default(),
             unconfirmed: 0,
             uncommitted_bytes: 0,
             alarm: Alarm::default(),
@@ -338,6 +343,15 @@ impl Session {
     pub fn with_heartbeat(self, proposed_heartbeat_secs: u16) -> Self {
         Self {
             proposed_heartbeat_secs,
+            ..self
+        }
+    }
+
+    /// Sets the version that the session announces, which also decides whether `basic.nack` counts as a failed delivery.
+    #[must_use]
+    pub fn with_rabbitmq_version(self, rabbitmq_version: RabbitMqVersion) -> Self {
+        Self {
+            rabbitmq_version,
             ..self
         }
     }

@@ -58,6 +58,7 @@ impl MigrationStage {
         }
         if self == Self::Closed {
             settings.delivery_limit = None;
+            settings.has_explicit_delivery_limit = false;
             settings.paused = false;
         }
     }

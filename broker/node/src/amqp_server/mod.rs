@@ -13,6 +13,7 @@ use std::time::{Instant, SystemTime};
 
 use arc_swap::ArcSwap;
 use tokio_util::task::TaskTracker;
+use warren_amqp::RabbitMqVersion;
 use warren_core::ConnectionId;
 use warren_core::limits::{FRAME_MAX, MessageLimits};
 use warren_core::queue::ShardInput;
@@ -65,6 +66,8 @@ pub struct AmqpServer {
     pub password_mechanisms: PasswordMechanisms,
     /// Heartbeat interval that the node proposes to clients.
     pub(crate) heartbeat_secs: u16,
+    /// The setting `rabbitmq_compatibility`.
+    pub(crate) rabbitmq_version: RabbitMqVersion,
     /// Addresses whose consumers get no new messages.
     pub(crate) drains: Arc<Drains>,
     pub(crate) tasks: TaskTracker,

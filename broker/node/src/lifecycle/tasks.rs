@@ -11,7 +11,8 @@ use futures::FutureExt;
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::TaskTracker;
 use tracing::error;
-use warren_config::{Config, PasswordMechanism};
+use warren_amqp::RabbitMqVersion;
+use warren_config::{Config, PasswordMechanism, RabbitMqCompatibility};
 use warren_core::ShardId;
 use warren_core::limits::MessageLimits;
 use warren_core::session::PasswordMechanisms;
@@ -248,6 +249,10 @@ fn create_handles(
         authentication: Arc::clone(&authentication),
         password_mechanisms: password_mechanisms(config),
         heartbeat_secs: config.heartbeat_seconds,
+        rabbitmq_version: match config.rabbitmq_compatibility {
+            RabbitMqCompatibility::V3_13 => RabbitMqVersion::V3_13,
+            RabbitMqCompatibility::V4_3 => RabbitMqVersion::V4_3,
+        },
         drains: Arc::clone(&drains),
         tasks: TaskTracker::new(),
         stopping: stopping.clone(),

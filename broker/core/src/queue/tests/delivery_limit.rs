@@ -33,6 +33,26 @@ fn quorum_queue_counts_only_failed_deliveries() {
 }
 
 #[test]
+fn nack_counts_only_towards_an_explicit_limit() {
+    for has_explicit_delivery_limit in [false, true] {
+        let mut world = World::with(QueueSettings {
+            delivery_limit: Some(1),
+            has_explicit_delivery_limit,
+            ..quorum()
+        });
+        world.publish_bodies(&["a"]);
+        let (_, _, position) = world.get_one().expect("a message is ready");
+        world.settle_position(position, Settlement::Nack);
+        world.commit();
+        for mut world in world.after_restarts() {
+            let (_, _, position) = world.get_one().expect("a message is ready");
+            world.settle_position(position, Settlement::Nack);
+            assert_eq!(world.ready(), u64::from(!has_explicit_delivery_limit));
+        }
+    }
+}
+
+#[test]
 fn classic_queue_does_not_count_deliveries() {
     let mut world = World::with(QueueSettings {
         message_ttl: Some(1_000),

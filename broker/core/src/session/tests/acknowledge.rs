@@ -209,7 +209,7 @@ fn recover_async_has_no_answer() {
 #[test]
 fn failed_and_requeued_messages_are_settled_differently() {
     for (method, settlement) in [
-        (nack(1, false, true), Settlement::Requeue),
+        (nack(1, false, true), Settlement::Nack),
         (nack(1, false, false), Settlement::Reject),
         (
             ToServer::BasicReject(basic::Reject {

@@ -70,7 +70,7 @@ fn late_acknowledgement_is_ignored() {
     );
     assert_eq!(
         broker.settled(),
-        [(Settlement::Requeue, 2)],
+        [(Settlement::Nack, 2)],
         "messages of the other consumer"
     );
 }

@@ -464,9 +464,10 @@ pub(super) static QUEUE_ARGUMENTS: &[QueueArgument] = &[
         effect: Effect::Setting(|settings, value| {
             settings.delivery_limit =
                 number(value).map(|limit| u32::try_from(limit).unwrap_or(u32::MAX));
+            settings.has_explicit_delivery_limit = settings.delivery_limit.is_some();
         }),
         description: "Failed deliveries of a message before the queue drops or dead-letters it. Default 20; a negative \
-                      number is no limit. Values that are not integers are ignored.",
+                      number is no limit. If you set a limit, `basic.nack` counts too, unless `rabbitmq_compatibility` is 4.3. Values that are not integers are ignored.",
     },
     QueueArgument {
         name: "x-delayed-retry-type",

@@ -488,13 +488,17 @@ impl Model {
         if quorum {
             self.used();
         }
+        let is_failure = settlement == Settlement::Fail
+            || (settlement == Settlement::Nack && self.settings.has_explicit_delivery_limit);
+        let is_counted = quorum && is_failure;
         let message = &mut self.messages[at];
         match settlement {
             Settlement::Ack => return self.remove(at),
             Settlement::Reject => return self.dead_letter(at, DeadLetterReason::Rejected),
             Settlement::Return => return message.state = State::Ready,
-            Settlement::Requeue => {}
-            Settlement::Fail => message.count += u32::from(quorum),
+            Settlement::Requeue | Settlement::Nack | Settlement::Fail => {
+                message.count += u32::from(is_counted)
+            }
         }
         message.redelivered = true;
         let count = message.count;
@@ -504,7 +508,6 @@ impl Model {
         } else {
             RetryType::Returned
         };
-        let is_counted = returned == RetryType::Failed && quorum;
         let limit = self.settings.delivery_limit.filter(|_| is_counted);
         if limit.is_some_and(|limit| count > limit) {
             if message.logged {

@@ -208,6 +208,7 @@ impl<S: ClientStream> Connection<S> {
             session: Session::new(facts.id, handshake.accepted)
                 .with_message_limits(server.message_limits)
                 .with_heartbeat(server.heartbeat_secs)
+                .with_rabbitmq_version(server.rabbitmq_version)
                 .with_passwords(passwords)
                 .with_mover(facts.is_mover)
                 .with_internal_client(facts.inside.is_some())

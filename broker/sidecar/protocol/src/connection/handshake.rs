@@ -24,7 +24,7 @@ impl Connection {
         match decode_protocol_header(bytes) {
             Ok(None) => 0,
             Ok(Some(len)) => {
-                let properties = server_properties("Warren sidecar", &[]);
+                let properties = server_properties(self.rabbitmq_version, "Warren sidecar", &[]);
                 let start = connection::Start {
                     version_major: 0,
                     version_minor: 9,

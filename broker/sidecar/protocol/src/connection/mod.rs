@@ -17,7 +17,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use warren_amqp::{ReplyCode, ToClient, ToServer, connection};
+use warren_amqp::{RabbitMqVersion, ReplyCode, ToClient, ToServer, connection};
 
 use crate::channel::{Channel, ChannelState};
 use crate::declarations::Declarations;
@@ -87,6 +87,7 @@ pub struct Output {
 #[derive(Debug)]
 pub struct Connection {
     settings: Arc<Settings>,
+    rabbitmq_version: RabbitMqVersion,
     application: ApplicationState,
     broker: BrokerState,
     capabilities: Capabilities,
@@ -155,6 +156,7 @@ impl Connection {
     pub fn new(settings: Arc<Settings>, seed: u128, now: u64) -> Self {
         Self {
             settings,
+            rabbitmq_version: RabbitMqVersion::default(),
             application: ApplicationState::Header,
             broker: BrokerState::Disconnected,
             capabilities: Capabilities::default(),
@@ -197,6 +199,16 @@ impl Connection {
             broker_heartbeat: now,
             broker_read: now,
             silence_limit: None,
+            silent_until: None,
+        }
+    }
+
+    /// Sets the version that the application sees, which should be the one that the broker announces.
+    #[must_use]
+    pub fn with_rabbitmq_version(self, rabbitmq_version: RabbitMqVersion) -> Self {
+        Self {
+            rabbitmq_version,
+            ..self
         }
     }
 

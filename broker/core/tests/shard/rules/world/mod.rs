@@ -97,6 +97,7 @@ fn settings(queue: u32, dice: &mut Dice) -> QueueSettings {
             DeadLettering::AtLeastOnce,
         ]),
         delivery_limit: dice.maybe(3).map(|limit| limit as u32),
+        has_explicit_delivery_limit: dice.maybe(1).is_some(),
         retry_delay: dice.once_in(3).then(|| RetryDelay {
             retry_type: dice.pick(&[RetryType::All, RetryType::Failed, RetryType::Returned]),
             ..retry()
@@ -403,6 +404,7 @@ impl World {
             Settlement::Ack,
             Settlement::Reject,
             Settlement::Requeue,
+            Settlement::Nack,
             Settlement::Fail,
             Settlement::Return,
         ];
