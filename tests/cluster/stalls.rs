@@ -218,6 +218,8 @@ fn sidecar_leaves_a_silent_leader_and_keeps_its_job() -> Result<()> {
     service.set_endpoints(vec![addresses[leader]]);
     let sidecar = files.start_sidecar(service.address.port())?;
     let mut worker = Worker::start(sidecar.address)?;
+    // The sidecar would report the loss of this queue.
+    worker.connection.delete_queue(&worker.replies)?;
     // This confirm follows the record of the job's delivery.
     worker.connection.publish(to_queue("jobs"), true, b"next")?;
     worker.connection.wait_for_confirms_after(2, 3)?;

@@ -80,6 +80,21 @@ impl Declarations {
         !self.queues.is_empty()
     }
 
+    /// Returns a queue that the broker deletes when this connection ends, and whose messages the application relies on.
+    ///
+    /// Celery's control and event queues don't count. Every worker has them and tolerates their loss, and an error would cost
+    /// it its running tasks.
+    pub(crate) fn connection_bound_queue(&self) -> Option<&str> {
+        self.queues.values().find_map(|frame| {
+            let ToServer::QueueDeclare(queue) = decode(frame)? else {
+                return None;
+            };
+            let is_celery =
+                queue.queue.ends_with(".pidbox") || queue.queue.starts_with("celeryev.");
+            ((queue.exclusive || queue.auto_delete) && !is_celery).then_some(queue.queue)
+        })
+    }
+
     /// Bytes of all frames.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes

@@ -149,6 +149,8 @@ pub struct Connection {
     broker_read: u64,
     /// Time after [`Self::broker_read`] at which a silent connection ends. `None`: the broker is not silent.
     silence_limit: Option<u64>,
+    /// When the last silence of the broker, or stall of the sidecar, ended.
+    silent_until: Option<u64>,
 }
 
 impl Connection {
@@ -342,7 +344,9 @@ impl Connection {
     pub fn broker_lost(&mut self, now: u64, out: &mut Output) {
         out.broker.clear();
         out.close_broker = None;
+        self.now = now;
         self.end_silence(now);
+        self.report_loss_after_silence(out);
         self.broker = BrokerState::Disconnected;
         self.broker_partial = 0;
         self.sync = Sync::Idle;

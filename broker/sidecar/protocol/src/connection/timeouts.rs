@@ -1,7 +1,8 @@
 //! Heartbeats, and the time in which application and broker have to answer.
 //!
 //! A silent broker may only have paused, and the end of its connection deletes the application's exclusive queues. So the
-//! sidecar keeps a silent connection until a broker has answered a second one, its *replacement*.
+//! sidecar keeps a silent connection until a broker has answered a second one, its *replacement*. If it does end, an application that has lost
+//! temporary queues or direct replies gets an error.
 
 use warren_amqp::ReplyCode;
 use warren_amqp::frame::HEARTBEAT;
@@ -18,6 +19,9 @@ const BROKER_HEARTBEAT: u64 = BROKER_HEARTBEAT_SECS as u64 * 1_000;
 
 /// Milliseconds without data after which the broker counts as silent (AMQP 0-9-1 §4.2.7).
 const SILENT_AFTER: u64 = 2 * BROKER_HEARTBEAT;
+
+/// The pseudo-queue for direct replies. Its address changes with each connection to the broker.
+const DIRECT_REPLY_TO: &str = "amq.rabbitmq.reply-to";
 
 impl Connection {
     /// Returns the time of the next [`Self::tick`].
@@ -46,6 +50,9 @@ impl Connection {
     /// not read heartbeats. The delay therefore does not count as silence of the application or the broker.
     pub fn discount_stall(&mut self, now: u64) {
         let delay = now.saturating_sub(self.next_deadline().unwrap_or(now));
+        if delay > SILENT_AFTER {
+            self.silent_until = Some(now);
+        }
         self.application_read = now.min(self.application_read + delay);
         self.broker_read = now.min(self.broker_read + delay);
     }
@@ -106,10 +113,7 @@ impl Connection {
             self.failure = None;
             self.drop_publishes(&refusal, out);
         } else if self.keeps_publishes() {
-            self.send_refusal(&refusal, out);
-            self.stop_consuming();
-            // The next connection of the application may own its exclusive queues by then.
-            self.declarations = Declarations::default();
+            self.refuse_but_keep_publishes(&refusal, out);
             out.notices.push(alloc::format!(
                 "keeping publishes until the broker accepts them: {}",
                 self.entrusted_publishes()
@@ -200,8 +204,48 @@ impl Connection {
 
     /// Counts the silence of the broker from `now` on.
     pub(super) fn end_silence(&mut self, now: u64) {
+        if now.saturating_sub(self.broker_read) > SILENT_AFTER {
+            self.silent_until = Some(now);
+        }
         self.broker_read = now;
         self.silence_limit = None;
+    }
+
+    /// Closes the application's connection if the broker connection has ended because of a silence, and has taken temporary
+    /// queues or the direct reply address with it. Other clients kept sending there, and would have reached the application
+    /// without the sidecar. Client libraries recover from a lost connection, but not from a lost channel.
+    pub(super) fn report_loss_after_silence(&mut self, out: &mut Output) {
+        // When the network returns, old heartbeats arrive before the end of the connection.
+        let was_silent = self
+            .silent_until
+            .take()
+            .is_some_and(|until| self.now <= until + BROKER_HEARTBEAT);
+        let was_in_use =
+            self.application == ApplicationState::Running && self.waiting_since.is_none();
+        if !was_silent || !was_in_use {
+            return;
+        }
+        let mut consumers = self
+            .channels
+            .values()
+            .flat_map(|channel| channel.consumers.values());
+        let queue = match self.declarations.connection_bound_queue() {
+            Some(queue) => queue,
+            None if consumers.any(|consumer| consumer.reads(DIRECT_REPLY_TO)) => DIRECT_REPLY_TO,
+            None => return,
+        };
+        let text = alloc::format!(
+            "the connection to the broker timed out, so messages for '{queue}' may be lost; reconnect and repeat pending requests"
+        );
+        self.refuse_but_keep_publishes(&Refusal::new(ReplyCode::ConnectionForced, text), out);
+    }
+
+    /// Closes the application's connection, but still delivers its publishes and acknowledgements.
+    fn refuse_but_keep_publishes(&mut self, refusal: &Refusal, out: &mut Output) {
+        self.send_refusal(refusal, out);
+        self.stop_consuming();
+        // The next connection of the application may own its exclusive queues by then.
+        self.declarations = Declarations::default();
     }
 
     /// Returns the time at which the broker becomes silent, or has been silent for too long.

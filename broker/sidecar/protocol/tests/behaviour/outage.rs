@@ -323,6 +323,64 @@ fn stall_of_the_sidecar_is_not_the_silence_of_the_broker() {
     assert!(script.connection.needs_replacement());
 }
 
+/// The ways in which a connection that has been silent for ten seconds ends.
+const ENDS_OF_SILENCE: [fn(&mut Script); 3] = [
+    // The sidecar replaces it.
+    |script| script.wait(10_000),
+    // The network returns, and the broker has given up meanwhile.
+    |script| {
+        script.wait(10_000);
+        let heartbeat = &warren_amqp::frame::HEARTBEAT;
+        script
+            .connection
+            .read_broker(heartbeat, script.now, &mut script.output);
+    },
+    // The sidecar itself has stalled.
+    |script| {
+        script.connection.discount_stall(script.now + 10_000);
+        script.wait(10_000);
+    },
+];
+
+/// Returns whether the application gets an error when a silent connection ends, after `prepare`.
+fn errors_after_silence(prepare: impl Fn(&mut Script)) -> [bool; 3] {
+    ENDS_OF_SILENCE.map(|end| {
+        let mut script = Script::with_channel(Settings::default());
+        prepare(&mut script);
+        script.publish(b"unconfirmed");
+        end(&mut script);
+        script.reconnect();
+        let repeated = script.sent_to_broker();
+        assert!(
+            repeated.contains(&"basic.publish".to_owned()),
+            "{repeated:?}"
+        );
+        let received = script.sent_to_application();
+        received
+            .iter()
+            .any(|method| method.starts_with("connection.close"))
+    })
+}
+
+#[test]
+fn application_learns_that_a_silence_has_cost_its_temporary_queue_or_replies() {
+    let exclusive = errors_after_silence(|script| script.declare_exclusive("replies", "replies"));
+    assert_eq!(exclusive, [true; 3]);
+    let direct = errors_after_silence(|script| script.consume("amq.rabbitmq.reply-to", "replies"));
+    assert_eq!(direct, [true; 3]);
+}
+
+#[test]
+fn celery_worker_continues_after_a_silence() {
+    let errors = errors_after_silence(|script| {
+        for queue in ["celery@host.celery.pidbox", "celeryev.1"] {
+            script.declare_exclusive(queue, queue);
+        }
+        script.consume("jobs", "jobs");
+    });
+    assert_eq!(errors, [false; 3]);
+}
+
 #[test]
 fn alarm_of_the_broker_ends_with_its_connection() {
     let mut script = Script::with_channel(Settings::default());
