@@ -2346,8 +2346,8 @@ spec:
                     type: integer
                   storedBytes:
                     description: |-
-                      Size of the messages in all queues, for example 10Gi. Above it, publishers of this virtual
-                      host wait.
+                      Size of the messages in all queues, for example 10Gi. Above it, publishes are nacked, or
+                      blocked if they have no confirms.
                     maxLength: 32
                     nullable: true
                     x-kubernetes-int-or-string: true
@@ -3702,8 +3702,8 @@ spec:
                               type: integer
                             storedBytes:
                               description: |-
-                                Size of the messages in all queues, for example 10Gi. Above it, publishers of this virtual
-                                host wait.
+                                Size of the messages in all queues, for example 10Gi. Above it, publishes are nacked, or
+                                blocked if they have no confirms.
                               maxLength: 32
                               nullable: true
                               x-kubernetes-int-or-string: true

@@ -31,7 +31,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The virtual host {{ $labels.vhost }} has reached max-stored-bytes: publishers wait."
+          summary: "The virtual host {{ $labels.vhost }} has reached max-stored-bytes and refuses new messages."
       - alert: VirtualHostQueuesNearLimit
         expr: warren_vhost_queues / warren_vhost_max_queues >= 0.9
         for: 5m

@@ -42,7 +42,7 @@ tests:
         alertname: VirtualHostFull
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, vhost: shop}
-            exp_annotations: {summary: "The virtual host shop has reached max-stored-bytes: publishers wait."}
+            exp_annotations: {summary: "The virtual host shop has reached max-stored-bytes and refuses new messages."}
   - interval: 1m
     input_series:
       - {series: 'rabbitmq_disk_space_available_bytes{instance="a"}', values: "10000000+0x360 10000000-40000x180"}

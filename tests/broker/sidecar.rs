@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
+use warren_amqp::{RabbitMqVersion, ToClient};
 use warren_testkit::machine::reserved_port::ReservedPort;
 use warren_testkit::{
     Broker, Connection, DataDirectory, Event, HANG, PodFiles, PodSidecar, request_as, to_queue,
@@ -345,5 +346,74 @@ fn stall_of_the_broker_after_a_restart_neither_repeats_a_job_nor_expires_its_que
     application.ack(1, false)?;
     let next = application.receive_message()?;
     ensure!(next.body == b"2", "{next:?}");
+    Ok(())
+}
+
+#[test]
+fn full_virtual_host_nacks_only_applications_that_use_confirms() -> Result<()> {
+    let (setup, broker) = SidecarSetup::new()?;
+    let sidecar = setup.start_sidecar()?;
+    let limit = "/api/vhost-limits/%2F/max-stored-bytes";
+    broker.put(limit, &json!({"value": 0}))?;
+    wait_until(HANG, || {
+        Ok(broker.api("/api/vhosts/%2F")?["publishers_blocked"] == true)
+    })?;
+    let mut confirming = Connection::with_channel(sidecar.address)?;
+    confirming.declare_queue("q", true, false)?;
+    confirming.confirm_select()?;
+    confirming.publish(to_queue("q"), true, b"nacked")?;
+    confirming.expect(1, |method| matches!(method, ToClient::BasicNack(_)))?;
+
+    let mut plain = Connection::with_channel(sidecar.address)?;
+    plain.publish(to_queue("q"), true, b"waits")?;
+    wait_until(HANG, || {
+        Ok(broker
+            .api("/api/connections?columns=state")?
+            .to_string()
+            .contains("blocked"))
+    })?;
+    broker.put(limit, &json!({"value": 1_000_000}))?;
+    confirming.consume("q", true, 0)?;
+    assert_eq!(confirming.receive_message()?.body, b"waits");
+    Ok(())
+}
+
+#[test]
+fn announced_version_decides_whether_a_nack_counts_towards_the_delivery_limit() -> Result<()> {
+    for (setting, version, remaining) in [
+        ("", RabbitMqVersion::V3_13, 0),
+        ("rabbitmq_compatibility = 4.3", RabbitMqVersion::V4_3, 1),
+    ] {
+        let (directory, files, port) = (
+            DataDirectory::new()?,
+            PodFiles::new()?,
+            ReservedPort::new()?,
+        );
+        let config = format!("{setting}\n{}", files.broker_config(port.address));
+        let broker = Broker::start_with_config(&directory, &config)?;
+        let sidecar = files.start_sidecar(port.address.port())?;
+        for address in [broker.address, sidecar.address] {
+            let mut greeted = Connection::raw(address)?;
+            greeted.send_bytes(&warren_amqp::frame::PROTOCOL_HEADER)?;
+            greeted.expect(0, |method| {
+                matches!(method, ToClient::ConnectionStart(start) if RabbitMqVersion::announced_in(start.server_properties) == Some(version))
+            })?;
+
+            let mut client = Connection::with_channel(address)?;
+            client.declare_queue_with("jobs", |arguments| {
+                arguments
+                    .put("x-queue-type", "quorum")
+                    .put("x-delivery-limit", 2);
+            })?;
+            client.confirm_select()?;
+            client.publish(to_queue("jobs"), true, b"poison")?;
+            client.wait_for_confirms(1)?;
+            for _ in 0..3 {
+                let message = client.get_to_acknowledge("jobs")?.context("a message")?;
+                client.requeue(message.delivery_tag, false)?;
+            }
+            assert_eq!(client.delete_queue("jobs")?, remaining, "{version:?}");
+        }
+    }
     Ok(())
 }

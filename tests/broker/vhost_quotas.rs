@@ -40,23 +40,43 @@ fn connect(broker: &Broker, vhost: &str) -> Result<Connection> {
     Ok(connection)
 }
 
-/// Publishes a message of 10,000 bytes. Returns the reason if the broker blocks the connection instead of confirming.
-fn publish(connection: &mut Connection) -> Result<Option<String>> {
+/// Publishes a message of 10,000 bytes, and returns whether it is confirmed.
+fn publish(connection: &mut Connection) -> Result<bool> {
     connection.publish(to_queue(QUEUE), true, &[0; 10_000])?;
-    confirm_or_block(connection)
+    is_confirmed(connection)
 }
 
-/// Waits for the answer to a publish or commit. Returns the reason if the broker blocks the connection.
-fn confirm_or_block(connection: &mut Connection) -> Result<Option<String>> {
-    let event = connection.receive()?;
-    let Event::Method { payload, .. } = event else {
-        bail!("expected a confirm, got {event:?}");
-    };
-    match ToClient::decode(&payload)? {
-        ToClient::BasicAck(_) | ToClient::TxCommitOk(_) => Ok(None),
-        ToClient::ConnectionBlocked(blocked) => Ok(Some(blocked.reason.to_owned())),
-        other => bail!("expected a confirm, got {other:?}"),
+/// Waits for the ack or nack of a publish. The broker may block the connection meanwhile, until it has measured the queues.
+fn is_confirmed(connection: &mut Connection) -> Result<bool> {
+    loop {
+        let event = connection.receive()?;
+        let Event::Method { payload, .. } = event else {
+            bail!("expected a confirm, got {event:?}");
+        };
+        match ToClient::decode(&payload)? {
+            ToClient::BasicAck(_) => return Ok(true),
+            ToClient::BasicNack(_) => return Ok(false),
+            ToClient::ConnectionBlocked(_) | ToClient::ConnectionUnblocked(_) => {}
+            other => bail!("expected a confirm, got {other:?}"),
+        }
     }
+}
+
+/// Connects to `team` without confirms, and publishes a message that the full virtual host blocks.
+fn blocked_publisher(broker: &Broker) -> Result<Connection> {
+    let mut publisher = Connection::open_as(broker.address, "guest", "guest", "team")?;
+    publisher.declare_queue(QUEUE, true, false)?;
+    publisher.publish(to_queue(QUEUE), true, &[0; 10_000])?;
+    let event = publisher.receive()?;
+    let Event::Method { payload, .. } = event else {
+        bail!("expected connection.blocked, got {event:?}");
+    };
+    let method = ToClient::decode(&payload)?;
+    ensure!(
+        matches!(method, ToClient::ConnectionBlocked(it) if it.reason.contains(STORED)),
+        "{method:?}"
+    );
+    Ok(publisher)
 }
 
 /// Stores `count` messages of 10,000 bytes in a virtual host without a limit, and then makes their size the limit.
@@ -123,12 +143,11 @@ fn purge(broker: &Broker, queue: &str) -> Result<()> {
     Ok(())
 }
 
-/// Publishes until the connection is blocked, and returns the number of confirmed messages.
+/// Publishes until a message is nacked, and returns the number of confirmed messages.
 fn fill(connection: &mut Connection) -> Result<u64> {
     let begin = Instant::now();
     for confirmed in 0.. {
-        if let Some(reason) = publish(connection)? {
-            ensure!(reason.contains(STORED), "{reason}");
+        if !publish(connection)? {
             return Ok(confirmed);
         }
         ensure!(
@@ -144,17 +163,17 @@ fn expect_confirm(connection: &mut Connection) -> Result<()> {
 }
 
 #[test]
-fn full_virtual_host_blocks_only_its_own_publishers() -> Result<()> {
+fn full_virtual_host_refuses_only_its_own_publishers() -> Result<()> {
     let directory = DataDirectory::new()?;
     let broker = broker_with(&directory, STORED, 1_000_000)?;
     let mut publisher = connect(&broker, "team")?;
     let confirmed = fill(&mut publisher)?;
-    ensure!(confirmed >= 99, "blocked after {confirmed} messages");
+    ensure!(confirmed >= 99, "nacked after {confirmed} messages");
     broker.wait_for_metric("warren_vhost_blocked{vhost=\"team\"}", |value| value > 0.0)?;
     broker.wait_for_metric("warren_vhost_stored_bytes{vhost=\"team\"}", |value| {
         value >= 1e6
     })?;
-    ensure!(publish(&mut connect(&broker, "/")?)?.is_none());
+    ensure!(publish(&mut connect(&broker, "/")?)?);
     ensure!(broker.api("/api/vhosts/team")?["publishers_blocked"] == true);
     ensure!(broker.api("/api/vhosts/%2F")?["publishers_blocked"] == false);
 
@@ -172,13 +191,71 @@ fn full_virtual_host_blocks_only_its_own_publishers() -> Result<()> {
         "{answer}"
     );
 
+    // A publisher without confirms can't be told, so its message waits.
+    let _blocked = blocked_publisher(&broker)?;
     let mut consumer = connect(&broker, "team")?;
+    assert_eq!(u64::from(length(&mut consumer, QUEUE)?), confirmed);
     consumer.consume(QUEUE, false, 10)?;
-    for _ in 0..confirmed {
+    for _ in 0..=confirmed {
         let tag = consumer.receive_message()?.delivery_tag;
         consumer.ack(tag, false)?;
     }
-    expect_confirm(&mut publisher)
+    wait_until_full(&broker, false)?;
+    ensure!(publish(&mut publisher)?);
+    Ok(())
+}
+
+#[test]
+fn worker_that_publishes_on_a_second_connection_empties_a_full_virtual_host() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = broker_with(&directory, STORED, 1_000_000)?;
+    let mut producer = connect(&broker, "team")?;
+    let tasks = fill(&mut producer)?;
+    let mut worker = connect(&broker, "team")?;
+    worker.consume(QUEUE, false, 1)?;
+    let mut second = connect(&broker, "team")?;
+    let mut follow_ups = 0;
+    for _ in 0..2 * tasks {
+        let task = worker.receive_message()?;
+        if task.body.len() == 10_000 {
+            second.publish(to_queue(QUEUE), true, &[0; 9_999])?;
+            ensure!(is_confirmed(&mut second)?, "a follow-up task was nacked");
+        } else {
+            follow_ups += 1;
+        }
+        if task.delivery_tag == 1 {
+            ensure!(
+                !publish(&mut producer)?,
+                "the producer got the worker's reserve"
+            );
+        }
+        worker.ack(task.delivery_tag, false)?;
+    }
+    assert_eq!(follow_ups, tasks);
+    wait_until_full(&broker, false)
+}
+
+#[test]
+fn nacked_publish_is_stored_when_a_sidecar_repeats_it_later() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
+    let mut first = super::publish_once::publisher(&broker, 1)?;
+    first.confirm_select()?;
+    first.declare_queue(QUEUE, true, false)?;
+    let limit = format!("/api/vhost-limits/%2F/{STORED}");
+    broker.put(&limit, &json!({"value": 0}))?;
+    wait_until(HANG, || {
+        Ok(broker.api("/api/vhosts/%2F")?["publishers_blocked"] == true)
+    })?;
+    ensure!(!publish(&mut first)?);
+    delete(&broker, &limit)?;
+    ensure!(publish(&mut first)?);
+
+    // The nack was lost with the connection.
+    let mut second = super::publish_once::publisher(&broker, 1)?;
+    ensure!(publish(&mut second)?);
+    assert_eq!(length(&mut second, QUEUE)?, 2);
+    Ok(())
 }
 
 #[test]
@@ -189,12 +266,9 @@ fn virtual_host_is_still_full_after_a_restart_until_its_limit_is_raised() -> Res
     broker.kill()?;
     let broker = Broker::start(&directory)?;
     let mut publisher = connect(&broker, "team")?;
-    ensure!(
-        fill(&mut publisher)? <= 1,
-        "the reserve has space for one message"
-    );
+    assert_eq!(fill(&mut publisher)?, 0);
     set_limit(&broker, STORED, 10 << 30)?;
-    expect_confirm(&mut publisher)?;
+    ensure!(publish(&mut publisher)?);
     let limits = broker.api("/api/vhost-limits/team")?;
     ensure!(
         limits[0]["value"] == json!({ STORED: 10_u64 << 30 }),
@@ -206,25 +280,17 @@ fn virtual_host_is_still_full_after_a_restart_until_its_limit_is_raised() -> Res
     fill(&mut publisher)?;
     let path = format!("/api/vhost-limits/team/{STORED}");
     request_as("guest:guest", broker.management, "DELETE", &path, None)?;
-    expect_confirm(&mut publisher)
+    ensure!(publish(&mut publisher)?);
+    Ok(())
 }
 
 #[test]
-fn many_light_publishers_get_an_eighth_of_the_limit_and_control_messages_continue() -> Result<()> {
+fn producers_get_no_reserve_and_short_queues_get_a_quarter_of_the_limit() -> Result<()> {
     let directory = DataDirectory::new()?;
     let broker = full_broker(&directory, 40)?;
     let before = stored_bytes(&broker)?;
-    let mut publishers = Vec::new();
-    let mut confirmed = 0;
-    for _ in 0..20 {
-        let mut publisher = connect(&broker, "team")?;
-        confirmed += u64::from(publish(&mut publisher)?.is_none());
-        publishers.push(publisher);
-    }
-    ensure!(confirmed > 0, "light publishers are blocked");
-    ensure!(stored_bytes(&broker)? <= before + 50_000);
+    ensure!(!publish(&mut connect(&broker, "team")?)?);
 
-    // The worker has the same user as the publishers.
     let mut worker = connect(&broker, "team")?;
     worker.declare_queue("results", false, false)?;
     for _ in 0..20 {
@@ -236,18 +302,18 @@ fn many_light_publishers_get_an_eighth_of_the_limit_and_control_messages_continu
         let queue = format!("short-{number}");
         worker.declare_queue(&queue, true, false)?;
         worker.publish(to_queue(&queue), true, &[0; 10_000])?;
-        if confirm_or_block(&mut worker)?.is_some() {
+        if !is_confirmed(&mut worker)? {
             break;
         }
         ensure!(number < 10, "the reserve has no end");
     }
-    ensure!(stored_bytes(&broker)? <= before + 100_000);
-    purge(&broker, QUEUE)?;
-    expect_confirm(&mut worker)
+    // The last message may exceed the reserve.
+    ensure!(stored_bytes(&broker)? <= before + 110_100);
+    Ok(())
 }
 
 #[test]
-fn message_that_was_only_announced_before_the_limit_waits_too() -> Result<()> {
+fn message_that_was_only_announced_before_the_limit_is_refused_too() -> Result<()> {
     let directory = DataDirectory::new()?;
     let broker = broker_with(&directory, STORED, 100_000)?;
     let mut early = connect(&broker, "team")?;
@@ -265,13 +331,12 @@ fn message_that_was_only_announced_before_the_limit_waits_too() -> Result<()> {
     };
     body.encode(&mut bytes);
     early.send_bytes(&bytes)?;
-    ensure!(confirm_or_block(&mut early)?.is_some());
-    purge(&broker, QUEUE)?;
-    expect_confirm(&mut early)
+    ensure!(!is_confirmed(&mut early)?);
+    Ok(())
 }
 
 #[test]
-fn open_transactions_wait_for_space_at_their_commit() -> Result<()> {
+fn commit_without_space_fails_and_stores_nothing() -> Result<()> {
     let directory = DataDirectory::new()?;
     let broker = broker_with(&directory, STORED, 1_000_000)?;
     let begin = |count: u64| {
@@ -283,20 +348,48 @@ fn open_transactions_wait_for_space_at_their_commit() -> Result<()> {
         anyhow::Ok(connection)
     };
     let mut first = begin(7)?;
-    let mut second = begin(7)?;
-    let mut too_large = begin(11)?;
+    let second = begin(7)?;
+    let too_large = begin(11)?;
     first.send(1, ToServer::TxCommit(tx::Commit))?;
     first.expect(1, |method| matches!(method, ToClient::TxCommitOk(_)))?;
-    second.send(1, ToServer::TxCommit(tx::Commit))?;
-    ensure!(confirm_or_block(&mut second)?.is_some());
-    too_large.send(1, ToServer::TxCommit(tx::Commit))?;
-    too_large.expect(
-        1,
-        |method| matches!(method, ToClient::ChannelClose(close) if close.reply_code == 406),
-    )?;
-    ensure!(first.purge_queue(QUEUE)? == 7);
-    second.expect(1, |method| matches!(method, ToClient::TxCommitOk(_)))?;
-    ensure!(length(&mut second, QUEUE)? == 7);
+    for mut refused in [second, too_large] {
+        refused.send(1, ToServer::TxCommit(tx::Commit))?;
+        refused.expect(
+            1,
+            |method| matches!(method, ToClient::ChannelClose(close) if close.reply_code == 406),
+        )?;
+    }
+    assert_eq!(length(&mut first, QUEUE)?, 7);
+    Ok(())
+}
+
+#[test]
+fn refused_commits_do_not_use_up_the_delivery_limit_of_their_input() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = broker_with(&directory, STORED, 100_000)?;
+    let mut publisher = connect(&broker, "team")?;
+    publisher.declare_queue_with("jobs", |arguments| {
+        arguments
+            .put("x-queue-type", "quorum")
+            .put("x-delivery-limit", 0);
+    })?;
+    publisher.declare_queue_with("full", |arguments| {
+        arguments
+            .put("x-max-length", 0)
+            .put("x-overflow", "reject-publish");
+    })?;
+    publisher.publish(to_queue("jobs"), true, b"job")?;
+    expect_confirm(&mut publisher)?;
+    for (results, bytes) in [(QUEUE, 200_000), ("full", 1)] {
+        let mut worker = Connection::open_as(broker.address, "guest", "guest", "team")?;
+        worker.call(1, ToServer::TxSelect(tx::Select))?;
+        let job = worker.get_to_acknowledge("jobs")?.context("the job")?;
+        worker.publish(to_queue(results), true, &vec![0; bytes])?;
+        worker.ack(job.delivery_tag, false)?;
+        worker.send(1, ToServer::TxCommit(tx::Commit))?;
+        worker.expect(1, |method| matches!(method, ToClient::ChannelClose(_)))?;
+        wait_until(HANG, || Ok(length(&mut publisher, "jobs")? == 1))?;
+    }
     Ok(())
 }
 
@@ -349,14 +442,15 @@ fn dead_letters_grow_only_into_the_reserve_and_continue_to_consumers() -> Result
     let limit = stored_bytes(&broker)?;
     set_limit(&broker, STORED, limit)?;
     wait_until_full(&broker, true)?;
+    reject_one(&mut connection, "to-consumed")?;
+    consumer.receive_message()?;
     for _ in 0..200 {
         reject_one(&mut connection, "to-kept")?;
     }
-    reject_one(&mut connection, "to-consumed")?;
-    consumer.receive_message()?;
     // The consumer has freed 20,000 bytes, which 200 dead letters would exceed.
     ensure!(length(&mut connection, "kept")? < 100);
-    ensure!(stored_bytes(&broker)? <= limit + limit / 4);
+    // The last dead letter may exceed the reserve.
+    ensure!(stored_bytes(&broker)? <= limit + limit / 4 + 1_000);
     set_limit(&broker, STORED, 1 << 30)?;
     wait_until(HANG, || Ok(length(&mut connection, "kept")? == 200))
 }
@@ -519,9 +613,8 @@ fn stream_in_a_full_virtual_host_is_shortened_by_a_policy_and_by_a_purge() -> Re
 fn blocked_client_that_dies_with_unsent_data_is_noticed() -> Result<()> {
     let directory = DataDirectory::new()?;
     let broker = broker_with(&directory, STORED, 0)?;
-    let mut publisher = connect(&broker, "team")?;
     // With unread data, the client's kernel would reset the connection when the client closes it.
-    ensure!(publish(&mut publisher)?.is_some());
+    let mut publisher = blocked_publisher(&broker)?;
     publisher.set_send_timeout(Duration::from_millis(100))?;
     while publisher
         .publish(to_queue(QUEUE), true, &vec![0; 1 << 20])
@@ -748,7 +841,7 @@ fn unroutable_publishes_are_counted_for_their_virtual_host() -> Result<()> {
         publish(&mut connection)?;
         for _ in 0..count {
             connection.publish(to_queue("misspelt"), true, b"")?;
-            confirm_or_block(&mut connection)?;
+            is_confirmed(&mut connection)?;
         }
         let sample =
             format!("warren_vhost_unroutable_messages_total{{vhost=\"{vhost}\"}} {count}\n");
@@ -817,7 +910,7 @@ fn dead_letter_that_waits_while_its_policy_is_removed_is_counted() -> Result<()>
     )?;
     let mut connection = connect(&broker, "team")?;
     connection.publish(to_queue("jobs"), true, b"")?;
-    confirm_or_block(&mut connection)?;
+    is_confirmed(&mut connection)?;
     reject_one(&mut connection, "jobs")?;
     wait_until(HANG, || {
         Ok(broker.api("/api/queues/team/jobs")?["messages_dlx"] == 1)

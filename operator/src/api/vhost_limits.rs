@@ -16,8 +16,8 @@ use super::quantity;
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct VhostLimits {
-    /// Size of the messages in all queues, for example 10Gi. Above it, publishers of this virtual
-    /// host wait.
+    /// Size of the messages in all queues, for example 10Gi. Above it, publishes are nacked, or
+    /// blocked if they have no confirms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "bytes")]
     pub stored_bytes: Option<Quantity>,

@@ -94,7 +94,7 @@ impl Verdict {
     /// must be able to deploy the consumers that end this state.
     pub(super) fn publishers_blocked(limit: &str) -> Self {
         let message = format!(
-            "the messages of this namespace have reached its limit of {limit}, so its publishers wait, except for a small reserve, and messages of its subscriptions are dropped. Consume or purge messages, \
+            "the messages of this namespace have reached its limit of {limit}, so its publishes are nacked or blocked, except for a small reserve, and messages of its subscriptions are dropped. Consume or purge messages, \
              shorten the retention of streams, or ask for more namespaceLimits.storedBytes. `kubectl warren queues` also lists the queues of deleted Queues"
         );
         Self::accepted(Reason::PublishersBlocked, message)

@@ -482,7 +482,7 @@ metadata:
   annotations:
     warrenmq.dev/operator: warren/warren
     warrenmq.dev/release: "0.1.0"
-    warrenmq.dev/request: f0c8dc86b84d7cfa
+    warrenmq.dev/request: ea2deb40b2883f1a
   labels:
     app.kubernetes.io/component: broker
     app.kubernetes.io/managed-by: warren-operator
@@ -511,7 +511,7 @@ spec:
     metadata:
       annotations:
         example.com/backup: "true"
-        warrenmq.dev/config-hash: 546035a7031ea8f8
+        warrenmq.dev/config-hash: 3a5060d990c9e7df
         warrenmq.dev/service-account-hash: 4a7f124822729731
       labels:
         app.kubernetes.io/component: broker
@@ -928,7 +928,9 @@ spec:
         messagequeue: orders
         severity: warning
       annotations:
-        summary: "The virtual host {{ $labels.vhost }} has reached max-stored-bytes: publishers wait."
+        summary: >-
+          The virtual host {{ $labels.vhost }} has reached max-stored-bytes and refuses
+          new messages.
     - alert: DeclarationsNotReady
       expr: >-
         label_replace(max without(instance, pod) (((warren_vhost_declarations_not_ready

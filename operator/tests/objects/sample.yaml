@@ -533,7 +533,9 @@ spec:
         namespace: default
         severity: warning
       annotations:
-        summary: "The virtual host {{ $labels.vhost }} has reached max-stored-bytes: publishers wait."
+        summary: >-
+          The virtual host {{ $labels.vhost }} has reached max-stored-bytes and refuses
+          new messages.
     - alert: DeclarationsNotReady
       expr: >-
         max without(instance, pod) (((warren_vhost_declarations_not_ready > 0) or

@@ -167,7 +167,7 @@ impl Shop<'_> {
         self.wait_for_shipments()
     }
 
-    /// The shop must keep working, from the reserve for light publishers.
+    /// The shop must keep working, from the reserve for workers and short queues.
     fn fill_virtual_host(self) -> Result<()> {
         self.python("deployment/storefront", &["-c", FILL])?;
         let limit = |bytes: &str| {

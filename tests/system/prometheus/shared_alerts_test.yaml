@@ -16,9 +16,9 @@ tests:
         alertname: VirtualHostFull
         exp_alerts:
           - exp_labels: {severity: warning, namespace: billing, messagequeue: orders, service: orders-nodes, vhost: billing}
-            exp_annotations: {summary: "The virtual host billing has reached max-stored-bytes: publishers wait."}
+            exp_annotations: {summary: "The virtual host billing has reached max-stored-bytes and refuses new messages."}
           - exp_labels: {severity: warning, namespace: default, messagequeue: orders, service: orders-nodes, vhost: own}
-            exp_annotations: {summary: "The virtual host own has reached max-stored-bytes: publishers wait."}
+            exp_annotations: {summary: "The virtual host own has reached max-stored-bytes and refuses new messages."}
       - {eval_time: 10m, alertname: BrokerHasNoPod}
       - eval_time: 15m
         alertname: BrokerHasNoPod

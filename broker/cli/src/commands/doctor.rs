@@ -172,7 +172,7 @@ impl Doctor {
         for vhost in vhosts.as_array().into_iter().flatten() {
             if vhost["publishers_blocked"] == true {
                 lines.push(format!(
-                    "the virtual host {} has reached max-stored-bytes: its publishers wait, and messages of its subscriptions are dropped",
+                    "the virtual host {} has reached max-stored-bytes: it refuses publishes, and messages of its subscriptions are dropped",
                     text(&vhost["name"])
                 ));
             }

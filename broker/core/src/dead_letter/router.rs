@@ -22,7 +22,7 @@ pub struct RouterContext<'a> {
     pub random: &'a mut dyn FnMut() -> u128,
     /// Returns whether there is room for a message that grows, and reserves it. Otherwise the message returns to its
     /// queue, which retries later.
-    pub reserve: &'a mut dyn FnMut(&Growth<'_>) -> bool,
+    pub reserve: &'a mut dyn FnMut(&Growth) -> bool,
     /// Returns whether the lists of this number of queues have memory for another message. This also concerns a message that
     /// does not grow: its next queue can need more for it than its source queue frees.
     pub has_list_memory: &'a dyn Fn(DeadLetterReason, usize) -> bool,
@@ -31,15 +31,13 @@ pub struct RouterContext<'a> {
 /// The bytes that a message needs in its next queues beyond those that it frees in its source queue. A message grows
 /// by its header `x-death`, and by each further queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Growth<'a> {
+pub struct Growth {
     /// Growth of the queues' sizes. The message counts once for each queue.
     pub stored_bytes: u64,
     /// Estimated growth of the memory.
     pub memory_bytes: u64,
     /// The part of it that several queues need for their lists of messages. It cannot go to disk.
     pub queue_bytes: u64,
-    /// The next queues.
-    pub targets: &'a [Route],
     /// The message was a dead letter before, and no consumer has rejected it since.
     pub is_repeated: bool,
     /// The number of the message, see [`DeadLetterRouter::is_in_flight`].
@@ -221,7 +219,6 @@ impl DeadLetterRouter {
             stored_bytes: (after * targets.len() as u64).saturating_sub(before),
             memory_bytes: queue_bytes + bytes_in_memory(&targets, persistent, after),
             queue_bytes,
-            targets: &targets,
             is_repeated: outgoing.is_repeated(),
             number: self.last_in_flight + 1,
         };

@@ -150,7 +150,10 @@ pub enum Settlement {
     Reject,
     /// The message was rejected with requeue. It returns to its position, flagged as redelivered.
     Requeue,
-    /// The channel or connection of the consumer closed. Like [`Self::Requeue`], but a quorum queue
+    /// Like [`Self::Requeue`], but it counts towards a delivery limit that an argument or policy has set, as `basic.nack` does
+    /// before RabbitMQ 4.3. The default limit doesn't apply, because RabbitMQ 3.13 has none.
+    Nack,
+    /// The consumer sent `basic.reject`, or its channel or connection closed. Like [`Self::Requeue`], but a quorum queue
     /// also increases the delivery count.
     Fail,
     /// The message was not sent to the client. It returns to its position unchanged.

@@ -4,12 +4,15 @@
 //! publish nor later frames. Deliveries, confirms and heartbeats continue. Connections without
 //! publishes are not affected.
 //!
-//! A full virtual host blocks less. The session asks for space at the content header of each message, when it
-//! knows the size and the queues. It stops reading only if it gets none.
+//! In a virtual host at its storage quota, the session asks for space at the content header of each message, when it knows
+//! the size and the queues. Without space, it nacks the publish. It blocks only clients that a nack wouldn't reach.
 
 use warren_amqp::{ToClient, connection};
 
 use super::{Session, SessionOutput};
+
+/// The reason in `connection.blocked` while a virtual host is at its storage quota.
+pub const VHOST_FULL: &str = "the virtual host has reached max-stored-bytes";
 
 /// The resource alarm, as one connection sees it.
 #[derive(Debug, Default)]
@@ -80,14 +83,9 @@ impl Session {
     }
 
     /// Leaves the current frame unread until the next [`Self::set_vhost_full`].
-    pub(super) fn wait_for_space(
-        &mut self,
-        reason: &'static str,
-        frame_bytes: u64,
-        out: &mut SessionOutput,
-    ) {
+    pub(super) fn wait_for_space(&mut self, frame_bytes: u64, out: &mut SessionOutput) {
         self.alarm.waits_for_space = Some(frame_bytes);
-        self.notify_blocked(reason, out);
+        self.notify_blocked(VHOST_FULL, out);
     }
 
     fn notify_blocked(&mut self, reason: &'static str, out: &mut SessionOutput) {

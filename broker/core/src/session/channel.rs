@@ -37,6 +37,9 @@ pub(super) struct Channel {
     pub(super) restores_names: bool,
     /// Set by `confirm.select`.
     pub(super) confirms: Option<Confirms>,
+    /// True if a nack reaches the application. The sidecar enables confirms on all its numbered channels, and sends a second
+    /// `confirm.select` if the application has asked for them too.
+    pub(super) reports_nacks: bool,
     /// Set by `tx.select`. Excludes `confirms`.
     pub(super) transaction: Option<Box<Transaction>>,
     pub(super) unacked: Unacked,
@@ -78,7 +81,7 @@ impl Channel {
     /// Returns the number of the next publish if the client numbers its publishes.
     pub(super) fn publish_number(&self) -> Option<PublishNumber> {
         let published = self.confirms.as_ref()?.published_count();
-        Some(self.publisher?.number(published))
+        self.publisher?.number(published)
     }
 
     /// Takes the next `basic.ack` or `basic.nack` for the publisher.
@@ -323,7 +326,9 @@ impl Session {
             .take()
             .iter()
             .for_each(|deferred| return_delivery(deferred.shard, key, &deferred.delivery, out));
-        let settlement = if self.is_internal {
+        // A worker that retries a refused commit must not use up the delivery limit of its input.
+        let is_commit_refused = channel.transaction.as_ref().is_some_and(|it| it.refused);
+        let settlement = if self.is_internal || is_commit_refused {
             Settlement::Requeue
         } else {
             Settlement::Fail
@@ -344,6 +349,7 @@ impl Session {
             let text = "cannot switch from tx to confirm mode";
             return Err(Exception::channel(ReplyCode::PreconditionFailed, text));
         }
+        channel.reports_nacks = channel.publisher.is_none() || channel.confirms.is_some();
         if channel.confirms.is_none() {
             channel.confirms = Some(Confirms::new(generation));
             self.confirm_generation = generation.wrapping_add(1);

@@ -1,27 +1,17 @@
 //! Limits of connections, channels and stored bytes.
 
 use crate::error::Exception;
-use crate::topology::{Identity, OpenConnections, Route, SubscriberCopies};
+use crate::identity::QueueId;
+use crate::topology::{Identity, OpenConnections, SubscriberCopies};
 
-/// Publishes that need space in their virtual host. A message counts once for each of its queues.
-#[derive(Debug, Clone, Copy)]
-pub enum SpaceRequest<'a> {
-    /// A message whose body has not arrived yet.
-    Message {
-        /// Size in all queues together.
-        bytes: u64,
-        /// The queues of the message.
-        queues: &'a [Route],
-    },
-    /// The publishes of a transaction that have no space yet.
-    Commit {
-        /// Size in all queues together.
-        bytes: u64,
-        /// True if the full virtual host has granted each of them before. Those grants have ended with the messages.
-        is_admitted: bool,
-        /// True if the transaction also settles messages, which frees space.
-        settles: bool,
-    },
+/// Asks for space in the storage quota of a virtual host, for a message or for the publishes of a transaction.
+pub struct SpaceRequest<'a> {
+    /// The size in bytes. A message counts once for each of its queues.
+    pub bytes: u64,
+    /// The queues that the messages go to.
+    pub queues: &'a mut dyn Iterator<Item = QueueId>,
+    /// True for `tx.commit`.
+    pub is_commit: bool,
 }
 
 /// The answer to a [`SpaceRequest`].
@@ -29,10 +19,10 @@ pub enum SpaceRequest<'a> {
 pub enum SpaceAnswer {
     /// The publishes may go to their queues.
     Granted,
-    /// The client has to wait. Contains the reason for `connection.blocked`.
-    Wait(&'static str),
-    /// The transaction is larger than the limit of the virtual host, which is given in bytes.
-    TooLarge(u64),
+    /// Recent publishes may have used the space. Ask again after the queues have been measured.
+    Wait,
+    /// There is no space until messages are consumed.
+    Full,
 }
 
 /// Counts connections and channels over all sessions of a node.
@@ -70,6 +60,9 @@ pub trait ConnectionCounter {
     fn check_consumer(&self) -> Result<(), Exception> {
         Ok(())
     }
+
+    /// Records that the client consumes from a queue that is neither exclusive nor auto-delete.
+    fn mark_worker(&mut self) {}
 
     /// Reserves space in the virtual host. The session calls this for each commit with publishes, and for each message
     /// after [`Session::set_vhost_full`](super::Session::set_vhost_full).

@@ -192,6 +192,9 @@ impl Session {
             prefetch: limits,
         };
         let subscription = request.subscription()?;
+        if !queue.is_temporary() {
+            context.connection_counter.mark_worker();
+        }
         let can_claim = !consume.no_ack && self.can_claim(origin.channel, &settings);
         let token = can_claim.then(|| new_token(context));
         let channel = self.open_channel(origin)?;
@@ -292,6 +295,9 @@ impl Session {
     ) -> Result<(), Exception> {
         let queue = self.find_queue(context.topology, origin, get.queue, Verb::Get)?;
         self.check_get(context.topology, &queue)?;
+        if !queue.is_temporary() {
+            context.connection_counter.mark_worker();
+        }
         let holder = ConsumerKey {
             connection: self.id,
             channel: origin.channel,

@@ -32,10 +32,20 @@ pub(super) struct Assembly {
     exchange: String,
     routing_key: Vec<u8>,
     mandatory: bool,
-    /// The full virtual host has reserved space for the message.
-    has_space: bool,
+    space: Space,
     header: Vec<u8>,
     body: Vec<u8>,
+}
+
+/// What the storage quota of the virtual host has decided about a message.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum Space {
+    /// The virtual host hasn't been full since the message began.
+    #[default]
+    NotAsked,
+    Granted,
+    /// The message is nacked after its last frame.
+    Refused,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -101,7 +111,7 @@ impl Assembly {
             exchange: publish.exchange.to_string(),
             routing_key: publish.routing_key.to_vec(),
             mandatory: publish.mandatory,
-            has_space: false,
+            space: Space::NotAsked,
             header: Vec::new(),
             body: Vec::new(),
         }
@@ -177,7 +187,6 @@ impl Session {
         let published = PublishedMessage {
             channel: publish.channel,
             mandatory: publish.mandatory,
-            has_space: false,
             exchange: publish.exchange,
             routing_key: publish.routing_key,
             header: publish.header_payload,
@@ -201,19 +210,14 @@ impl Session {
             return Err(assembly.interrupted());
         }
         let body_size = check_size(payload, message_bytes)?;
-        let has_space = self.alarm.is_vhost_full();
-        if has_space
-            && let SpaceAnswer::Wait(reason) =
-                self.reserve_space(number, payload, body_size, context)
-        {
-            self.wait_for_space(reason, payload.len() as u64, out);
+        if self.alarm.is_vhost_full() && !self.ask_for_space(number, payload, body_size, context) {
+            self.wait_for_space(payload.len() as u64, out);
             return Ok(());
         }
         self.notify_unblocked(out);
         let Some(assembly) = self.assembly(number)? else {
             return Ok(());
         };
-        assembly.has_space = has_space;
         assembly.header.extend_from_slice(payload);
         assembly.expected = ExpectedFrame::Body(body_size);
         if body_size == 0 {
@@ -223,8 +227,30 @@ impl Session {
         self.check_unfinished_size()
     }
 
-    /// Asks the full virtual host for the space of the message with this content header.
+    /// Asks the full virtual host for space for the message with this content header, and records the decision in its
+    /// assembly. Returns false if the message has to wait.
     #[cold]
+    fn ask_for_space(
+        &mut self,
+        number: u16,
+        header: &[u8],
+        body_size: u64,
+        context: &mut SessionContext<'_>,
+    ) -> bool {
+        let answer = self.reserve_space(number, header, body_size, context);
+        // The node's own clients, such as shovels, would only repeat a nacked message.
+        let is_internal = self.is_internal;
+        let Some(channel) = self.channel(number) else {
+            return true;
+        };
+        channel.assembly.space = match answer {
+            SpaceAnswer::Granted => Space::Granted,
+            SpaceAnswer::Full if channel.reports_nacks && !is_internal => Space::Refused,
+            SpaceAnswer::Full | SpaceAnswer::Wait => return false,
+        };
+        true
+    }
+
     fn reserve_space(
         &mut self,
         number: u16,
@@ -232,7 +258,9 @@ impl Session {
         body_size: u64,
         context: &mut SessionContext<'_>,
     ) -> SpaceAnswer {
-        let Some(channel) = self.channels.get(number) else {
+        // A transaction asks for all its messages at the commit.
+        let channel = self.channels.get(number);
+        let Some(channel) = channel.filter(|channel| channel.transaction.is_none()) else {
             return SpaceAnswer::Granted;
         };
         let Assembly {
@@ -277,9 +305,11 @@ impl Session {
         // it may have one by then.
         let queues = routes.map(Routes::as_slice).unwrap_or_default();
         let bytes = size * queues.len().max(1) as u64;
-        context
-            .connection_counter
-            .reserve_space(SpaceRequest::Message { bytes, queues })
+        context.connection_counter.reserve_space(SpaceRequest {
+            bytes,
+            queues: &mut queues.iter().map(|route| route.queue),
+            is_commit: false,
+        })
     }
 
     /// Asks for the space of a message that began before the virtual host was full. Otherwise a client could
@@ -287,24 +317,20 @@ impl Session {
     ///
     /// A message of which half has arrived needs none. The memory for incomplete messages limits those, and they would keep it.
     #[cold]
-    fn reserve_late(&mut self, number: u16, context: &mut SessionContext<'_>) -> SpaceAnswer {
+    fn ask_for_space_late(&mut self, number: u16, context: &mut SessionContext<'_>) -> bool {
         let Some(channel) = self.channel(number) else {
-            return SpaceAnswer::Granted;
+            return true;
         };
         let assembly = &channel.assembly;
         let ExpectedFrame::Body(missing) = assembly.expected else {
-            return SpaceAnswer::Granted;
+            return true;
         };
         let received = assembly.body.len() as u64;
-        if assembly.has_space || received >= missing {
-            return SpaceAnswer::Granted;
+        if assembly.space != Space::NotAsked || received >= missing {
+            return true;
         }
         let header = assembly.header.clone();
-        let answer = self.reserve_space(number, &header, received + missing, context);
-        if let Some(channel) = self.channel(number) {
-            channel.assembly.has_space = answer == SpaceAnswer::Granted;
-        }
-        answer
+        self.ask_for_space(number, &header, received + missing, context)
     }
 
     pub(super) fn content_body(
@@ -314,10 +340,8 @@ impl Session {
         context: &mut SessionContext<'_>,
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
-        if self.alarm.is_vhost_full()
-            && let SpaceAnswer::Wait(reason) = self.reserve_late(number, context)
-        {
-            self.wait_for_space(reason, payload.len() as u64, out);
+        if self.alarm.is_vhost_full() && !self.ask_for_space_late(number, context) {
+            self.wait_for_space(payload.len() as u64, out);
             return Ok(());
         }
         self.notify_unblocked(out);
@@ -387,12 +411,16 @@ impl Session {
         let published = PublishedMessage {
             channel: number,
             mandatory: assembly.mandatory,
-            has_space: assembly.has_space,
             exchange: assembly.exchange.as_bytes(),
             routing_key: &assembly.routing_key,
             header: &assembly.header,
             body,
         };
+        if assembly.space == Space::Refused {
+            self.check_exchange(published, context)?;
+            self.refuse_publish(number);
+            return Ok(());
+        }
         match CheckedProperties::of(
             published.header,
             self.message_limits,
@@ -402,6 +430,25 @@ impl Session {
             Ok(content) => self.published(published, &content, context, out),
             Err(exception) => self.check_exchange(published, context).and(Err(exception)),
         }
+    }
+
+    /// Nacks the channel's next publish without sending it to a shard.
+    #[cold]
+    fn refuse_publish(&mut self, number: u16) {
+        let Some(channel) = self.channels.get_mut(number) else {
+            return;
+        };
+        let Some(confirms) = &mut channel.confirms else {
+            return;
+        };
+        if let Some(publisher) = &mut channel.publisher {
+            publisher.refused(confirms.published_count());
+        }
+        let sequence = confirms.next();
+        confirms.published(0);
+        confirms.refused(sequence, 1);
+        self.unconfirmed += 1;
+        self.confirms_due(number);
     }
 
     /// Checks the exchange. RabbitMQ reports errors of the exchange before errors of the message.
@@ -635,8 +682,6 @@ struct PublishOptions<'a> {
 pub(super) struct PublishedMessage<'a> {
     channel: u16,
     mandatory: bool,
-    /// The full virtual host has reserved space for the message.
-    pub(super) has_space: bool,
     exchange: &'a [u8],
     routing_key: &'a [u8],
     header: &'a [u8],

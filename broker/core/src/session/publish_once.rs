@@ -10,6 +10,7 @@ use warren_amqp::ReplyCode;
 
 use crate::command::PublishNumber;
 use crate::error::Exception;
+use crate::limits::REPEATED_PUBLISHES;
 
 const PREFIX: &str = "warren-publisher=";
 
@@ -22,6 +23,8 @@ pub(super) struct NumberedPublisher {
     id: u128,
     /// Number of the first publish after `confirm.select`.
     first: u64,
+    /// Publishes get no number until the channel has had this many. See [`Self::refused`].
+    numbered_from: u64,
 }
 
 impl NumberedPublisher {
@@ -38,6 +41,7 @@ impl NumberedPublisher {
             Some(Self {
                 id: PublishNumber::publisher(vhost, parse_id(id)?),
                 first: parse_first(first)?,
+                numbered_from: 0,
             })
         });
         publisher.map(Some).ok_or_else(|| {
@@ -48,12 +52,21 @@ impl NumberedPublisher {
         })
     }
 
-    /// Returns the number of the next publish. `published`: publishes since `confirm.select`.
-    pub(super) fn number(self, published: u64) -> PublishNumber {
-        PublishNumber {
+    /// Returns the number of the next publish, if it gets one. `published`: publishes since `confirm.select`.
+    pub(super) fn number(self, published: u64) -> Option<PublishNumber> {
+        let number = PublishNumber {
             publisher: self.id,
             number: self.first + published,
-        }
+        };
+        (published >= self.numbered_from).then_some(number)
+    }
+
+    /// Records that the session has nacked the next publish itself.
+    ///
+    /// If that nack is lost, the client repeats the publish. A shard that had seen a higher number would then confirm it as
+    /// a duplicate without storing it. So numbering pauses until the client can no longer repeat the publish.
+    pub(super) fn refused(&mut self, published: u64) {
+        self.numbered_from = published + REPEATED_PUBLISHES;
     }
 }
 
@@ -102,7 +115,7 @@ mod tests {
     fn publisher_numbers_its_publishes_from_the_first() {
         let text = format!("{PREFIX}{ID};next=42");
         let publisher = NumberedPublisher::parse(&text, "/").expect("the text is valid");
-        let number = publisher.map(|publisher| publisher.number(2));
+        let number = publisher.and_then(|publisher| publisher.number(2));
         let expected = PublishNumber {
             // The upper half is the 64-bit FNV-1a of `/`.
             publisher: 0xaf63_a24c_8601_89fe_8888_8888_8888_8888,

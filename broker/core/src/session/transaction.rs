@@ -38,18 +38,16 @@ const QUEUE_ENTRY_BYTES: u64 = 64;
 pub(super) struct Transaction {
     /// Output of the publishes.
     output: SessionOutput,
-    /// The durable queues of the publishes, with their names at that time.
-    queues: BTreeMap<QueueId, Arc<str>>,
+    /// The queues of the publishes. Durable ones have their name at that time.
+    queues: BTreeMap<QueueId, Option<Arc<str>>>,
     /// Publishes without an answer from their shards.
     pub(super) answers: Confirms,
     /// Size of `output` in bytes.
     bytes: u64,
     /// Bytes that the publishes will have in their queues.
     needed_space: u64,
-    /// The part of them that a full virtual host has admitted one by one.
-    admitted_space: u64,
-    /// A queue has refused a message of the current commit.
-    refused: bool,
+    /// A queue or the storage quota has refused a message of the current commit, which closes the channel.
+    pub(super) refused: bool,
 }
 
 impl Transaction {
@@ -60,7 +58,6 @@ impl Transaction {
             answers,
             bytes: 0,
             needed_space: 0,
-            admitted_space: 0,
             refused: false,
         }
     }
@@ -117,15 +114,11 @@ impl Transaction {
         }
         *uncommitted += bytes;
         self.bytes += bytes;
-        let space = published.len() * routes.own_len() as u64;
-        self.needed_space += space;
-        if published.has_space {
-            self.admitted_space += space;
-        }
+        self.needed_space += published.len() * routes.own_len() as u64;
         Ok(())
     }
 
-    /// Records the names of the durable queues in `routes`, and returns the memory of the new entries in bytes.
+    /// Records the queues in `routes`, and returns the memory of the new entries in bytes.
     fn remember_queues(&mut self, routes: &Routes, topology: &Topology) -> u64 {
         let mut bytes = 0;
         for route in routes.as_slice() {
@@ -133,10 +126,10 @@ impl Transaction {
             if !route.is_copy
                 && !self.queues.contains_key(&route.queue)
                 && let Some(queue) = topology.queue_by_id(route.queue)
-                && queue.is_logged()
             {
                 bytes += QUEUE_ENTRY_BYTES + queue.name.len() as u64;
-                self.queues.insert(route.queue, Arc::clone(&queue.name));
+                let name = queue.is_logged().then(|| Arc::clone(&queue.name));
+                self.queues.insert(route.queue, name);
             }
         }
         bytes
@@ -145,7 +138,9 @@ impl Transaction {
     /// Checks that no queue of the publishes has a successor. The messages would miss it, and could end with the old queue.
     fn check_queues(&self, vhost: &str, topology: &Topology) -> Result<(), Exception> {
         for (id, name) in &self.queues {
-            if topology.queue(vhost, name).is_some_and(|it| it.id != *id) {
+            if let Some(name) = name
+                && topology.queue(vhost, name).is_some_and(|it| it.id != *id)
+            {
                 let text = format!(
                     "queue '{name}' was replaced after a publish of this transaction, so nothing is committed; repeat the transaction"
                 );
@@ -162,7 +157,6 @@ impl Transaction {
         self.answers.clear();
         self.bytes = 0;
         self.needed_space = 0;
-        self.admitted_space = 0;
     }
 }
 
@@ -187,7 +181,7 @@ impl Session {
     }
 
     /// Sends the publishes to the shards. The session reads no frames until all shards have answered, and
-    /// [`Self::finish_commit`] has run. The commit waits until the virtual host has space for the publishes.
+    /// [`Self::finish_commit`] has run. The commit fails without effect if the virtual host has no space for the publishes.
     pub(super) fn tx_commit(
         &mut self,
         context: &mut SessionContext<'_>,
@@ -198,32 +192,29 @@ impl Session {
         let transaction = self.transaction(origin)?;
         transaction.check_queues(&vhost, context.topology)?;
         let bytes = transaction.needed_space;
-        let is_admitted = transaction.admitted_space == bytes;
-        let settles = self.open_channel(origin)?.unacked.uncommitted() > 0;
         let answer = if bytes == 0 {
             SpaceAnswer::Granted
         } else {
-            context
-                .connection_counter
-                .reserve_space(SpaceRequest::Commit {
-                    bytes,
-                    is_admitted,
-                    settles,
-                })
+            context.connection_counter.reserve_space(SpaceRequest {
+                bytes,
+                queues: &mut transaction.queues.keys().copied(),
+                is_commit: true,
+            })
         };
         match answer {
             SpaceAnswer::Granted => {
                 self.notify_unblocked(out);
                 self.commit(origin, out)
             }
-            SpaceAnswer::Wait(reason) => {
-                self.wait_for_space(reason, 0, out);
+            SpaceAnswer::Wait => {
+                self.wait_for_space(0, out);
                 Ok(())
             }
-            SpaceAnswer::TooLarge(limit) => {
+            SpaceAnswer::Full => {
+                transaction.refused = true;
                 self.notify_unblocked(out);
                 let text = format!(
-                    "the transaction would store {bytes} bytes, and max-stored-bytes of the virtual host is {limit}; commit more often"
+                    "the transaction's {bytes} bytes don't fit into max-stored-bytes of the virtual host, so nothing is committed; consume messages or raise the limit"
                 );
                 Err(Exception::channel(ReplyCode::PreconditionFailed, text))
             }
@@ -234,7 +225,6 @@ impl Session {
         let transaction = self.transaction(origin)?;
         transaction.queues.clear();
         transaction.needed_space = 0;
-        transaction.admitted_space = 0;
         let bytes = core::mem::take(&mut transaction.bytes);
         out.absorb(core::mem::take(&mut transaction.output));
         self.uncommitted_bytes -= bytes;

@@ -29,7 +29,7 @@ pub(crate) struct PublishVolumes {
     by_user: Mutex<LruCache<Arc<str>, Arc<PublishVolume>>>,
 }
 
-/// The publishes of one user on all connections, or those of one connection.
+/// The publishes of one user on all connections.
 #[derive(Debug)]
 pub(crate) struct PublishVolume {
     began: Instant,
@@ -58,7 +58,7 @@ impl PublishVolumes {
 }
 
 impl PublishVolume {
-    pub(crate) fn new(now: Instant) -> Self {
+    fn new(now: Instant) -> Self {
         Self {
             began: now,
             used_until: AtomicU64::new(0),

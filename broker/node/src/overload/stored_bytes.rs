@@ -1,13 +1,7 @@
 //! The account of a virtual host's `max-stored-bytes`.
 //!
-//! A full virtual host has to be emptied by consumers, and many of them cannot work without publishing. Rejected messages also
-//! grow on their way to a dead-letter queue. So a full virtual host has a *reserve* of a quarter of its limit:
-//!
-//! ```text
-//!  0                     limit           + 1/8           + 1/4
-//!  ├───────────────────────┼───────────────┼───────────────┤
-//!      all publishers       Claim::Backlog  Claim::Transit
-//! ```
+//! Consumers have to empty a full virtual host, and many of them can't work without publishing. Rejected messages also grow on
+//! their way to a dead-letter queue. So beyond its limit, a virtual host has a *reserve* of another quarter.
 //!
 //! The reserve belongs to the virtual host, so neither time nor more connections enlarge it. It becomes free when
 //! messages leave any queue. If publishes that were on their way have exceeded the limit, the reserve begins behind them.
@@ -23,14 +17,14 @@ const MESSAGE_OVERHEAD: u64 = 64;
 /// once, and no space is granted until then.
 pub(super) const UNKNOWN: u64 = u64::MAX / 4;
 
-/// The part of the reserve that a request may use.
+/// How far a request may fill the virtual host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Claim {
-    /// The first half, for messages that may stay in their queues.
-    Backlog,
-    /// All of it, for messages that will probably leave their queues soon. Slow publishers to a backlog cannot take the
-    /// second half from them.
-    Transit,
+pub(crate) enum Access {
+    /// Up to the limit, for ordinary publishers.
+    Limit,
+    /// Up to the end of the reserve, for workers, short queues, dead letters and replays. The last message may exceed it,
+    /// because a large one would otherwise never fit.
+    Reserve,
 }
 
 /// The stored bytes of a virtual host, and the bytes on their way to its queues.
@@ -100,27 +94,24 @@ impl StoredBytes {
             .is_some_and(|limit| self.unmeasured > limit.saturating_sub(self.measured) / 2)
     }
 
-    /// Returns the bytes that are free for a claim, below the limit and in the reserve.
-    pub(super) fn free(&self, claim: Claim) -> u64 {
-        let used = self.measured + self.unmeasured + self.reserved;
-        self.end(claim).saturating_sub(used)
+    /// Returns whether there is certainly space for `bytes`.
+    pub(super) fn fits(&self, bytes: u64, access: Access) -> bool {
+        self.fits_beside(self.measured + self.unmeasured(), bytes, access)
     }
 
-    /// Returns whether the measured messages fill the whole reserve, so that waiting for a measurement frees no space.
-    pub(super) fn is_exhausted(&self) -> bool {
-        self.measured >= self.end(Claim::Transit)
+    /// Returns whether there is space for `bytes` if the unmeasured messages have already been consumed.
+    pub(super) fn may_fit(&self, bytes: u64, access: Access) -> bool {
+        self.fits_beside(self.measured, bytes, access)
     }
 
-    /// Returns the size up to which a claim gets space.
-    fn end(&self, claim: Claim) -> u64 {
+    fn fits_beside(&self, used: u64, bytes: u64, access: Access) -> bool {
         let Some(limit) = self.limit else {
-            return u64::MAX;
+            return true;
         };
-        let reserve = match claim {
-            Claim::Backlog => limit / 8,
-            Claim::Transit => limit / 4,
-        };
-        self.reserve_start.saturating_add(reserve)
+        match access {
+            Access::Limit => !self.is_full && used + bytes <= limit,
+            Access::Reserve => used < self.reserve_start.saturating_add(limit / 4),
+        }
     }
 
     /// Counts granted bytes until [`Self::release`].
@@ -171,9 +162,9 @@ impl StoredBytes {
 mod tests {
     use super::*;
 
-    /// Publishes messages of 10 bytes, which stay, for as long as the claim has space.
-    fn fill(account: &mut StoredBytes, claim: Claim) -> u64 {
-        while account.free(claim) >= 10 {
+    /// Publishes messages of 10 bytes, which stay, for as long as they fit.
+    fn fill(account: &mut StoredBytes, access: Access) -> u64 {
+        while account.fits(10, access) {
             account.reserve(10);
             account.release(10);
             account.set_measured(account.measured() + 10, 10);
@@ -192,35 +183,32 @@ mod tests {
     #[test]
     fn reserve_ends_at_a_quarter_of_the_limit_and_consumers_free_it() {
         let mut account = StoredBytes::new(Some(800), 800);
-        assert_eq!(fill(&mut account, Claim::Backlog), 900);
-        assert!(!account.is_exhausted());
-        assert_eq!(fill(&mut account, Claim::Transit), 1_000);
-        assert!(account.is_exhausted());
+        assert_eq!(fill(&mut account, Access::Limit), 800);
+        assert_eq!(fill(&mut account, Access::Reserve), 1_000);
+        assert!(!account.may_fit(1, Access::Reserve));
         account.set_measured(870, 0);
-        assert_eq!(account.free(Claim::Backlog), 30);
-        assert_eq!(fill(&mut account, Claim::Transit), 1_000);
+        assert_eq!(fill(&mut account, Access::Reserve), 1_000);
     }
 
     #[test]
     fn reserve_begins_behind_publishes_that_were_on_their_way() {
         let mut account = StoredBytes::new(Some(800), 800);
         account.set_measured(5_000, 0);
-        assert_eq!(fill(&mut account, Claim::Transit), 5_200);
+        assert_eq!(fill(&mut account, Access::Reserve), 5_200);
         account.set_measured(2_000, 0);
-        assert_eq!(fill(&mut account, Claim::Transit), 2_200);
+        assert_eq!(fill(&mut account, Access::Reserve), 2_200);
     }
 
     #[test]
     fn granted_bytes_count_until_they_arrive() {
         let mut account = StoredBytes::new(Some(800), 800);
-        account.reserve(100);
+        account.reserve(200);
         account.set_measured(800, 0);
-        assert_eq!(account.free(Claim::Backlog), 0);
-        account.release(100);
-        account.set_measured(800, 100);
-        assert_eq!(
-            account.free(Claim::Backlog),
-            100,
+        assert!(!account.fits(1, Access::Reserve) && account.may_fit(1, Access::Reserve));
+        account.release(200);
+        account.set_measured(800, 200);
+        assert!(
+            account.fits(1, Access::Reserve),
             "a consumer has taken them"
         );
     }

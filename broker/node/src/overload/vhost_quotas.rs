@@ -1,4 +1,4 @@
-//! Limits of stored and published bytes in a virtual host. Only the publishers of this virtual host wait.
+//! Limits of stored and published bytes in a virtual host. They only affect the publishers of that virtual host.
 //!
 //! The connections of a virtual host share one rate limiter. For stored bytes, a task asks the shards for the size
 //! of the queues. It does so every second, and earlier when publishers have sent half of the bytes that were free.
@@ -15,20 +15,18 @@ use tokio_util::task::TaskTracker;
 use tracing::{info, warn};
 use warren_core::QueueId;
 use warren_core::queue::QueueFilter;
-use warren_core::session::Counts;
-use warren_core::topology::{Route, SubscriberCopies, Topology, VhostLimits};
+use warren_core::session::{Counts, VHOST_FULL};
+use warren_core::topology::{SubscriberCopies, Topology, VhostLimits};
 use warren_platform::sync::{Mutex, RwLock};
 
 use super::dropped_messages::DroppedMessages;
-use super::stored_bytes::{Claim, StoredBytes, UNKNOWN};
+use super::stored_bytes::{Access, StoredBytes, UNKNOWN};
+use super::workers::Workers;
 use crate::connections::Connections;
 use crate::limits::{QUOTA_INTERVAL, QUOTA_PAUSE, SHORT_QUEUE_BYTES};
 use crate::mailbox::stopping::Stopping;
 use crate::statistics::Statistics;
 use crate::throttling::rate_limiter::ByteRateLimiter;
-
-/// The reason in `connection.blocked` while the queues of a virtual host are too large.
-pub(crate) const FULL: &str = "the virtual host has reached max-stored-bytes";
 
 /// The reason for a refused move in a full virtual host.
 const NO_RESERVE: &str = "the virtual host has used up max-stored-bytes and its reserve; consume or purge messages first";
@@ -44,6 +42,7 @@ pub struct VhostQuotas {
     due: Arc<Notify>,
     /// Messages that did not reach their queues, mostly because of a limit.
     pub dropped: DroppedMessages,
+    pub(crate) workers: Workers,
 }
 
 /// The limits of one virtual host, and their use. Other limits get a new value.
@@ -54,19 +53,12 @@ pub struct VhostQuota {
     stored: Mutex<StoredBytes>,
     /// A copy of [`StoredBytes::is_full`], which connections read often.
     is_full: AtomicBool,
-    queues: RwLock<MeasuredQueues>,
+    /// Queues that had more than [`SHORT_QUEUE_BYTES`] at the last measurement.
+    long_queues: RwLock<BTreeSet<QueueId>>,
     /// Bytes that clients have published since the limits were set.
     published: AtomicU64,
     /// See [`VhostQuotas::due`].
     due: Arc<Notify>,
-}
-
-/// The state of the queues at the last measurement.
-#[derive(Debug, Default)]
-struct MeasuredQueues {
-    /// Queues with more than [`SHORT_QUEUE_BYTES`].
-    long: BTreeSet<QueueId>,
-    with_consumers: BTreeSet<QueueId>,
 }
 
 /// Space in a virtual host for bytes on their way to queues. The holder drops it when they have gone there.
@@ -176,7 +168,7 @@ impl VhostQuota {
                 .map(|per_second| ByteRateLimiter::new(per_second, Instant::now())),
             is_full: AtomicBool::new(stored.is_full()),
             stored: Mutex::new(stored),
-            queues: RwLock::default(),
+            long_queues: RwLock::default(),
             published: AtomicU64::new(before.map_or(0, Self::published_bytes)),
             due,
         }
@@ -189,12 +181,13 @@ impl VhostQuota {
 
     /// Returns the reason for which publishers are blocked, or `None` if all of them may publish.
     pub fn alarm(&self) -> Option<&'static str> {
-        self.rate_alarm().or_else(|| self.is_full().then_some(FULL))
+        self.rate_alarm()
+            .or_else(|| self.is_full().then_some(VHOST_FULL))
     }
 
     /// Returns the reason for which messages cannot move between the queues of the virtual host.
     pub fn move_alarm(&self) -> Option<&'static str> {
-        let is_exhausted = self.stored.lock().is_exhausted();
+        let is_exhausted = !self.may_fit(1, Access::Reserve);
         self.rate_alarm()
             .or_else(|| is_exhausted.then_some(NO_RESERVE))
     }
@@ -227,72 +220,28 @@ impl VhostQuota {
         }
     }
 
-    /// Reserves space for a message of a client. Only a light publisher may add to a long queue.
-    pub(crate) fn reserve_message(
-        self: &Arc<Self>,
-        bytes: u64,
-        queues: &[Route],
-        is_light: bool,
-    ) -> Option<Reservation> {
-        let has_long_queue = {
-            let long = &self.queues.read().long;
-            queues.iter().any(|route| long.contains(&route.queue))
-        };
-        // A large message makes a short queue long.
-        if !has_long_queue && bytes <= SHORT_QUEUE_BYTES * queues.len().max(1) as u64 {
-            self.reserve(bytes, bytes, Claim::Transit)
-        } else if is_light {
-            self.reserve(bytes, bytes, Claim::Backlog)
-        } else {
-            None
+    /// Returns whether all `queues` are short and get only a little of `bytes` each, as reply and control queues do.
+    pub(crate) fn stay_short(&self, queues: &mut dyn Iterator<Item = QueueId>, bytes: u64) -> bool {
+        let long_queues = self.long_queues.read();
+        let mut count = 0;
+        for queue in queues {
+            if long_queues.contains(&queue) {
+                return false;
+            }
+            count += 1;
         }
+        bytes <= SHORT_QUEUE_BYTES * count.max(1)
     }
 
-    /// Reserves space for the publishes of a transaction. One that also `settles` messages may exceed the reserve, because
-    /// it may be the only way to free space.
-    pub(crate) fn reserve_commit(
-        self: &Arc<Self>,
-        bytes: u64,
-        settles: bool,
-    ) -> Option<Reservation> {
-        let required = if settles { 1 } else { bytes };
-        self.reserve(bytes, required, Claim::Backlog)
+    /// Returns whether a failed reservation may succeed after the next measurement, even if nothing is consumed.
+    pub(crate) fn may_fit(&self, bytes: u64, access: Access) -> bool {
+        self.stored.lock().may_fit(bytes, access)
     }
 
-    /// Reserves space for a transaction whose messages [`Self::reserve_message`] has admitted.
-    pub(crate) fn reserve_admitted(self: &Arc<Self>, bytes: u64) -> Option<Reservation> {
-        self.reserve(bytes, bytes, Claim::Transit)
-    }
-
-    /// Reserves space for a message that leaves another queue after its confirm. The last one may exceed the reserve.
-    pub(crate) fn reserve_move(self: &Arc<Self>, bytes: u64) -> Option<Reservation> {
-        self.reserve(bytes, 1, Claim::Transit)
-    }
-
-    /// Reserves space for the growth of a dead letter.
-    pub(crate) fn reserve_growth(
-        self: &Arc<Self>,
-        bytes: u64,
-        targets: &[Route],
-    ) -> Option<Reservation> {
-        let is_consumed = {
-            let with_consumers = &self.queues.read().with_consumers;
-            targets
-                .iter()
-                .all(|route| with_consumers.contains(&route.queue))
-        };
-        if is_consumed {
-            // The last message may exceed the reserve. Otherwise a large one would never reach its consumers.
-            self.reserve(bytes, 1, Claim::Transit)
-        } else {
-            self.reserve(bytes, bytes, Claim::Backlog)
-        }
-    }
-
-    /// Reserves `bytes` if at least `required` bytes are free.
-    fn reserve(self: &Arc<Self>, bytes: u64, required: u64, claim: Claim) -> Option<Reservation> {
+    /// Reserves `bytes` if they fit.
+    pub(crate) fn reserve(self: &Arc<Self>, bytes: u64, access: Access) -> Option<Reservation> {
         let mut stored = self.stored.lock();
-        if stored.free(claim) < required {
+        if !stored.fits(bytes, access) {
             return None;
         }
         stored.reserve(bytes);
@@ -385,18 +334,15 @@ impl QuotaMeter {
                 ..QueueFilter::default()
             };
             let queues = self.statistics.queues(&topology, &filter).await;
-            let mut measured = MeasuredQueues::default();
+            let mut long_queues = BTreeSet::new();
             let mut stored_bytes = 0;
             for queue in queues.iter().map(|queue| &queue.statistics) {
                 stored_bytes += queue.stored_bytes;
                 if queue.stored_bytes > SHORT_QUEUE_BYTES {
-                    measured.long.insert(queue.queue);
-                }
-                if queue.consumer_count > 0 {
-                    measured.with_consumers.insert(queue.queue);
+                    long_queues.insert(queue.queue);
                 }
             }
-            *quota.queues.write() = measured;
+            *quota.long_queues.write() = long_queues;
             if quota.set_stored(stored_bytes, covered) {
                 log_change(&name, &quota);
                 self.connections.notify_quota(&name);
@@ -413,14 +359,14 @@ fn log_change(vhost: &str, quota: &VhostQuota) {
             vhost,
             stored_bytes,
             limit,
-            "the virtual host has reached max-stored-bytes; publishers that add to its backlog are blocked until messages are consumed or purged, or the limit is raised"
+            "the virtual host has reached max-stored-bytes; publishes that add to its backlog are nacked or blocked until messages are consumed or purged, or the limit is raised"
         );
     } else {
         info!(
             vhost,
             stored_bytes,
             limit,
-            "the virtual host is below max-stored-bytes; its publishers are unblocked"
+            "the virtual host is below max-stored-bytes and accepts publishes again"
         );
     }
 }
@@ -439,7 +385,7 @@ mod tests {
 
     #[test]
     fn limit_of_zero_blocks_all_publishers() {
-        assert_eq!(quota(Some(0), None).alarm(), Some(FULL));
+        assert_eq!(quota(Some(0), None).alarm(), Some(VHOST_FULL));
         assert_eq!(quota(None, Some(0)).alarm(), Some(NO_RATE));
         assert_eq!(quota(Some(1), Some(1)).alarm(), None);
     }
@@ -451,7 +397,7 @@ mod tests {
         let with = |limit| VhostLimits::from_values([None, None, Some(limit), None]);
         assert_eq!(
             VhostQuota::new(with(1_200), Some(&before), Arc::default()).alarm(),
-            Some(FULL)
+            Some(VHOST_FULL)
         );
         assert_eq!(
             VhostQuota::new(with(2_000), Some(&before), Arc::default()).alarm(),

@@ -29,6 +29,7 @@ use crate::limits::{
 };
 use crate::mailbox::inbox::{InboxSender, ShardMessage, ShardStopped};
 use crate::observability::metrics::Metrics;
+use crate::overload::stored_bytes::Access;
 use crate::overload::vhost_quotas::{Reservation, VhostQuotas};
 
 /// The parts of the node that the task uses.
@@ -104,7 +105,7 @@ struct Fanout {
 impl MemoryBudget {
     /// Returns whether a message for many queues fits into the `free` memory. The alarm would come too late: dozens of
     /// them can be on their way, with megabytes each.
-    fn fits(&mut self, growth: &Growth<'_>, free: u64, now: Instant) -> bool {
+    fn fits(&mut self, growth: &Growth, free: u64, now: Instant) -> bool {
         if growth.queue_bytes < LARGE_FANOUT_BYTES {
             return true;
         }
@@ -116,7 +117,7 @@ impl MemoryBudget {
     }
 
     /// Counts a message that is routed.
-    fn spend(&mut self, growth: &Growth<'_>) {
+    fn spend(&mut self, growth: &Growth) {
         self.used += growth.memory_bytes;
         if growth.queue_bytes >= LARGE_FANOUT_BYTES {
             self.fanouts.push(Fanout {
@@ -139,7 +140,7 @@ impl MemoryBudget {
     /// Returns whether a message may grow. The last one may exceed the allowance, which is `None` without an alarm.
     fn allows(
         &mut self,
-        growth: &Growth<'_>,
+        growth: &Growth,
         allowance: Option<DeadLetterAllowance>,
         now: Instant,
     ) -> bool {
@@ -281,15 +282,14 @@ impl DeadLetterTask {
         };
         let quota = source.and_then(|queue| self.handles.quotas.get(&queue.vhost));
         let allowance = self.handles.alarms.dead_letter_allowance();
-        let mut reserve = |growth: &Growth<'_>| {
+        let mut reserve = |growth: &Growth| {
             let free = self.handles.alarms.free_memory();
             let now = Instant::now();
             if !self.memory.allows(growth, allowance, now) || !self.memory.fits(growth, free, now) {
                 return false;
             }
             if let Some(quota) = &quota {
-                let Some(reservation) = quota.reserve_growth(growth.stored_bytes, growth.targets)
-                else {
+                let Some(reservation) = quota.reserve(growth.stored_bytes, Access::Reserve) else {
                     return false;
                 };
                 self.reservations.push((growth.number, reservation));
@@ -365,7 +365,6 @@ mod tests {
             stored_bytes: 300,
             memory_bytes: 300,
             queue_bytes: 0,
-            targets: &[],
             is_repeated: false,
             number: 1,
         };
@@ -396,7 +395,6 @@ mod tests {
             stored_bytes: 1 << 20,
             memory_bytes: 10 << 20,
             queue_bytes: 10 << 20,
-            targets: &[],
             is_repeated: false,
             number: 1,
         };

@@ -33,7 +33,7 @@ pub(super) struct Node {
     last_queue: u32,
     draws: u128,
     /// Decides whether a message may grow.
-    pub(super) has_room: fn(&Growth<'_>) -> bool,
+    pub(super) has_room: fn(&Growth) -> bool,
     pub(super) has_list_memory: bool,
     /// The mark of the next dead letters.
     may_be_duplicate: bool,

@@ -324,9 +324,15 @@ impl ConnectionCounter for ConnectionAccounting {
             .map_err(|reason| Exception::channel(ReplyCode::PreconditionFailed, reason))
     }
 
+    fn mark_worker(&mut self) {
+        let workers = &self.server.quotas.workers;
+        self.space.mark_worker(|| workers.register(&self.facts));
+    }
+
     fn reserve_space(&mut self, request: SpaceRequest<'_>) -> SpaceAnswer {
+        let client_is_worker = || self.server.quotas.workers.contains(&self.facts);
         match &self.quota {
-            Some(quota) => self.space.reserve(quota, request, self.consumers > 0),
+            Some(quota) => self.space.reserve(quota, request, client_is_worker),
             None => SpaceAnswer::Granted,
         }
     }

@@ -1,23 +1,33 @@
-//! The space that a connection gets in a virtual host with `max-stored-bytes`.
+//! A connection's use of the storage quota (`max-stored-bytes`) of its virtual host.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use warren_core::session::{Counts, Session, SpaceAnswer, SpaceRequest};
 
-use crate::overload::publish_volume::PublishVolume;
-use crate::overload::vhost_quotas::{FULL, Reservation, VhostQuota};
+use crate::overload::stored_bytes::Access;
+use crate::overload::vhost_quotas::{Reservation, VhostQuota};
+use crate::overload::workers::Worker;
 
-/// The publishes of a connection, and their reservations.
+/// What a connection does, which decides whether it may use the reserve of a full virtual host.
+#[derive(Debug)]
+enum Role {
+    /// It hasn't consumed, nor published while there was space.
+    Unknown,
+    /// It publishes, and may be the second connection of a worker.
+    Publisher,
+    /// It ran into the quota while its client wasn't consuming. It stays a producer if a worker later starts at the same
+    /// address, because it would use up that worker's reserve.
+    Producer,
+    /// It consumes from a work queue.
+    Worker { _registration: Option<Worker> },
+    /// Each publish replaces a message in another queue.
+    Mover,
+}
+
+/// The role of a connection, and the space that it has reserved.
 #[derive(Debug)]
 pub(super) struct ConnectionSpace {
-    /// Workers often log in as the same user as the publisher of their backlog, so each connection has its own volume.
-    volume: PublishVolume,
-    /// The connection was refused for its volume. It stays heavy while the virtual host is full, because waiting would
-    /// make it light, and it would take the reserve from others.
-    is_heavy: bool,
-    /// Each publish of the connection replaces a message in another queue.
-    is_mover: bool,
+    role: Role,
     /// The space of messages that are not complete.
     reservations: Vec<Reservation>,
     /// The space of the last commit, until the shards have answered it.
@@ -27,48 +37,56 @@ pub(super) struct ConnectionSpace {
 impl ConnectionSpace {
     pub(super) fn new(is_mover: bool) -> Self {
         Self {
-            volume: PublishVolume::new(Instant::now()),
-            is_heavy: false,
-            is_mover,
+            role: if is_mover { Role::Mover } else { Role::Unknown },
             reservations: Vec::new(),
             commit: None,
         }
     }
 
-    /// Answers a request of the session. A connection with consumers is never heavy, because a block would also stop
-    /// its acknowledgements.
+    /// Records that the connection consumes. `register` extends that to the other connections of its client.
+    pub(super) fn mark_worker(&mut self, register: impl FnOnce() -> Option<Worker>) {
+        if !matches!(self.role, Role::Worker { .. } | Role::Mover) {
+            self.role = Role::Worker {
+                _registration: register(),
+            };
+        }
+    }
+
+    /// Answers a request of the session. `client_is_worker`: whether another connection of the client consumes.
     pub(super) fn reserve(
         &mut self,
         quota: &Arc<VhostQuota>,
         request: SpaceRequest<'_>,
-        has_consumers: bool,
+        client_is_worker: impl FnOnce() -> bool,
     ) -> SpaceAnswer {
         let Some(limit) = quota.limits.max_stored_bytes else {
             return SpaceAnswer::Granted;
         };
-        let is_light = has_consumers || (!self.is_heavy && self.volume.is_light(Instant::now()));
-        let reservation = match request {
-            SpaceRequest::Message { bytes, .. } if self.is_mover => quota.reserve_move(bytes),
-            SpaceRequest::Message { bytes, queues } => {
-                quota.reserve_message(bytes, queues, is_light)
-            }
-            SpaceRequest::Commit { bytes, .. } if bytes > limit => {
-                return SpaceAnswer::TooLarge(limit);
-            }
-            SpaceRequest::Commit {
-                bytes,
-                is_admitted: true,
-                ..
-            } => quota.reserve_admitted(bytes),
-            SpaceRequest::Commit { .. } if quota.is_full() && !is_light => None,
-            SpaceRequest::Commit { bytes, settles, .. } => quota.reserve_commit(bytes, settles),
+        let bytes = request.bytes;
+        if request.is_commit && bytes > limit {
+            return SpaceAnswer::Full;
+        }
+        let is_worker = match self.role {
+            Role::Worker { .. } | Role::Mover => true,
+            Role::Unknown | Role::Publisher => client_is_worker(),
+            Role::Producer => false,
         };
-        let Some(reservation) = reservation else {
-            self.is_heavy = !is_light;
-            return SpaceAnswer::Wait(FULL);
+        let access = if is_worker || quota.stay_short(request.queues, bytes) {
+            Access::Reserve
+        } else {
+            Access::Limit
+        };
+        let Some(reservation) = quota.reserve(bytes, access) else {
+            if quota.may_fit(bytes, access) {
+                return SpaceAnswer::Wait;
+            }
+            if !is_worker && matches!(self.role, Role::Publisher) {
+                self.role = Role::Producer;
+            }
+            return SpaceAnswer::Full;
         };
         match self.reservations.last_mut() {
-            _ if matches!(request, SpaceRequest::Commit { .. }) => self.commit = Some(reservation),
+            _ if request.is_commit => self.commit = Some(reservation),
             Some(last) if last.has_quota_of(&reservation) => last.absorb(reservation),
             _ => self.reservations.push(reservation),
         }
@@ -83,8 +101,9 @@ impl ConnectionSpace {
         session: &Session,
     ) {
         if let Some(quota) = quota {
-            self.volume.add(counts, Instant::now());
-            self.is_heavy &= quota.is_full();
+            if counts.received > 0 && !quota.is_full() && matches!(self.role, Role::Unknown) {
+                self.role = Role::Publisher;
+            }
             let are_granted = !self.reservations.is_empty() || self.commit.is_some();
             quota.record_publishes(counts, are_granted);
         }

@@ -110,11 +110,7 @@ impl Connection {
         if !channel.is_usable() {
             return;
         }
-        if channel.mode == Mode::Undecided {
-            channel.mode = Mode::Confirms;
-            let select = ToServer::ConfirmSelect(confirm::Select { no_wait: false });
-            self.request(number, &select, Answer::Drop, out);
-        }
+        self.enable_confirms(number, out);
         let publish = Publish {
             order: self.next_order(),
             first_part,
@@ -132,6 +128,20 @@ impl Connection {
             channel.publishes.push_back(publish);
         }
         self.block_if_full(out);
+    }
+
+    /// Enables confirms for the sidecar's own use, unless the channel has them or uses transactions.
+    ///
+    /// The application's `confirm.select` follows as a second one. Only then may the broker nack a publish for lack of space,
+    /// because the sidecar can't pass a nack to an application without confirms.
+    pub(super) fn enable_confirms(&mut self, number: u16, out: &mut Output) {
+        if let Some(channel) = self.channels.get_mut(&number)
+            && channel.mode == Mode::Undecided
+        {
+            channel.mode = Mode::Confirms;
+            let select = ToServer::ConfirmSelect(confirm::Select { no_wait: false });
+            self.request(number, &select, Answer::Drop, out);
+        }
     }
 
     /// Returns true if the broker has to confirm publishes before the application sends more.

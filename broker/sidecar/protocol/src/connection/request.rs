@@ -16,12 +16,14 @@ impl Connection {
     /// Handles a method that the broker answers.
     pub(super) fn channel_request(&mut self, number: u16, method: &ToServer<'_>, out: &mut Output) {
         let consumer_tag = alloc::format!("amq.ctag-{:032x}", self.unique());
+        if matches!(method, ToServer::ConfirmSelect(_)) {
+            self.enable_confirms(number, out);
+        }
         let Some(channel) = self.channels.get_mut(&number) else {
             return;
         };
         match method {
-            ToServer::ConfirmSelect(_) if channel.mode != Mode::Transactions => {
-                channel.mode = Mode::Confirms;
+            ToServer::ConfirmSelect(_) if channel.mode == Mode::Confirms => {
                 let next = channel.next_publish();
                 channel.confirms_from.get_or_insert(next);
             }

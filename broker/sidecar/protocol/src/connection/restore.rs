@@ -159,8 +159,15 @@ impl Channel {
         let mut restoration = Restoration::new(number);
         restoration.frame(open_frame(number, self.publisher, self.first_publish));
         if self.is_confirming {
-            let select = confirm::Select { no_wait: false };
-            restoration.method(&ToServer::ConfirmSelect(select));
+            let select = ToServer::ConfirmSelect(confirm::Select { no_wait: false });
+            restoration.method(&select);
+            // The second one allows nacks, so the application must want confirms for all repeated publishes.
+            if self
+                .confirms_from
+                .is_some_and(|from| from <= self.first_publish)
+            {
+                restoration.method(&select);
+            }
         }
         if self.channel_prefetch > 0 {
             restoration.prefetch(self.channel_prefetch, true);

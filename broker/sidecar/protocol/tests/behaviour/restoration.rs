@@ -86,6 +86,7 @@ fn unanswered_requests_and_publishes_are_repeated_in_their_order() {
     let repeated = [
         "channel.open",
         "confirm.select",
+        "confirm.select",
         "basic.publish",
         "queue.declare later",
         "basic.publish",

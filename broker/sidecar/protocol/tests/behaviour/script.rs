@@ -263,7 +263,10 @@ impl Script {
     pub(crate) fn select_confirms(&mut self) {
         let select = confirm::Select { no_wait: false };
         self.application(1, &ToServer::ConfirmSelect(select));
-        self.broker(1, &ToClient::ConfirmSelectOk(confirm::SelectOk));
+        // The sidecar sends its own `confirm.select` first.
+        for _ in 0..2 {
+            self.broker(1, &ToClient::ConfirmSelectOk(confirm::SelectOk));
+        }
     }
 }
 

@@ -12,7 +12,7 @@ const USER_LIMITS = [CONNECTIONS, ['max-channels', 'The broker refuses further c
 const VHOST_LIMITS = [
   CONNECTIONS,
   ['max-queues', 'The broker refuses further queues.'],
-  ['max-stored-bytes', 'Publishers wait until consumers have made room.'],
+  ['max-stored-bytes', 'Publishes are nacked or blocked until consumers have made room.'],
   ['max-published-bytes-per-second', 'The broker slows publishers down.'],
 ];
 

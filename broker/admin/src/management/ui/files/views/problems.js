@@ -27,7 +27,7 @@ export async function loadNodeProblems(signal) {
 
 export function vhostProblems({ name, publishers_blocked: isBlocked, warnings }) {
   const problems = warnings.map(({ message }) => `${message[0].toUpperCase()}${message.slice(1)}.`);
-  if (isBlocked) problems.unshift(`The virtual host ${name} has reached max-stored-bytes, so its publishers wait.`);
+  if (isBlocked) problems.unshift(`The virtual host ${name} has reached max-stored-bytes, so it refuses new messages.`);
   return problems;
 }
 
