@@ -29,9 +29,9 @@
 //! | --- | --- |
 //! | `archiver`, `standby` | the thread that copies committed records; a restore that continues until its promotion |
 //! | `maintenance`, `restore`, `stored_queues`, `upload` | the deletion of old objects; a data directory from a backup; some queues for a running broker; the parts of a manifest |
-//! | `verify`, `destination`, `history` | the replay of a backup without a data directory; a new broker that finds a backup at its destination; a backup that does not continue its download |
+//! | `verify`, `history` | the replay of a backup without a data directory; a backup that does not continue its download |
 //! | `stored_log`, `downloaded_log`, `parameters` | a backup or its download as the directory of a log; a restore, a demotion or a refusal that all nodes need to know |
-//! | `scheduled_check` | the pauses between the checks of a standby |
+//! | `destination`, `scheduled_check` | a new broker that finds a backup at its destination; the pauses between the checks of a standby |
 //! | `status` | the progress of the archiver |
 //! | `survey`, `salvage`, `lag` | the gaps of a backup; a moment without its damaged objects; a standby that falls behind |
 //! | `catalog`, `heartbeat` | the manifests for a moment; the writer's sign of life |
