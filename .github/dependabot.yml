@@ -14,7 +14,7 @@ updates:
       cargo:
         patterns: ["*"]
 
-  # Update tools/kubernetes/programs and tests/kubernetes/e2e/teams/health by hand: all their modules
+  # Update tools/kubernetes/programs and tests/kubernetes/e2e/tenants/health by hand: all their modules
   # must agree on one version of Kubernetes.
   - package-ecosystem: gomod
     directories:

@@ -1,11 +1,11 @@
-//! The Kubernetes operator for the kinds MessageQueue, Queue and QueueAccess.
+//! The Kubernetes operator for the MessageQueue, Queue and QueueAccess resources.
 //!
-//! Read [`api`] first, then [`message_queue`], which creates the brokers. Two kinds of tasks run
-//! beside its reconciles: [`declarations`] keeps users and topology in the brokers, and [`scaling`]
-//! scales consumers. `teams` uses both for the Queues and QueueAccesses of other namespaces.
+//! Start with the types in `warren-crds`, then read [`message_queue`], which creates the brokers. Two kinds of long-running
+//! tasks work alongside its reconciles: [`declarations`] keeps users and topology in sync, and [`scaling`] applies the decisions
+//! of `warren-autoscaler` to worker pods. `tenants` uses both for namespaces that share a broker.
 //!
-//! The operator does not depend on the crates of the broker. It uses the broker's image,
-//! configuration file and management API.
+//! The operator doesn't depend on the broker's crates. It knows a broker only through its image, its configuration file, and
+//! the management API in `warren-client`.
 //!
 //! # Modules
 //!
@@ -13,21 +13,17 @@
 //!
 //! | modules | contain |
 //! | --- | --- |
-//! | [`run`] | the process: its flags, its health endpoints, and the start of all controllers |
-//! | `teams` | the controller of Queues and QueueAccesses |
-//! | [`message_queue`] | the controller of MessageQueues: observe, validate, resources, apply, status |
+//! | [`run`] | the process: flags, health endpoints, and starting the controllers |
+//! | `tenants` | the controller for Queues and QueueAccesses |
+//! | [`message_queue`] | the controller for MessageQueues: observe, validate, build, apply, report |
 //! | [`metrics`] | the Prometheus metrics of both controllers |
-//! | [`declarations`], [`scaling`] | tasks that talk to a running broker: users and topology; the number of consumer pods |
-//! | [`broker_api`] | the client of a broker's management API |
-//! | [`platform`] | parts that any operator needs: leader election, logging, retries |
-//! | [`api`] | the custom resources, and the names and labels that follow from them |
+//! | [`declarations`], [`scaling`] | tasks that talk to a running broker: users and topology; worker pods |
+//! | [`platform`] | what any operator needs: leader election, logging, retries |
 
-pub mod api;
-pub mod broker_api;
 pub mod declarations;
 pub mod message_queue;
 pub mod metrics;
 pub mod platform;
 pub mod run;
 pub mod scaling;
-mod teams;
+mod tenants;

@@ -4,7 +4,6 @@ use std::io::{ErrorKind, Write};
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
-use warren_operator::api;
 use warren_operator::platform::logging;
 use warren_operator::run;
 use warren_operator::run::config::Config;
@@ -34,7 +33,7 @@ fn main() -> anyhow::Result<()> {
                 .build()?;
             Ok(runtime.block_on(run::run(*config))?)
         }
-        Command::Crds => print(&api::crds_yaml()?),
+        Command::Crds => print(&warren_crds::crds_yaml()?),
     }
 }
 

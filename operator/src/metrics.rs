@@ -11,8 +11,8 @@ use prometheus::{
 };
 use tokio::time::Instant;
 
-use crate::api::names::QueueRef;
 use crate::scaling::metrics::ConsumerMetrics;
+use warren_crds::names::QueueRef;
 
 /// Result of a reconcile whose MessageQueue does not exist.
 pub(crate) const GONE: &str = "gone";
@@ -36,8 +36,8 @@ pub struct Metrics {
     pub(crate) watch_errors: IntCounter,
     /// 1 while this operator is the leader, otherwise 0.
     pub(crate) leader: IntGauge,
-    /// Teams that cannot use their broker, by the `reason` of their objects. Further labels would reveal their names.
-    pub(crate) teams_without_broker: IntGaugeVec,
+    /// Tenants that cannot use their broker, by the `reason` of their objects. Further labels would reveal their names.
+    pub(crate) tenants_without_broker: IntGaugeVec,
     /// MessageQueues, by the `result` of their last reconcile.
     queues: IntGaugeVec,
     /// Result of the last reconcile of each MessageQueue.
@@ -77,8 +77,8 @@ impl Metrics {
             "warren_operator_leader",
             "1 while this operator is the leader, otherwise 0.",
         );
-        let teams_without_broker = Opts::new(
-            "warren_operator_teams_without_broker",
+        let tenants_without_broker = Opts::new(
+            "warren_operator_tenants_without_broker",
             "Namespaces whose Queues or QueueAccesses cannot use a MessageQueue, once for each MessageQueue, by reason.",
         );
         let queues = Opts::new(
@@ -105,9 +105,9 @@ impl Metrics {
             writes: register(&registry, IntCounterVec::new(writes, &["kind"])?)?,
             watch_errors: register(&registry, IntCounter::with_opts(watch_errors)?)?,
             leader: register(&registry, IntGauge::with_opts(leader)?)?,
-            teams_without_broker: register(
+            tenants_without_broker: register(
                 &registry,
-                IntGaugeVec::new(teams_without_broker, &["reason"])?,
+                IntGaugeVec::new(tenants_without_broker, &["reason"])?,
             )?,
             queues: register(&registry, IntGaugeVec::new(queues, &["result"])?)?,
             registry,
@@ -194,7 +194,7 @@ impl Metrics {
     /// Records that another operator is the leader. Its metrics contain the MessageQueues.
     pub(crate) fn set_standby(&self) {
         self.leader.set(0);
-        self.teams_without_broker.reset();
+        self.tenants_without_broker.reset();
         self.results().clear();
         self.queues.reset();
         self.retain_degradations(|_| false);
@@ -226,7 +226,7 @@ where
 #[cfg(test)]
 mod tests {
     use super::{GONE, Metrics};
-    use crate::api::names::QueueRef;
+    use warren_crds::names::QueueRef;
 
     #[test]
     fn degraded_message_queue_has_one_series_until_it_recovers_or_is_gone() {
@@ -260,7 +260,7 @@ mod tests {
         metrics.writes.with_label_values(&["Service"]).inc();
         metrics.watch_errors.inc();
         metrics
-            .teams_without_broker
+            .tenants_without_broker
             .with_label_values(&["NotAllowed"])
             .set(1);
         metrics.reconcile_duration.observe(0.1);
@@ -277,7 +277,7 @@ mod tests {
                 "warren_operator_reconcile_duration_seconds histogram",
                 "warren_operator_reconcile_errors_total counter",
                 "warren_operator_reconciles_total counter",
-                "warren_operator_teams_without_broker gauge",
+                "warren_operator_tenants_without_broker gauge",
                 "warren_operator_watch_errors_total counter",
                 "warren_operator_writes_total counter",
             ]

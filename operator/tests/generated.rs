@@ -14,7 +14,7 @@ use std::process::Command;
 use kube::CustomResourceExt;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use warren_operator::api::{MessageQueue, NamespaceQueue, QueueAccess, crds, crds_yaml, yaml_of};
+use warren_crds::{MessageQueue, NamespaceQueue, QueueAccess, crds, crds_yaml, yaml_of};
 
 fn root(path: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -80,7 +80,7 @@ fn the_printed_definition_means_what_the_types_say() {
 
 /// The API server would add a default to stored objects, and GitOps tools would report a difference.
 #[test]
-fn specifications_of_teams_have_no_defaults() {
+fn specifications_of_tenants_have_no_defaults() {
     for definition in &crds()[1..] {
         let fields = &schema_of(&json!(definition))["properties"];
         assert!(!fields["spec"].to_string().contains("\"default\":"));

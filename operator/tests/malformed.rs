@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::sync::watch;
 use tower::service_fn;
-use warren_operator::api::names::QueueRef;
+use warren_crds::names::QueueRef;
 use warren_operator::declarations::tasks::DeclarationTasks;
 use warren_operator::message_queue::apply::applied_objects::AppliedObjects;
 use warren_operator::message_queue::auth::token_reviews::TokenReviews;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use warren_operator::api::{ObjectReason, Rights};
+use warren_crds::{ObjectReason, Rights};
 use warren_operator::declarations::inventory::{Inventory, Records};
 use warren_operator::declarations::object::BrokerObject;
 use warren_operator::declarations::sync::namespace::{
@@ -417,7 +417,8 @@ async fn misspelt_argument_of_an_exchange_is_refused() -> Result<()> {
 }
 
 #[tokio::test]
-async fn permissions_are_withdrawn_although_the_team_makes_its_bindings_unreadable() -> Result<()> {
+async fn permissions_are_withdrawn_although_the_tenant_makes_its_bindings_unreadable() -> Result<()>
+{
     let mut managed = ManagedBroker::new()?;
     let withdrawn = namespace(&["app"], json!({"queues": [bound_queue("amq.topic")]}))?;
     let mut granted = withdrawn.clone();
@@ -804,7 +805,7 @@ async fn queue_of_an_application_keeps_its_dead_letters_while_it_is_in_use() -> 
 }
 
 #[tokio::test]
-async fn operator_policy_cannot_drop_the_messages_of_a_team() -> Result<()> {
+async fn operator_policy_cannot_drop_the_messages_of_a_tenant() -> Result<()> {
     let mut managed = ManagedBroker::new()?;
     managed.declare(&namespace(&[], json!({}))?).await?;
     for (vhost, target, definition, is_refused) in [

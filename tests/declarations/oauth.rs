@@ -4,7 +4,7 @@
 use std::ffi::OsStr;
 
 use k8s_openapi::api::core::v1::ConfigMap;
-use warren_operator::api::MessageQueue;
+use warren_crds::MessageQueue;
 use warren_operator::message_queue::auth::default_user::DefaultUser;
 use warren_operator::message_queue::auth::issuer_ca::ConfigMaps;
 use warren_operator::message_queue::observe::{Observed, ObservedTls};

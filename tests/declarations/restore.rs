@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use warren_operator::api::ObjectReason;
+use warren_crds::ObjectReason;
 use warren_operator::declarations::sync::namespace::{
     DesiredNamespace, MessageStore, NamespaceSync,
 };
@@ -30,7 +30,7 @@ impl ManagedBroker {
         Ok(())
     }
 
-    /// Checks that the broker has all objects that [`team`] declares for `name`.
+    /// Checks that the broker has all objects that [`tenant`] declares for `name`.
     async fn check_intact(&self, name: &str) -> Result<()> {
         for kind in ["queues", "exchanges", "policies", "permissions"] {
             self.get(&format!("/api/{kind}/shop/{name}")).await?;
@@ -43,7 +43,7 @@ impl ManagedBroker {
 }
 
 /// For each name: a queue with `deletionPolicy: Delete`, an exchange, a binding, a policy and a user.
-fn team(names: &[&str]) -> Result<DesiredNamespace> {
+fn tenant(names: &[&str]) -> Result<DesiredNamespace> {
     let mut objects = Vec::new();
     let mut bindings = Vec::new();
     let mut policies = Vec::new();
@@ -62,10 +62,10 @@ fn team(names: &[&str]) -> Result<DesiredNamespace> {
     Ok(desired)
 }
 
-/// A broker that has [`team`] from an earlier MessageQueue, with a message in each queue.
+/// A broker that has [`tenant`] from an earlier MessageQueue, with a message in each queue.
 async fn restored(names: &[&str]) -> Result<ManagedBroker> {
     let mut managed = ManagedBroker::new()?;
-    let report = managed.declare(&team(names)?).await?;
+    let report = managed.declare(&tenant(names)?).await?;
     ensure!(report.topology.is_empty(), "{report:?}");
     for name in names {
         managed.publish_in_shop(name).await?;
@@ -75,7 +75,7 @@ async fn restored(names: &[&str]) -> Result<ManagedBroker> {
 }
 
 #[tokio::test]
-async fn team_without_objects_for_the_new_message_queue_loses_nothing() -> Result<()> {
+async fn tenant_without_objects_for_the_new_message_queue_loses_nothing() -> Result<()> {
     let mut managed = restored(&["a"]).await?;
     for _ in 0..2 {
         assert!(!managed.release(&BTreeSet::new()).await?);
@@ -87,16 +87,16 @@ async fn team_without_objects_for_the_new_message_queue_loses_nothing() -> Resul
 #[tokio::test]
 async fn queues_are_adopted_one_by_one_and_only_adopted_ones_are_deleted() -> Result<()> {
     let mut managed = restored(&["a", "b", "c"]).await?;
-    let report = managed.declare(&team(&["a"])?).await?;
+    let report = managed.declare(&tenant(&["a"])?).await?;
     assert!(report.deleted.is_empty(), "{report:?}");
     assert_eq!(report.inherited.len(), 10, "{report:?}");
-    let report = managed.declare(&team(&["a", "b"])?).await?;
+    let report = managed.declare(&tenant(&["a", "b"])?).await?;
     assert_eq!(report.inherited.len(), 5, "{report:?}");
     for name in ["a", "b", "c"] {
         managed.check_intact(name).await?;
     }
 
-    // The team deletes its objects while no operator runs.
+    // The tenant deletes its objects while no operator runs.
     managed.cache = SyncCache::default();
     assert!(!managed.release(&BTreeSet::new()).await?);
     for path in ["queues/shop/a", "queues/shop/b", "users/a"] {
@@ -120,9 +120,9 @@ async fn adopted_queue_loses_the_policy_and_bindings_that_its_declaration_lacks(
 #[tokio::test]
 async fn second_restore_inherits_adopted_and_inherited_objects() -> Result<()> {
     let mut managed = restored(&["a", "b"]).await?;
-    managed.declare(&team(&["a"])?).await?;
+    managed.declare(&tenant(&["a"])?).await?;
     managed.replace_message_queue();
-    let report = managed.declare(&team(&[])?).await?;
+    let report = managed.declare(&tenant(&[])?).await?;
     assert_eq!(report.inherited.len(), 10, "{report:?}");
     managed.check_intact("a").await?;
     managed.check_intact("b").await
@@ -131,7 +131,7 @@ async fn second_restore_inherits_adopted_and_inherited_objects() -> Result<()> {
 #[tokio::test]
 async fn earlier_deletion_policy_does_not_apply_to_an_adopted_queue() -> Result<()> {
     let mut managed = restored(&["a"]).await?;
-    let mut retaining = team(&["a"])?;
+    let mut retaining = tenant(&["a"])?;
     retaining.disposable.clear();
     managed.declare(&retaining).await?;
     assert!(!managed.release(&BTreeSet::new()).await?);
@@ -192,7 +192,7 @@ async fn inherited_user_loses_its_permissions_in_other_namespaces() -> Result<()
 }
 
 #[tokio::test]
-async fn message_queue_takes_over_an_inherited_user_of_a_team() -> Result<()> {
+async fn message_queue_takes_over_an_inherited_user_of_a_tenant() -> Result<()> {
     let mut managed = restored(&["a"]).await?;
     let users = json!([{"name": "a", "permissions": [{"read": ".*"}]}]);
     managed

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use http::Method;
 use serde_json::Value;
 
-use crate::api::names::QueueRef;
-use crate::api::{BackupStatus, MessageQueueSpec, RestoreStatus};
-use crate::broker_api::{BrokerApi, BrokerError, Endpoint};
+use warren_client::{BrokerApi, BrokerError, Endpoint};
+use warren_crds::names::QueueRef;
+use warren_crds::{BackupStatus, MessageQueueSpec, RestoreStatus};
 
 const PATH: &str = "/api/warren/backup";
 const DEMOTION_PATH: &str = "/api/warren/backup/demotion";

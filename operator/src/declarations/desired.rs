@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::object::BrokerObject;
 use super::password::Password;
 use super::queues::expanded;
-use crate::api::{DeletionPolicy, Exchange, Policy, Queue, QueueBinding, Rights, Topology, Vhost};
+use warren_crds::{DeletionPolicy, Exchange, Policy, Queue, QueueBinding, Rights, Topology, Vhost};
 
 /// Users and topology that a broker should have.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -21,7 +21,7 @@ use serde_json::json;
 
 use super::object::BrokerObject;
 use super::sync::key;
-use crate::broker_api::{Answer, BrokerApi, BrokerError};
+use warren_client::{Answer, BrokerApi, BrokerError};
 
 /// Limit for the objects of a part, in bytes of JSON. The rest of the parameter has space beside
 /// them.
@@ -66,7 +66,7 @@ impl Records {
 
     /// Adds the objects of a part, for the MessageQueue with the UID `owner`.
     fn add_part(&mut self, part: Part, owner: &str) {
-        if part.owner.as_deref() == Some(owner) {
+        if part.owner == owner {
             self.own.extend(part.objects);
         } else {
             self.inherited.extend(part.objects);
@@ -86,7 +86,7 @@ impl Records {
                 .partition(|object| own.contains(&key(object)));
             parts.push(Part {
                 of: groups.len(),
-                owner: Some(owner.to_owned()),
+                owner: owner.to_owned(),
                 objects,
                 inherited,
             });
@@ -130,8 +130,8 @@ impl Records {
 #[derive(Serialize, Deserialize, PartialEq)]
 struct Part {
     of: usize,
-    /// UID of the MessageQueue that owns `objects`. Earlier releases wrote none.
-    owner: Option<String>,
+    /// UID of the MessageQueue that owns `objects`.
+    owner: String,
     objects: Vec<BrokerObject>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     inherited: Vec<BrokerObject>,

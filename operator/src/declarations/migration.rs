@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use http::{Method, StatusCode, Uri};
+use http::{Method, Uri};
 use k8s_openapi::api::core::v1::Secret;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::team_migration::TeamMigration;
-use crate::api::{
-    MigrateFrom, MigrationPhase, MigrationState, MigrationStatus, MigrationStep, MovingTeams,
+use super::tenant_migration::TenantMigration;
+use warren_client::{Answer, BrokerApi, BrokerError};
+use warren_crds::{
+    MigrateFrom, MigrationPhase, MigrationState, MigrationStatus, MigrationStep, MovingTenants,
 };
-use crate::broker_api::{Answer, BrokerApi, BrokerError};
 
 const PATH: &str = "/api/warren/migration";
 
@@ -36,19 +36,19 @@ pub(crate) struct MigrationReport {
     pub(crate) is_complete: bool,
     /// Reason why the wanted step is refused or does not advance.
     pub(crate) problem: Option<String>,
-    /// Change of a team that the wanted step waits for.
+    /// Change of a tenant that the wanted step waits for.
     pub(crate) awaited: Option<String>,
-    /// True if the source no longer locks the teams out.
+    /// True if the source no longer locks the tenants out.
     pub(crate) lockout_ended: bool,
 }
 
 impl MigrationReport {
-    /// Leaves the teams to the source if this broker was given up for lost. Their consumers must not be scaled by its queues.
+    /// Leaves the tenants to the source if this broker was given up for lost. Their consumers must not be scaled by its queues.
     ///
-    /// With the steps Switch and Finish, the teams are still here, and the source was probably restored from a backup.
-    pub(super) fn release_returned_teams(&mut self, wanted: Option<MigrationStep>) {
+    /// With the steps Switch and Finish, the tenants are still here, and the source was probably restored from a backup.
+    pub(super) fn release_returned_tenants(&mut self, wanted: Option<MigrationStep>) {
         if self.lockout_ended && matches!(wanted, None | Some(MigrationStep::Undo)) {
-            self.status.teams = None;
+            self.status.tenants = None;
         }
     }
 }
@@ -134,7 +134,7 @@ pub(super) async fn continue_migration(
     from: &MigrateFrom,
     source: Result<Value, String>,
     alias_problem: Option<&str>,
-    teams: Option<&TeamMigration<'_>>,
+    tenants: Option<&TenantMigration<'_>>,
 ) -> Result<MigrationReport, BrokerError> {
     let mut current = read(api).await?;
     if current.status.phase == Some(MigrationPhase::Finished) {
@@ -161,8 +161,8 @@ pub(super) async fn continue_migration(
         }
         Err(problem) => return Ok(refused(current, problem)),
     };
-    if let Some(teams) = teams
-        && let Err(blocker) = check_teams_can_move(teams, from.step, &current).await
+    if let Some(tenants) = tenants
+        && let Err(blocker) = check_tenants_can_move(tenants, from.step, &current).await
     {
         current.status.blockers.push(blocker.clone());
         return Ok(refused(current, blocker));
@@ -174,8 +174,8 @@ pub(super) async fn continue_migration(
         Ok(step) => step,
         Err(problem) => return Ok(refused(current, problem.to_owned())),
     };
-    let (step, awaited) = match teams {
-        Some(teams) => match step_with_teams(api, teams, step, &current).await {
+    let (step, awaited) = match tenants {
+        Some(tenants) => match step_with_tenants(api, tenants, step, &current).await {
             Ok(decision) => decision,
             Err(problem) => return Ok(refused(current, problem)),
         },
@@ -195,9 +195,9 @@ pub(super) async fn continue_migration(
     })
 }
 
-/// Finds blockers before the teams are asked to change their pods, which then have no broker until the step has begun.
-async fn check_teams_can_move(
-    teams: &TeamMigration<'_>,
+/// Finds blockers before the tenants are asked to change their pods, which then have no broker until the step has begun.
+async fn check_tenants_can_move(
+    tenants: &TenantMigration<'_>,
     wanted: MigrationStep,
     current: &Migration,
 ) -> Result<(), String> {
@@ -213,30 +213,30 @@ async fn check_teams_can_move(
     }
     match &current.undo_blocker {
         Some(blocker) => Err(blocker.clone()),
-        None => teams.check_limits(is_undo).await,
+        None => tenants.check_limits(is_undo).await,
     }
 }
 
-/// Returns `step` if the teams are ready for it. Otherwise returns the step before it, and the change that it waits for.
-async fn step_with_teams(
+/// Returns `step` if the tenants are ready for it. Otherwise returns the step before it, and the change that it waits for.
+async fn step_with_tenants(
     api: &BrokerApi,
-    teams: &TeamMigration<'_>,
+    tenants: &TenantMigration<'_>,
     step: Step,
     current: &Migration,
 ) -> Result<(Step, Option<String>), String> {
     use MigrationPhase::{Draining, Prepared, Switched, Undone};
     let (awaited, step_before) = match (step, current.status.phase) {
-        // The teams get the CA certificates of this broker meanwhile.
+        // The tenants get the CA certificates of this broker meanwhile.
         (Step::Switch, None | Some(Undone)) => return Ok((Step::Prepare, None)),
-        (Step::Switch, Some(Prepared)) => (teams.awaited_at_source().await?, Step::Prepare),
+        (Step::Switch, Some(Prepared)) => (tenants.awaited_at_source().await?, Step::Prepare),
         (Step::Switch | Step::Finish, Some(Switched)) => {
-            let awaited = teams.awaited_at_source().await?.map(|change| {
-                format!("{change}. The source has refused the teams since the switch; if they want to return, set the step Undo")
+            let awaited = tenants.awaited_at_source().await?.map(|change| {
+                format!("{change}. The source has refused the tenants since the switch; if they want to return, set the step Undo")
             });
             (awaited, Step::Switch)
         }
         (Step::Undo, Some(Draining | Switched)) => {
-            (teams.awaited_at_destination().await?, Step::Switch)
+            (tenants.awaited_at_destination().await?, Step::Switch)
         }
         _ => return Ok((step, None)),
     };
@@ -245,7 +245,7 @@ async fn step_with_teams(
     }
     // The next request makes the other broker serve.
     if step != current.step && step != Step::Finish {
-        teams.copy_inventories(api, step == Step::Undo).await?;
+        tenants.copy_inventories(api, step == Step::Undo).await?;
     }
     Ok((step, None))
 }
@@ -328,10 +328,6 @@ pub(super) async fn end_migration(api: &BrokerApi) -> Result<Option<MigrationRep
 
 async fn read(api: &BrokerApi) -> Result<Migration, BrokerError> {
     let answer = api.call(Method::GET, PATH, None).await?;
-    // A broker of an earlier release has no migrations.
-    if answer.status == StatusCode::NOT_FOUND {
-        return Ok(Migration::default());
-    }
     parse(succeeded(answer)?)
 }
 
@@ -353,13 +349,13 @@ fn succeeded(answer: Answer) -> Result<Answer, BrokerError> {
 #[serde(default)]
 struct Migration {
     source: String,
-    /// The source of a move of teams.
+    /// The source of a move of tenants.
     message_queue: Option<String>,
     /// A list of names in a state, and of objects in a plan.
     vhosts: Vec<Value>,
     /// Only selected virtual hosts move.
     partial: bool,
-    /// An administrator has given the teams back to the source by hand.
+    /// An administrator has given the tenants back to the source by hand.
     lockout_ended: bool,
     /// The reason for which the broker would refuse an undo.
     undo_blocker: Option<String>,
@@ -391,7 +387,7 @@ impl Migration {
 fn report(migration: Migration) -> MigrationReport {
     let mut status = migration.status;
     let vhosts = migration.vhosts.iter().filter_map(Value::as_str);
-    status.teams = migration.message_queue.map(|from| MovingTeams {
+    status.tenants = migration.message_queue.map(|from| MovingTenants {
         from,
         namespaces: vhosts.map(ToOwned::to_owned).collect(),
     });
@@ -458,20 +454,20 @@ mod tests {
     }
 
     #[test]
-    fn finished_migration_does_not_stand_for_other_teams_whose_source_is_unusable() {
+    fn finished_migration_does_not_stand_for_other_tenants_whose_source_is_unusable() {
         let finished = json!({"phase": "finished", "message_queue": "old", "vhosts": ["shop"]});
         let finished: Migration = serde_json::from_value(finished).unwrap();
-        for (source, team, differs) in [
+        for (source, tenant, differs) in [
             ("old", "shop", false),
             ("old", "billing", true),
             ("other", "shop", true),
         ] {
-            let from = json!({"messageQueue": source, "vhosts": [team]});
+            let from = json!({"messageQueue": source, "vhosts": [tenant]});
             let from = serde_json::from_value(from).unwrap();
             assert_eq!(
                 finished.differs_from(&from, None),
                 differs,
-                "{source} {team}"
+                "{source} {tenant}"
             );
         }
     }
@@ -486,8 +482,8 @@ mod tests {
     }
 
     #[test]
-    fn broker_that_was_given_up_does_not_claim_the_teams() {
-        for (lockout_ended, wanted, has_teams) in [
+    fn broker_that_was_given_up_does_not_claim_the_tenants() {
+        for (lockout_ended, wanted, has_tenants) in [
             (false, None, true),
             (true, None, false),
             (true, Some(MigrationStep::Undo), false),
@@ -495,8 +491,8 @@ mod tests {
         ] {
             let answer = json!({"phase": "switched", "message_queue": "old", "lockout_ended": lockout_ended});
             let mut report = report(serde_json::from_value(answer).unwrap());
-            report.release_returned_teams(wanted);
-            assert_eq!(report.status.teams.is_some(), has_teams, "{wanted:?}");
+            report.release_returned_tenants(wanted);
+            assert_eq!(report.status.tenants.is_some(), has_tenants, "{wanted:?}");
         }
     }
 

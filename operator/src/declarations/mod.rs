@@ -17,5 +17,5 @@ pub(crate) mod queues;
 mod read_limiter;
 pub mod sync;
 pub mod tasks;
-pub(crate) mod team_migration;
+pub(crate) mod tenant_migration;
 mod worker;

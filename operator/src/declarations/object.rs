@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::{Arguments, DestinationType};
-use crate::broker_api::encoded;
+use warren_client::encoded;
+use warren_crds::{Arguments, DestinationType};
 
 /// Start of the name of the policy with the subscribers of an exchange. The policy of a queue has the name of its queue, which
 /// cannot begin with `amq.`.

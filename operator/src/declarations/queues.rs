@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use serde_json::{Value, json};
 
-use crate::api::{
+use warren_crds::{
     Arguments, DEAD_LETTERS_SUFFIX, DestinationType, Policy, Queue, QueueBinding, QueueSettings,
     QueueType, Topology,
 };

@@ -15,13 +15,13 @@ use super::migration::MigrationReport;
 use super::read_limiter::{ReadLimiter, ReadQuota};
 use super::sync::SyncReport;
 use super::worker::{Channels, Worker};
-use crate::api::names::QueueRef;
-use crate::api::{
+use warren_client::credentials::NextPassword;
+use warren_client::{Alarm, BrokerProblem, Endpoint};
+use warren_crds::names::QueueRef;
+use warren_crds::{
     Auth, MessageQueue, MigrateFrom, MigrationPhase, ObjectProblem, QueueMeta, Topology,
     VhostLimits,
 };
-use crate::broker_api::credentials::NextPassword;
-use crate::broker_api::{Alarm, BrokerProblem, Endpoint};
 
 /// Input of a task: the declarations and the broker's address.
 #[derive(Clone, Debug, PartialEq)]
@@ -46,11 +46,11 @@ pub struct DeclarationSpec {
     pub topology: Topology,
     /// Another broker whose queues move to this one.
     pub migrate_from: Option<MigrateFrom>,
-    /// Namespaces whose teams a migration may bring.
+    /// Namespaces whose tenants a migration may bring.
     pub allowed_namespaces: Option<LabelSelector>,
-    /// Limits that these teams get.
+    /// Limits that these tenants get.
     pub namespace_limits: Option<VhostLimits>,
-    /// Reason why the broker cannot use the TokenReview API, which these teams need.
+    /// Reason why the broker cannot use the TokenReview API, which these tenants need.
     pub login_problem: Option<String>,
     /// Services that the switch of the migration redirects.
     pub service_aliases: Vec<String>,
@@ -277,7 +277,6 @@ impl DeclarationTasks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::broker_api::credentials::Credentials;
     use crate::declarations::read_limiter::READ_INTERVAL;
     use http::{Request, Response};
     use kube::client::Body;
@@ -285,6 +284,7 @@ mod tests {
     use std::time::Instant;
     use tokio::sync::mpsc::unbounded_channel;
     use tower::service_fn;
+    use warren_client::credentials::Credentials;
 
     /// Declares `auth` in a broker that cannot be reached.
     fn spec(password: &str, auth: Value) -> DeclarationSpec {
@@ -322,15 +322,15 @@ mod tests {
         DeclarationTasks::new(Client::new(silent, "default"), changed)
     }
 
-    fn moving(team: &str) -> DeclarationSpec {
-        let from = json!({"messageQueue": "old", "vhosts": [team]});
+    fn moving(tenant: &str) -> DeclarationSpec {
+        let from = json!({"messageQueue": "old", "vhosts": [tenant]});
         DeclarationSpec {
             migrate_from: serde_json::from_value(from).unwrap(),
             ..spec("p", json!({}))
         }
     }
 
-    /// Starts a task whose broker has last reported this phase for the team `shop`.
+    /// Starts a task whose broker has last reported this phase for the tenant `shop`.
     fn start_in_phase(
         tasks: &DeclarationTasks,
         queue: &QueueRef,

@@ -37,16 +37,16 @@ use super::password::Password;
 use super::read_limiter::ReadQuota;
 use super::sync::{SyncCache, SyncReport, synchronize};
 use super::tasks::{DeclarationSpec, DeclarationStatus, SharedOutput, lock};
-use super::team_migration::{TeamMigration, has_moving_object};
-use crate::api::names::{FIELD_MANAGER, QueueRef};
-use crate::api::{
+use super::tenant_migration::{TenantMigration, has_moving_object};
+use crate::platform::api_server::{KubernetesObject, error_message, with_timeout};
+use crate::platform::backoff::jittered;
+use warren_client::credentials::Credentials;
+use warren_client::{Alarm, BrokerApi, BrokerError, BrokerProblem, Endpoint};
+use warren_crds::names::{FIELD_MANAGER, QueueRef};
+use warren_crds::{
     Auth, MigrateFrom, MigrationPhase, MigrationStatus, MigrationStep, ObjectProblem, ObjectReason,
     QueueMeta, SecretKey, SecretRef, Topology,
 };
-use crate::broker_api::credentials::Credentials;
-use crate::broker_api::{Alarm, BrokerApi, BrokerError, BrokerProblem, Endpoint};
-use crate::platform::api_server::{KubernetesObject, error_message, with_timeout};
-use crate::platform::backoff::jittered;
 
 /// Time between two checks of the broker, and of Secrets if there are few of them.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -186,7 +186,7 @@ impl Worker {
                 self.publish_alarms(BTreeSet::new());
                 self.publish_problems(Vec::new());
                 if spec.migrate_from.is_none() {
-                    // The last report of a lost broker would keep its teams from returning to the source.
+                    // The last report of a lost broker would keep its tenants from returning to the source.
                     self.publish_migration(None);
                 }
                 continue;
@@ -435,7 +435,7 @@ impl Worker {
         match self.check_migration(spec, endpoint).await {
             Ok(mut report) => {
                 if let Some(report) = &mut report {
-                    report.release_returned_teams(step);
+                    report.release_returned_tenants(step);
                 }
                 self.publish_migration(report);
             }
@@ -497,30 +497,30 @@ impl Worker {
             self.has_no_migration = report.is_none();
             return Ok(report);
         };
-        let teams = from.message_queue.as_ref().map(|name| TeamMigration {
+        let tenants = from.message_queue.as_ref().map(|name| TenantMigration {
             client: &self.client,
             source: QueueRef::new(&self.queue.namespace, name),
             destination: &self.queue,
             spec,
             from,
         });
-        let source = match &teams {
-            Some(teams) => teams.settings().await,
+        let source = match &tenants {
+            Some(tenants) => tenants.settings().await,
             None => self.source_in_secret(from, &spec.service_aliases).await,
         };
         let alias_problem = spec.alias_problem.as_deref();
-        continue_migration(&api, from, source, alias_problem, teams.as_ref())
+        continue_migration(&api, from, source, alias_problem, tenants.as_ref())
             .await
             .map(Some)
     }
 
-    /// Returns whether a migration is finished, and the objects of its teams have recorded that. After a forced finish, they
+    /// Returns whether a migration is finished, and the objects of its tenants have recorded that. After a forced finish, they
     /// would otherwise stay with the lost source.
     async fn is_migration_over(&self, status: &MigrationStatus) -> bool {
         if status.phase != Some(MigrationPhase::Finished) {
             return false;
         }
-        for namespace in status.teams.iter().flat_map(|it| &it.namespaces) {
+        for namespace in status.tenants.iter().flat_map(|it| &it.namespaces) {
             // After an error, the next check asks again.
             if has_moving_object(&self.client, namespace, &self.queue)
                 .await
@@ -594,8 +594,8 @@ impl Worker {
         self.broker = Some((endpoint, api.clone()));
         // The version is read first, so that a change during the synchronization is found the next
         // time.
-        let version = api.topology_version().await?;
-        if version.is_some() && version == self.synced_version {
+        let version = Some(api.topology_version().await?);
+        if version == self.synced_version {
             return Ok(());
         }
         let desired = self.desired_state(spec);

@@ -15,14 +15,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tracing::info;
 
-use crate::api::names::{FIELD_MANAGER, MANAGED_BY_LABEL};
-use crate::api::{MigrateFrom, MigrationPhase};
 use crate::message_queue::resources::AMQP_PORT;
 use crate::message_queue::resources::owned::is_controlled_by;
 use crate::message_queue::resources::service::client_ports;
 use crate::message_queue::status::{Problem, Reason};
 use crate::message_queue::validate::Plan;
 use crate::platform::api_server::{REQUEST_TIMEOUT, error_message, with_timeout};
+use warren_crds::names::{FIELD_MANAGER, MANAGED_BY_LABEL};
+use warren_crds::{MigrateFrom, MigrationPhase};
 
 /// Annotation with which the owner of a Service lets a MessageQueue borrow it. The admission policies require it.
 const REDIRECT_TO: &str = "warrenmq.dev/redirect-to";
@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn move_of_a_team_does_not_concern_an_earlier_alias() {
+    fn move_of_a_tenant_does_not_concern_an_earlier_alias() {
         let from = json!({"messageQueue": "old", "vhosts": ["shop"]});
         let from = serde_json::from_value(from).unwrap();
         for phase in [MigrationPhase::Planned, MigrationPhase::Undone] {

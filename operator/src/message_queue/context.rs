@@ -6,9 +6,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Client;
 use kube::runtime::events::Recorder;
 
-use crate::api::ConsumerStatus;
-use crate::api::names::QueueRef;
-use crate::broker_api::{Endpoint, MANAGEMENT_PORT, MANAGEMENT_TLS_PORT};
 use crate::declarations::backup::BackupSpec;
 use crate::declarations::tasks::{DeclarationSpec, DeclarationTasks};
 use crate::message_queue::apply::applied_objects::AppliedObjects;
@@ -25,6 +22,9 @@ use crate::message_queue::validate::{Plan, PlannedTls};
 use crate::message_queue::watch::Watches;
 use crate::metrics::Metrics;
 use crate::scaling::tasks::{ScalingSpec, ScalingTasks, declared_queues};
+use warren_client::{Endpoint, MANAGEMENT_PORT, MANAGEMENT_TLS_PORT};
+use warren_crds::ConsumerStatus;
+use warren_crds::names::QueueRef;
 
 /// Clients, settings and shared state of all reconciles.
 pub struct Context {

@@ -17,8 +17,6 @@ use kube::{Client, ResourceExt};
 use tokio::sync::{mpsc, watch};
 use tracing::{debug, warn};
 
-use crate::api::QueueMeta;
-use crate::api::names::{QUEUE_LABEL, QueueRef};
 use crate::declarations::tasks::DeclarationTasks;
 use crate::message_queue::apply::applied_objects::AppliedObjects;
 use crate::message_queue::auth::token_reviews::TokenReviews;
@@ -37,6 +35,8 @@ use crate::platform::backoff::{Backoff, jittered};
 use crate::platform::scope::Scope;
 use crate::scaling::Claims;
 use crate::scaling::tasks::ScalingTasks;
+use warren_crds::QueueMeta;
+use warren_crds::names::{QUEUE_LABEL, QueueRef};
 
 /// Concurrent reconciles of one controller.
 const CONCURRENCY_MAX: u16 = 16;

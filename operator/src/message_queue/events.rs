@@ -9,7 +9,6 @@ use kube::Resource;
 use kube::runtime::events::{Event, EventType, Recorder};
 use tracing::warn;
 
-use crate::api::{MessageQueue, MessageQueueStatus};
 use crate::declarations::sync::SyncReport;
 use crate::message_queue::apply::Changes;
 use crate::message_queue::placement;
@@ -17,6 +16,7 @@ use crate::message_queue::status::{
     CONSUMERS_READY, DEGRADED, PAUSED, READY, Reason, UPGRADE_PENDING, find,
 };
 use crate::scaling::tasks::ScaleChange;
+use warren_crds::{MessageQueue, MessageQueueStatus};
 
 /// Limit for the note of an Event, in bytes (`events.k8s.io/v1` Event, field `note`).
 const NOTE_LENGTH_MAX: usize = 1024;
@@ -109,7 +109,7 @@ pub(crate) fn for_declarations(report: &SyncReport) -> Vec<Event> {
 pub(crate) fn inherited(namespace: &str, objects: &[String]) -> Event {
     // Events with the same beginning are merged and keep the first text, so the number comes first.
     let note = format!(
-        "namespace {namespace} has {} objects that were declared only for an earlier MessageQueue. They stay until the team \
+        "namespace {namespace} has {} objects that were declared only for an earlier MessageQueue. They stay until the tenant \
          declares them again, or an administrator deletes them: {}",
         objects.len(),
         objects.join(", ")
@@ -309,9 +309,9 @@ fn cut(text: &str, length_max: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scaling::reason::Reason;
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
     use k8s_openapi::jiff::Timestamp;
+    use warren_autoscaler::Reason;
 
     fn status(ready: (&str, &str), degraded: (&str, &str)) -> MessageQueueStatus {
         let condition = |type_: &str, (status, reason): (&str, &str)| Condition {

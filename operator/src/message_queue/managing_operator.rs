@@ -14,8 +14,8 @@ use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 
-use crate::api::names::{FIELD_MANAGER, QueueRef};
 use crate::platform::api_server::{REQUEST_TIMEOUT, with_timeout};
+use warren_crds::names::{FIELD_MANAGER, QueueRef};
 
 /// Annotation of the StatefulSet: name of the operator that manages it.
 pub(crate) const OPERATOR_ANNOTATION: &str = "warrenmq.dev/operator";

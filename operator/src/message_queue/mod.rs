@@ -18,7 +18,7 @@
 //! own modules: `aliases`, [`auth`], [`tls`], [`volumes`], `replication`, `upgrade` and [`managing_operator`].
 //!
 //! Through its [`context`], a reconcile also starts the tasks of [`crate::declarations`] and
-//! [`crate::scaling`], and offers its broker to teams in [`shared_brokers`].
+//! [`crate::scaling`], and offers its broker to tenants in [`shared_brokers`].
 
 mod aliases;
 pub mod apply;

@@ -18,9 +18,6 @@ use kube::core::DeserializeGuard;
 use kube::{Api, Client, Resource, ResourceExt};
 use tracing::debug;
 
-use crate::api::names::QueueRef;
-use crate::api::{Issuer, MessageQueue, Tls, TlsMode};
-use crate::broker_api::credentials::NextPassword;
 use crate::message_queue::auth::default_user::{self, DefaultUser, PasswordRequest};
 use crate::message_queue::auth::issuer_ca::{self, ConfigMaps};
 use crate::message_queue::replication::{ObservedReplication, known_replicas};
@@ -37,6 +34,9 @@ use crate::message_queue::watch::optional_apis::InstalledApis;
 use crate::platform::api_server::{
     KubernetesObject, REQUEST_TIMEOUT, error_message, is_rejection, with_timeout,
 };
+use warren_client::credentials::NextPassword;
+use warren_crds::names::QueueRef;
+use warren_crds::{Issuer, MessageQueue, Tls, TlsMode};
 
 /// Annotation of a MessageQueue. Each new value replaces the CA once.
 pub(crate) const ROTATE_CA_ANNOTATION: &str = "warrenmq.dev/rotate-ca";

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::ResourceExt;
 
-use crate::api::names::{NAME_LABEL, QUEUE_LABEL, QueueRef};
-use crate::api::{MessageQueue, MessageQueueSpec};
+use warren_crds::names::{NAME_LABEL, QUEUE_LABEL, QueueRef};
+use warren_crds::{MessageQueue, MessageQueueSpec};
 
 /// Returns a warning if a rule requires a label of RabbitMQ's pods that the broker's pods do not have.
 pub(crate) fn warning(queue: &MessageQueue) -> Option<String> {

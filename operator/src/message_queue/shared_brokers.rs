@@ -1,4 +1,4 @@
-//! The brokers that teams can use. The reconciles of MessageQueues keep this list.
+//! The brokers that tenants can use. The reconciles of MessageQueues keep this list.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
@@ -6,14 +6,14 @@ use std::sync::{Arc, OnceLock};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use tokio::sync::watch;
 
-use crate::api::names::QueueRef;
-use crate::api::{MigrationPhase, MigrationStatus, MovingTeams, VhostLimits};
-use crate::broker_api::{BrokerApi, BrokerError, Endpoint};
 use crate::message_queue::context::{endpoint, has_ready_broker};
 use crate::message_queue::observe::Observed;
 use crate::message_queue::validate::Plan;
+use warren_client::{BrokerApi, BrokerError, Endpoint};
+use warren_crds::names::QueueRef;
+use warren_crds::{MigrationPhase, MigrationStatus, MovingTenants, VhostLimits};
 
-/// Calls per second of all teams to one broker. By default, a broker accepts 1,000 from each user.
+/// Calls per second of all tenants to one broker. By default, a broker accepts 1,000 from each user.
 const CALLS_PER_SECOND: u32 = 500;
 
 pub(crate) type Brokers = HashMap<QueueRef, Arc<SharedBroker>>;
@@ -22,7 +22,7 @@ pub(crate) type Brokers = HashMap<QueueRef, Arc<SharedBroker>>;
 #[derive(Clone, Default)]
 pub struct SharedBrokers {
     brokers: watch::Sender<Brokers>,
-    /// Namespaces whose virtual host has another owner, by MessageQueue. The workers of teams keep this list.
+    /// Namespaces whose virtual host has another owner, by MessageQueue. The workers of tenants keep this list.
     locked_out: watch::Sender<HashMap<QueueRef, BTreeSet<String>>>,
 }
 
@@ -95,7 +95,7 @@ impl SharedBrokers {
                 .map(|it| it.name.clone())
                 .collect(),
             login_problem,
-            migration: migration.and_then(|it| it.phase.zip(it.teams)),
+            migration: migration.and_then(|it| it.phase.zip(it.tenants)),
         });
         self.brokers.send_if_modified(|brokers| {
             let is_new = brokers
@@ -125,11 +125,11 @@ impl SharedBrokers {
 /// The broker of one MessageQueue.
 pub(crate) struct SharedBroker {
     pub(crate) settings: BrokerSettings,
-    /// Client that all teams share. Most MessageQueues have no teams and never need it.
+    /// Client that all tenants share. Most MessageQueues have no tenants and never need it.
     api: OnceLock<BrokerApi>,
 }
 
-/// The parts of a MessageQueue that concern its teams.
+/// The parts of a MessageQueue that concern its tenants.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct BrokerSettings {
     /// UID of the MessageQueue.
@@ -148,8 +148,8 @@ pub(crate) struct BrokerSettings {
     pub(crate) own_vhosts: BTreeSet<String>,
     /// Reason why the broker cannot use the TokenReview API.
     pub(crate) login_problem: Option<String>,
-    /// Teams that a migration brings from another MessageQueue, and its phase.
-    pub(crate) migration: Option<(MigrationPhase, MovingTeams)>,
+    /// Tenants that a migration brings from another MessageQueue, and its phase.
+    pub(crate) migration: Option<(MigrationPhase, MovingTenants)>,
 }
 
 impl SharedBroker {

@@ -12,7 +12,6 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use kube::ResourceExt;
 use serde::Serialize;
 
-use crate::api::{BrokerConfig, MessageQueueSpec, Service, UpgradePolicy};
 use crate::message_queue::managing_operator::OPERATOR_ANNOTATION;
 use crate::message_queue::resources::Objects;
 use crate::message_queue::resources::backup::restart_settings;
@@ -20,6 +19,7 @@ use crate::message_queue::resources::config_map::{keep_restart_part, restart_par
 use crate::message_queue::resources::stateful_set::{config_hash, template_config_hash};
 use crate::message_queue::validate::{Plan, PlannedTls};
 use crate::platform::fingerprint::fingerprint;
+use warren_crds::{BrokerConfig, MessageQueueSpec, Service, UpgradePolicy};
 
 /// Annotation of the StatefulSet: release of the operator that made pod template and configuration.
 pub(crate) const RELEASE_ANNOTATION: &str = "warrenmq.dev/release";
@@ -187,9 +187,9 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::api::{Consumer, IpFamilyPolicy};
     use crate::message_queue::resources::stateful_set::CONFIG_HASH_ANNOTATION;
     use crate::message_queue::resources::tests::{config_file, plan};
+    use warren_crds::{Consumer, IpFamilyPolicy};
 
     /// First line of the configuration of release 0.0.1.
     const EARLIER_RELEASE: &str = "# Made by 0.0.1\n";

@@ -5,7 +5,6 @@ pub(crate) mod backoff;
 pub(crate) mod fingerprint;
 pub(crate) mod leader;
 pub mod logging;
-pub(crate) mod pacer;
 pub mod scope;
 
 use futures::future::{BoxFuture, Shared};

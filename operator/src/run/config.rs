@@ -4,10 +4,10 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use clap::Args;
 
-use crate::api::names::FIELD_MANAGER;
 use crate::message_queue::settings::Settings;
 use crate::platform::leader::LeaseName;
 use crate::platform::logging::LogFormat;
+use warren_crds::names::FIELD_MANAGER;
 
 /// Port of health checks and metrics.
 const DEFAULT_PORT: u16 = 8080;

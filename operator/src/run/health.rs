@@ -159,11 +159,11 @@ async fn metrics(State(health): State<Health>) -> Response {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::names::QueueRef;
     use axum::body::Body;
     use axum::http::Request;
     use futures::FutureExt;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use warren_crds::names::QueueRef;
 
     async fn status(health: &Health, path: &str) -> StatusCode {
         let request = Request::get(path).body(Body::empty()).unwrap();

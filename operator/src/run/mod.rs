@@ -16,7 +16,6 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::info;
 
-use crate::api::names::FIELD_MANAGER;
 use crate::message_queue::auth::token_reviews::TokenReviews;
 use crate::message_queue::controller::{self, ControllerOptions};
 use crate::message_queue::settings::Settings;
@@ -27,9 +26,10 @@ use crate::platform::Shutdown;
 use crate::platform::leader::Candidate;
 use crate::platform::scope::Scope;
 use crate::scaling::{Claims, StatisticsStreams};
-use crate::teams::{self, TeamsOptions};
+use crate::tenants::{self, TenantsOptions};
 use config::Config;
 use health::Health;
+use warren_crds::names::FIELD_MANAGER;
 
 /// Error that ends the operator.
 #[derive(Debug, thiserror::Error)]
@@ -137,7 +137,7 @@ impl Operator {
         let scopes = self.scopes.iter();
         let brokers = SharedBrokers::default();
         let claims = Claims::default();
-        let teams = teams::run(TeamsOptions {
+        let tenants = tenants::run(TenantsOptions {
             client: self.client.clone(),
             scopes: self.scopes.clone(),
             brokers: brokers.clone(),
@@ -148,7 +148,7 @@ impl Operator {
         });
         tokio::select! {
             _ = join_all(scopes.map(|scope| self.run_controller(scope, &settings, &brokers, &claims))) => {}
-            () = teams => {}
+            () = tenants => {}
         }
     }
 

@@ -8,8 +8,8 @@ use tokio::time::timeout;
 use tracing::debug;
 
 use super::tasks::{ScalingSpec, SharedOutput};
-use crate::api::{Consumer, ConsumerStatus, Target};
-use crate::broker_api::{BrokerApi, BrokerError};
+use warren_client::{BrokerApi, BrokerError};
+use warren_crds::{Consumer, ConsumerStatus, Target};
 
 /// Time after which a report is repeated. The broker forgets it when it restarts.
 const PERIOD: Duration = Duration::from_secs(60);

@@ -15,24 +15,24 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::{info, warn};
 
 use super::ConsumerRef;
-use super::desired_replicas::{DesiredReplicas, STATISTICS_AGE_MAX_MS};
 use super::drains::{Drains, ScaledQueues, consuming_pods};
 use super::listener::{Clock, Load, RETRY_DELAY_MAX, ScalerInput, SharedLoad};
 use super::pod_watch::PodWatch;
 use super::pods::started_pods;
 use super::protection::Protection;
-use super::reason::Reason;
-use super::report::{PublishedReport, REPORTED_FAILURES, Report, Traffic, message};
+use super::report::{PublishedReport, REPORTED_FAILURES, Report, message, shortened};
 use super::scale::TargetScale;
 use super::target_claims::Claim;
 use super::tasks::{ScaleChange, ScalingContext, SharedOutput};
-use super::warnings::{PodFacts, warnings};
-use super::workload::{Entry, Workload};
-use crate::api::Target;
-use crate::broker_api::BrokerApi;
-use crate::broker_api::statistics::Statistics;
 use crate::platform::api_server::error_message;
 use crate::platform::backoff::Retry;
+use warren_autoscaler::Reason;
+use warren_autoscaler::Statistics;
+use warren_autoscaler::{DesiredReplicas, STATISTICS_AGE_MAX_MS};
+use warren_autoscaler::{Entry, Workload};
+use warren_autoscaler::{PodFacts, warnings};
+use warren_client::BrokerApi;
+use warren_crds::Target;
 
 /// Time between two decisions without new statistics.
 const PERIOD: Duration = Duration::from_secs(2);
@@ -250,12 +250,10 @@ impl ConsumerScaler {
         statistics: &Statistics,
         desired: u32,
     ) -> DesiredReplicas {
-        let mut consuming_clients = Vec::new();
+        let consuming_clients;
         let queues = {
             let demand = &self.load.lock().demand;
-            for load in demand.queues.selected(&workload.selectors).values() {
-                consuming_clients.extend(load.reported().map(Statistics::consuming_clients));
-            }
+            consuming_clients = demand.consuming_clients(workload);
             ScaledQueues {
                 selectors: &workload.selectors,
                 statistics,
@@ -303,7 +301,8 @@ impl ConsumerScaler {
         self.pod_facts.drain_error = target.drains.error().map(ToString::to_string);
         self.pod_facts.grace_period = target.pods.grace_period();
         let consuming = consuming_pods(pods, &self.statistics().unwrap_or_default());
-        self.pod_facts.record_consuming(consuming, replicas);
+        self.pod_facts
+            .record_consuming(consuming, replicas, self.clock.now_ms());
         let demand = &mut self.load.lock().demand;
         demand.has_pods_without_consumers = self.pod_facts.has_pods_without_consumers();
         demand.started_pods = started_pods(pods, Timestamp::now());
@@ -424,14 +423,17 @@ impl ConsumerScaler {
             _ => detail,
         };
         let message = message(workload, desired.reason, queue.as_ref(), detail);
-        let warnings = warnings(&load.demand, workload, &self.pod_facts);
+        let mut warnings = warnings(&load.demand, workload, &self.pod_facts);
+        for warning in &mut warnings {
+            warning.message = shortened(std::mem::take(&mut warning.message));
+        }
         for entry in &workload.entries {
             let only_queue = entry.only_queue();
             let report = Report {
                 current,
                 desired,
-                traffic: Traffic::of(&load.demand, entry, now_ms),
-                pod_rate: only_queue.and_then(|queue| load.demand.queues.pod_rate(queue)),
+                traffic: load.demand.traffic(entry, now_ms),
+                pod_rate: only_queue.and_then(|queue| load.demand.pod_rate(queue)),
                 warnings: warnings.clone(),
             };
             if self.is_status_due(entry, &report) {
@@ -477,9 +479,9 @@ async fn pods_changed(target: Option<&mut ScaledTarget>) {
 
 /// The names of an entry's queues, or its names and patterns if none of them exists.
 fn queue_names(load: &Load, entry: &Entry) -> Vec<String> {
-    let queues = load.demand.queues.selected(&entry.selectors);
-    if queues.is_empty() {
+    let names = load.demand.queue_names(entry);
+    if names.is_empty() {
         return entry.selectors.iter().map(|it| it.text.clone()).collect();
     }
-    queues.keys().map(|queue| queue.text.clone()).collect()
+    names
 }

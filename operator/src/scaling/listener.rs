@@ -14,13 +14,14 @@ use tokio::time::{Instant, sleep};
 use super::ConsumerRef;
 use super::broker_report::report_changes;
 use super::consumer_scaler::ConsumerScaler;
-use super::desired_replicas::Demand;
 use super::statistics_streams::{Queues, UPDATES};
 use super::tasks::{ScalingContext, ScalingSpec, SharedOutput};
-use super::workload::Workload;
-use crate::api::names::QueueRef;
-use crate::api::{Consumer, ConsumerStatus};
-use crate::broker_api::{BrokerApi, Line, fits_one_stream};
+use warren_autoscaler::Demand;
+use warren_autoscaler::Line;
+use warren_autoscaler::Workload;
+use warren_client::{BrokerApi, fits_one_stream};
+use warren_crds::names::QueueRef;
+use warren_crds::{Consumer, ConsumerStatus};
 
 /// Longest delay between two attempts.
 pub(super) const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
@@ -177,7 +178,7 @@ impl Listener {
             if let (Some(queue), Some(rate)) =
                 (entry.only_queue(), known.messages_per_second_and_pod)
             {
-                demand.queues.set_pod_rate(queue, rate.parse().ok());
+                demand.set_pod_rate(queue, rate.parse().ok());
             }
         }
         let load = Arc::new(SharedLoad {

@@ -11,7 +11,7 @@ use prometheus::{CounterVec, GaugeVec, Opts};
 
 use super::ConsumerRef;
 use super::report::Report;
-use crate::api::names::QueueRef;
+use warren_crds::names::QueueRef;
 
 /// Labels of all series. Their number is limited: a MessageQueue has at most 32 consumers.
 const LABELS: [&str; 3] = ["namespace", "messagequeue", "consumer"];
@@ -195,10 +195,10 @@ impl Collector for ConsumerMetrics {
 mod tests {
     use prometheus::{Encoder, Registry, TextEncoder};
 
-    use super::super::desired_replicas::DesiredReplicas;
-    use super::super::reason::Reason;
-    use super::super::report::Traffic;
     use super::*;
+    use warren_autoscaler::DesiredReplicas;
+    use warren_autoscaler::Reason;
+    use warren_autoscaler::Traffic;
 
     fn consumer(name: &str) -> ConsumerRef {
         ConsumerRef {

@@ -1,42 +1,30 @@
-//! Scaling of consumers by the load of their queues.
+//! Scales worker pods with the load of their queues.
 //!
-//! The entries with the same target are a `workload`. The broker streams the statistics of its queues (`queues`).
-//! `queue_load` computes the pods that each queue needs, from its `rates`. `desired_replicas` adds them up, and decides.
+//! `warren-autoscaler` decides how many pods a workload needs, and this module does the IO around that decision:
 //!
-//! [`tasks`] runs a listener for each MessageQueue (`listener`) and a scaler for each of its
-//! workloads (`consumer_scaler`). Listeners of the same broker share `StatisticsStreams`. A scaler updates the scale subresource of its target (`scale`).
-//! It drains pods before it removes them, and those that others delete (`drains`, `pod_watch`). `protection` keeps node
-//! autoscalers away from busy pods. `report` and `warnings` format the result for the status, and `metrics` for Prometheus.
+//! - [`tasks`] runs a `listener` for each MessageQueue, which feeds it the broker's `statistics_streams`.
+//! - A `consumer_scaler` for each workload updates the target's `scale` subresource.
+//! - Before a scale-in, `drains` waits until the pods to remove have finished their jobs. `protection` keeps node autoscalers
+//!   away from busy pods.
+//! - `report` and `metrics` publish the result in the status and to Prometheus.
 
-mod absence;
-mod backlog;
 mod broker_report;
 mod consumer_scaler;
-mod desired_replicas;
 mod drains;
-mod history;
 mod listener;
 pub(crate) mod metrics;
-mod need;
 mod pod_watch;
 mod pods;
 mod protection;
-mod queue_load;
-mod queues;
-mod rates;
-pub(crate) mod reason;
 mod report;
-mod saturation;
 mod scale;
 mod statistics_streams;
 mod target_claims;
 pub mod tasks;
-mod warnings;
-mod workload;
 
-use crate::api::names::QueueRef;
 pub(crate) use statistics_streams::StatisticsStreams;
 pub use target_claims::Claims;
+use warren_crds::names::QueueRef;
 
 /// An entry of `spec.consumers`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -14,7 +14,7 @@ use tracing::warn;
 use super::pods::{alive, grace_period, is_current_pod_of, restarts};
 use super::protection::is_about_protection;
 use super::scale::TargetScale;
-use crate::api::Target;
+use warren_crds::Target;
 
 /// Pods in one response of the API server. The operator keeps only a small part of each.
 const PAGE_SIZE: u32 = 100;

@@ -15,12 +15,12 @@ use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
-use super::absence::START_MAX_MS;
 use super::scale::TIMEOUT;
-use crate::api::Target;
-use crate::api::names::FIELD_MANAGER;
-use crate::broker_api::statistics::{Peer, Statistics};
 use crate::platform::api_server::with_timeout;
+use warren_autoscaler::START_MAX_MS;
+use warren_autoscaler::{Peer, Statistics};
+use warren_crds::Target;
+use warren_crds::names::FIELD_MANAGER;
 
 /// Annotation with the deletion cost of a pod. ReplicaSets read it.
 pub(super) const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";

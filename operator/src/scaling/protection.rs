@@ -13,9 +13,9 @@ use tracing::warn;
 use super::drains::is_known_to_broker;
 use super::listener::RETRY_DELAY_MAX;
 use super::pods::{CONCURRENCY, TargetPods, alive, unacked};
-use crate::broker_api::statistics::Statistics;
 use crate::platform::api_server::error_message;
 use crate::platform::backoff::Retry;
+use warren_autoscaler::Statistics;
 
 /// The annotations of Karpenter and of the Cluster Autoscaler, with the values that protect a pod.
 const ANNOTATIONS: [(&str, &str); 2] = [

@@ -2,11 +2,11 @@
 
 use tokio::time::{Duration, Instant};
 
-use super::desired_replicas::{Demand, DesiredReplicas};
-use super::reason::Reason;
-use super::workload::{Entry, Workload};
-use crate::api::{ConsumerStatus, ConsumerWarning, Target};
-use crate::broker_api::QueueSelector;
+use warren_autoscaler::QueueSelector;
+use warren_autoscaler::Reason;
+use warren_autoscaler::Workload;
+use warren_autoscaler::{DesiredReplicas, Traffic};
+use warren_crds::{ConsumerStatus, ConsumerWarning, Target};
 
 /// Time between two updates of the statistics in the status, while the consumer has work.
 const STATISTICS_PERIOD: Duration = Duration::from_secs(60);
@@ -34,40 +34,6 @@ pub(crate) struct Report {
     pub(crate) pod_rate: Option<f64>,
     /// Risks for jobs.
     pub(crate) warnings: Vec<ConsumerWarning>,
-}
-
-/// Traffic of the queues of an entry.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Traffic {
-    /// Waiting messages.
-    pub(crate) ready: u64,
-    /// Unacknowledged messages.
-    pub(crate) unacked: u64,
-    /// Arrivals per second.
-    pub(crate) arrivals: f64,
-    /// Completions per second.
-    pub(crate) completions: f64,
-    /// Age of the oldest message in seconds.
-    pub(crate) oldest_seconds: Option<u64>,
-}
-
-impl Traffic {
-    /// The traffic of an entry's queues at `now_ms`, if it is known.
-    pub(super) fn of(demand: &Demand, entry: &Entry, now_ms: u64) -> Option<Self> {
-        let mut sum = None;
-        for load in demand.current_queues(&entry.selectors, now_ms).values() {
-            let statistics = load.reported()?;
-            let sum: &mut Self = sum.get_or_insert_default();
-            sum.ready = sum.ready.saturating_add(statistics.ready);
-            sum.unacked = sum.unacked.saturating_add(statistics.unacked);
-            sum.arrivals += load.rates.arrivals();
-            sum.completions += load.rates.completions();
-            let arrival_ms = statistics.oldest_arrival_ms;
-            let age = arrival_ms.map(|at| statistics.at_ms.saturating_sub(at) / 1_000);
-            sum.oldest_seconds = sum.oldest_seconds.max(age);
-        }
-        sum
-    }
 }
 
 impl Report {
@@ -172,9 +138,6 @@ pub(super) fn message(
         .map(|detail| format!(": {detail}"))
         .unwrap_or_default();
     let message = match reason {
-        Reason::StatisticsMissing if *is_pattern => format!(
-            "the broker sends no statistics for the pattern {queue}, so no pod is removed{detail}. A broker of an earlier release supports no patterns"
-        ),
         Reason::StatisticsMissing => {
             format!(
                 "the broker sends no statistics for queue {queue}, so no pod is removed{detail}"
@@ -308,7 +271,7 @@ mod tests {
     fn only_problems_have_a_message_and_its_length_is_limited() {
         let consumer =
             serde_json::json!({"name": "c", "queue": "q", "maxReplicas": 1, "depthPerReplica": 1});
-        let consumer = Workload::of_entries(&[consumer]);
+        let consumer = Workload::all(&[serde_json::from_value(consumer).unwrap()], &[]).remove(0);
         assert_eq!(message(&consumer, Reason::Idle, None, Some("x")), None);
         let queue = message(&consumer, Reason::QueueMissing, None, None).unwrap();
         assert!(

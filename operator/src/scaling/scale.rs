@@ -11,9 +11,9 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::pods::TargetPods;
-use crate::api::Target;
-use crate::api::names::FIELD_MANAGER;
 use crate::platform::api_server::with_timeout;
+use warren_crds::Target;
+use warren_crds::names::FIELD_MANAGER;
 
 /// Time for which the number of pods is cached. The operator never overwrites a newer number of
 /// another client.

@@ -13,10 +13,11 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
-use super::desired_replicas::STATISTICS_AGE_MAX_MS;
 use super::listener::RETRY_DELAY_MAX;
-use crate::broker_api::{BrokerApi, BrokerError, Endpoint, Line, QueueSelector, fits_one_stream};
 use crate::platform::backoff::Retry;
+use warren_autoscaler::STATISTICS_AGE_MAX_MS;
+use warren_autoscaler::{Line, QueueSelector};
+use warren_client::{BrokerApi, BrokerError, Endpoint, fits_one_stream};
 
 /// Shortest duration of a normal response. The broker ends each response after a while, and the next request follows at
 /// once. A shorter response has failed.

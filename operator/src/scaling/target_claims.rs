@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::ConsumerRef;
-use crate::api::Target;
+use warren_crds::Target;
 
 /// A target in its namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

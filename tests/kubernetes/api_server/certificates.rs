@@ -12,7 +12,7 @@ use kube::client::Body;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tower::service_fn;
-use warren_operator::api::{MessageQueue, Tls};
+use warren_crds::{MessageQueue, Tls};
 use warren_operator::message_queue::reconcile::{Outcome, reconcile};
 use warren_operator::message_queue::status::{DEGRADED, TLS_READY, find};
 use warren_operator::message_queue::tls::{

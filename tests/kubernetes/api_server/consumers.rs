@@ -20,9 +20,9 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use warren_operator::api::{Consumer, ConsumerStatus, MessageQueue};
-use warren_operator::broker_api::Endpoint;
-use warren_operator::broker_api::credentials::Credentials;
+use warren_client::Endpoint;
+use warren_client::credentials::Credentials;
+use warren_crds::{Consumer, ConsumerStatus, MessageQueue};
 use warren_operator::scaling::tasks::ScalingSpec;
 
 use crate::kubernetes::within;
@@ -134,6 +134,7 @@ fn statistics(published: u64, ready: u64, unacked: u64) -> Value {
         "kind": "queue", "vhost": "/", "name": "work", "at_ms": 0, "since_ms": 1, "ready": ready, "unacked": unacked,
         "published": published, "delivered": 0, "redelivered": 0, "completed": 0, "unacked_message_ms": 0,
         "single_active_consumer": false, "stream": false, "paused": false, "peers": [],
+        "no_ack_consumers": 0, "immediate_first_settlements": 0, "later_first_settlements": 0, "consumer_timeouts": 0,
     })
 }
 

@@ -6,7 +6,7 @@ use k8s_openapi::api::events::v1::Event;
 use kube::ResourceExt;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
-use warren_operator::api::MessageQueue;
+use warren_crds::MessageQueue;
 use warren_operator::message_queue::reconcile::Outcome;
 use warren_operator::message_queue::status::{PAUSED, READY, UPGRADE_PENDING, find};
 

@@ -15,7 +15,7 @@ use kube::core::GroupVersionKind;
 use kube::runtime::wait::{await_condition, conditions};
 use kube::{Api, Client, Config, ResourceExt, discovery};
 use serde_json::{Value, json};
-use warren_operator::api::{MessageQueue, crds};
+use warren_crds::{MessageQueue, crds};
 
 /// Time limit for each wait for the cluster or the operator. A wait that exceeds it has hung.
 ///

@@ -11,7 +11,7 @@ use kube::runtime::wait::await_condition;
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
-use warren_operator::api::MessageQueue;
+use warren_crds::MessageQueue;
 use warren_operator::message_queue::reconcile::Outcome;
 use warren_operator::message_queue::status::{DEGRADED, READY, STALLED, find};
 

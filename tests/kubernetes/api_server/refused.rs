@@ -432,9 +432,9 @@ fn certificates_of_cert_manager() -> Vec<(Value, &'static str)> {
 /// Invalid settings of pods and Services, with their error messages.
 fn selectors() -> [(Value, &'static str); 3] {
     let expressions = [
-        json!({"key": "team", "operator": "in", "values": ["a"]}),
-        json!({"key": "team", "operator": "In"}),
-        json!({"key": "team", "operator": "Exists", "values": ["a"]}),
+        json!({"key": "tenant", "operator": "in", "values": ["a"]}),
+        json!({"key": "tenant", "operator": "In"}),
+        json!({"key": "tenant", "operator": "Exists", "values": ["a"]}),
     ];
     expressions.map(|it| {
         (

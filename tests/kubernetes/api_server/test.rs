@@ -30,7 +30,7 @@ use kube::api::{
 use kube::runtime::wait::await_condition;
 use kube::{Resource, ResourceExt};
 use serde_json::{Value, json};
-use warren_operator::api::MessageQueue;
+use warren_crds::MessageQueue;
 use warren_operator::message_queue::reconcile::{Outcome, reconcile};
 use warren_operator::message_queue::resources::owned::is_controlled_by;
 use warren_operator::message_queue::resources::service_monitor::ServiceMonitor;
@@ -493,7 +493,7 @@ async fn rejected_monitoring_objects_are_reported_and_do_not_block_the_broker() 
 #[tokio::test]
 async fn rejected_service_is_reported_and_does_not_block_the_broker() {
     let setup = TestNamespace::new("serviceless").await;
-    let spec = json!({"replicas": 0, "service": {"labels": {"team": "a b"}}});
+    let spec = json!({"replicas": 0, "service": {"labels": {"tenant": "a b"}}});
     setup.apply("hello", spec).await.unwrap();
     reconcile(&setup.context, &setup.queue("hello"))
         .await

@@ -10,7 +10,7 @@ use kube::client::Body;
 use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
 use tower::service_fn;
-use warren_operator::api::{MessageQueue, MessageQueueStatus};
+use warren_crds::{MessageQueue, MessageQueueStatus};
 use warren_operator::message_queue::apply::write_status;
 use warren_operator::message_queue::context::Context;
 use warren_operator::message_queue::reconcile::reconcile;

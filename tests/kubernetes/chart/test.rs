@@ -105,7 +105,7 @@ fn every_setting_of_a_pod_reaches_it() {
         "affinity.nodeAffinity.x=y",
         "nodeSelector.disk=fast",
         "priorityClassName=high",
-        "commonLabels.team=queues",
+        "commonLabels.tenant=queues",
         "metrics.service.enabled=false",
         "serviceAccount.create=false",
         "serviceAccount.name=own",

@@ -1,5 +1,5 @@
 //! A MessageQueue with a backup in a real S3 server, a restore to an earlier moment, and a planned swap with a standby.
-//! A team shares the first broker, and its queues must survive both.
+//! A tenant shares the first broker, and its queues must survive both.
 
 use anyhow::{Result, ensure};
 use serde_json::{Map, Value, json};
@@ -16,8 +16,8 @@ use crate::orders::{NAMESPACE, manifest};
 
 pub(crate) const SECRET: &str = "backup-credentials";
 
-/// Namespace and virtual host of a team.
-const TEAM: &str = "tenant";
+/// Namespace and virtual host of a tenant.
+const TENANT: &str = "tenant";
 
 /// Publishes each of its arguments to the queue `orders`, with confirms.
 const PUBLISH: &str = r#"
@@ -52,7 +52,7 @@ pub(crate) fn check(kubernetes: &Kubernetes) -> Result<()> {
     let in_place = east.patch(json!({"restore": {"source": west.url()}}));
     check_rejected(in_place, "spec.restore", "create a new MessageQueue")?;
     east.publish(&["first", "second"])?;
-    add_team(east)?;
+    add_tenant(east)?;
     let mut restore = source;
     restore["time"] = east.archived_moment()?;
     east.publish(&["third"])?;
@@ -73,16 +73,16 @@ pub(crate) fn check(kubernetes: &Kubernetes) -> Result<()> {
     west.wait_until_ready()?;
     west.wait_for_reason("BackupReady", "Archiving")?;
     ensure!(west.messages()? == ["first", "second", "third"]);
-    team_keeps_its_objects(past)?;
-    team_keeps_its_objects(west)?;
-    team_moves_one_queue(west)?;
-    refused_team_loses_only_its_user(west)?;
+    tenant_keeps_its_objects(past)?;
+    tenant_keeps_its_objects(west)?;
+    tenant_moves_one_queue(west)?;
+    refused_tenant_loses_only_its_user(west)?;
     let withdrawn = west.patch(json!({"standbyOf": {"promotionToken": null}}));
     check_rejected(withdrawn, "standby", "cannot become a standby again")?;
     new_volume_waits_for_a_restore(past)?;
     // The store ends with this function.
     east.kubectl(&["delete", "mq", "east", "past", "west", "--wait=false"])?;
-    kubernetes.kubectl(&["delete", "namespace", TEAM, "--wait=false"])?;
+    kubernetes.kubectl(&["delete", "namespace", TENANT, "--wait=false"])?;
     Ok(())
 }
 
@@ -102,18 +102,18 @@ fn new_volume_waits_for_a_restore(broker: Queue<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Gives the team a user and two queues with a message each.
-fn add_team(broker: Queue<'_>) -> Result<()> {
-    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": TEAM, "labels": {"backup": "yes"}}});
+/// Gives the tenant a user and two queues with a message each.
+fn add_tenant(broker: Queue<'_>) -> Result<()> {
+    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": TENANT, "labels": {"backup": "yes"}}});
     broker.kubernetes.apply(&namespace.to_string())?;
     for name in ["invoices", "refunds"] {
-        broker.declare_team_queue(name)?;
+        broker.declare_tenant_queue(name)?;
         let key = format!("routing_key={name}");
         let persistent = r#"properties={"delivery_mode":2}"#;
         broker.exec(&[
             "rabbitmqadmin",
             "-V",
-            TEAM,
+            TENANT,
             "publish",
             "exchange=orders",
             &key,
@@ -122,12 +122,12 @@ fn add_team(broker: Queue<'_>) -> Result<()> {
         ])?;
     }
     let access = json!({"serviceAccount": "default", "consume": ["invoices"]});
-    broker.declare_for_team("QueueAccess", "app", access)
+    broker.declare_for_tenant("QueueAccess", "app", access)
 }
 
-/// No object of the team names `broker`.
-fn team_keeps_its_objects(broker: Queue<'_>) -> Result<()> {
-    // The Event follows the synchronization of the team.
+/// No object of the tenant names `broker`.
+fn tenant_keeps_its_objects(broker: Queue<'_>) -> Result<()> {
+    // The Event follows the synchronization of the tenant.
     let selector = format!(
         "--field-selector=reason=Inherited,involvedObject.name={}",
         broker.name
@@ -137,39 +137,39 @@ fn team_keeps_its_objects(broker: Queue<'_>) -> Result<()> {
         ensure!(events.contains("queue invoices in tenant"), "{events}");
         Ok(())
     })?;
-    broker.wait_for_team_queues(&["invoices\t1", "refunds\t1"])?;
+    broker.wait_for_tenant_queues(&["invoices\t1", "refunds\t1"])?;
     let bindings = broker.exec(&[
         "rabbitmqctl",
         "list_bindings",
         "-p",
-        TEAM,
+        TENANT,
         "source_name",
         "routing_key",
     ])?;
     ensure!(bindings.contains("orders\trefunds"), "{bindings}");
-    ensure!(broker.has_team_user()?);
+    ensure!(broker.has_tenant_user()?);
     Ok(())
 }
 
-fn team_moves_one_queue(broker: Queue<'_>) -> Result<()> {
-    broker.declare_team_queue("invoices")?;
-    broker.wait_for_team_queues(&["invoices\t1", "refunds\t1"])?;
+fn tenant_moves_one_queue(broker: Queue<'_>) -> Result<()> {
+    broker.declare_tenant_queue("invoices")?;
+    broker.wait_for_tenant_queues(&["invoices\t1", "refunds\t1"])?;
     let object = format!("queue/{}-invoices", broker.name);
     broker
         .kubernetes
-        .kubectl(&["-n", TEAM, "delete", &object])?;
-    broker.wait_for_team_queues(&["refunds\t1"])
+        .kubectl(&["-n", TENANT, "delete", &object])?;
+    broker.wait_for_tenant_queues(&["refunds\t1"])
 }
 
-fn refused_team_loses_only_its_user(broker: Queue<'_>) -> Result<()> {
+fn refused_tenant_loses_only_its_user(broker: Queue<'_>) -> Result<()> {
     broker
         .kubernetes
-        .kubectl(&["label", "namespace", TEAM, "backup-"])?;
+        .kubectl(&["label", "namespace", TENANT, "backup-"])?;
     retry(KUBERNETES_HANG, || {
-        ensure!(!broker.has_team_user()?, "the team still has its user");
+        ensure!(!broker.has_tenant_user()?, "the tenant still has its user");
         Ok(())
     })?;
-    broker.wait_for_team_queues(&["refunds\t1"])
+    broker.wait_for_tenant_queues(&["refunds\t1"])
 }
 
 /// Creates the Secret with which pods reach the store.
@@ -204,35 +204,35 @@ impl Queue<'_> {
         self.kubernetes.apply(&manifest(self.name, spec))
     }
 
-    /// Applies a Queue or QueueAccess of the team for this broker, and waits until it is ready.
-    fn declare_for_team(self, kind: &str, name: &str, mut spec: Value) -> Result<()> {
+    /// Applies a Queue or QueueAccess of the tenant for this broker, and waits until it is ready.
+    fn declare_for_tenant(self, kind: &str, name: &str, mut spec: Value) -> Result<()> {
         let name = format!("{}-{name}", self.name);
         spec["messageQueue"] = json!({"name": self.name, "namespace": NAMESPACE});
-        let metadata = json!({"name": name, "namespace": TEAM});
+        let metadata = json!({"name": name, "namespace": TENANT});
         let object = json!({"apiVersion": "warrenmq.dev/v1alpha1", "kind": kind, "metadata": metadata, "spec": spec});
         self.kubernetes.apply(&object.to_string())?;
-        wait_until_ready(self.kubernetes, TEAM, &format!("{kind}/{name}"))
+        wait_until_ready(self.kubernetes, TENANT, &format!("{kind}/{name}"))
     }
 
-    fn declare_team_queue(self, name: &str) -> Result<()> {
+    fn declare_tenant_queue(self, name: &str) -> Result<()> {
         let spec = json!({
             "name": name,
             "deletionPolicy": "Delete",
             "exchanges": [{"name": "orders"}],
             "bindings": [{"exchange": "orders", "routingKey": name}],
         });
-        self.declare_for_team("Queue", name, spec)
+        self.declare_for_tenant("Queue", name, spec)
     }
 
-    /// Waits until the team has exactly these queues, each with its number of messages.
-    fn wait_for_team_queues(self, expected: &[&str]) -> Result<()> {
+    /// Waits until the tenant has exactly these queues, each with its number of messages.
+    fn wait_for_tenant_queues(self, expected: &[&str]) -> Result<()> {
         retry(KUBERNETES_HANG, || {
             let table = self.exec(&[
                 "rabbitmqctl",
                 "--silent",
                 "list_queues",
                 "-p",
-                TEAM,
+                TENANT,
                 "name",
                 "messages",
             ])?;
@@ -243,9 +243,9 @@ impl Queue<'_> {
         })
     }
 
-    fn has_team_user(self) -> Result<bool> {
+    fn has_tenant_user(self) -> Result<bool> {
         let users = self.exec(&["rabbitmqctl", "list_users"])?;
-        Ok(users.contains(&format!("system:serviceaccount:{TEAM}:default")))
+        Ok(users.contains(&format!("system:serviceaccount:{TENANT}:default")))
     }
 
     /// Runs a command in the first broker pod.

@@ -7,7 +7,7 @@ use warren_testkit::command::output_of;
 use warren_testkit::kubernetes::KubernetesGuard;
 use warren_testkit::release::Release;
 
-use crate::{backup, recovery, shop, step, teams, with_kubernetes};
+use crate::{backup, recovery, shop, step, tenants, with_kubernetes};
 
 /// Cordons the node, so it needs a Kubernetes of its own.
 #[test]
@@ -34,20 +34,20 @@ fn shop_runs_each_job_once() -> Result<()> {
 
 /// Needs Debian with Java and Maven.
 #[test]
-fn shops_of_two_teams_subscribe_to_each_other() -> Result<()> {
-    with_kubernetes(|kubernetes, _| teams::check_shops(kubernetes))
+fn shops_of_two_tenants_subscribe_to_each_other() -> Result<()> {
+    with_kubernetes(|kubernetes, _| tenants::check_shops(kubernetes))
 }
 
 /// Needs Debian with Java and Maven.
 #[test]
 fn working_shop_moves_to_another_message_queue() -> Result<()> {
-    with_kubernetes(|kubernetes, _| teams::check_moving_shop(kubernetes))
+    with_kubernetes(|kubernetes, _| tenants::check_moving_shop(kubernetes))
 }
 
 /// Needs Debian with Java and Maven.
 #[test]
 fn shop_survives_a_purge_a_lost_cluster_and_two_swaps() -> Result<()> {
-    with_kubernetes(|kubernetes, _| teams::check_disasters(kubernetes))
+    with_kubernetes(|kubernetes, _| tenants::check_disasters(kubernetes))
 }
 
 #[test]

@@ -17,7 +17,7 @@ mod service_account;
 mod shop;
 mod sidecar;
 mod stock_clients;
-mod teams;
+mod tenants;
 mod upgrade;
 
 use std::time::Instant;
@@ -94,8 +94,8 @@ fn no_confirmed_message_is_lost_end_to_end() -> Result<()> {
                     })
                 }),
                 scope.spawn(|| step("programs use localhost", || sidecar::check(kubernetes))),
-                scope.spawn(|| teams::check(kubernetes)),
-                scope.spawn(|| teams::check_migration(kubernetes)),
+                scope.spawn(|| tenants::check(kubernetes)),
+                scope.spawn(|| tenants::check_migration(kubernetes)),
                 scope.spawn(|| {
                     step("a broker is migrated", || {
                         migration::check(kubernetes, release)
@@ -142,28 +142,28 @@ fn plugin_of_kubectl() -> Result<()> {
 
 #[test]
 #[ignore = "is a part of the test above"]
-fn teams_share_a_broker() -> Result<()> {
-    with_kubernetes(|kubernetes, _| teams::check(kubernetes))
+fn tenants_share_a_broker() -> Result<()> {
+    with_kubernetes(|kubernetes, _| tenants::check(kubernetes))
 }
 
 #[test]
 #[ignore = "is a part of the test above"]
-fn teams_move_to_another_message_queue() -> Result<()> {
-    with_kubernetes(|kubernetes, _| teams::check_migration(kubernetes))
+fn tenants_move_to_another_message_queue() -> Result<()> {
+    with_kubernetes(|kubernetes, _| tenants::check_migration(kubernetes))
 }
 
 /// Needs Chromium, and a Kubernetes whose pods this machine can reach, which rules out kind.
 #[test]
 #[ignore = "installs Traefik and the Gateway API"]
 fn web_page_behind_a_gateway() -> Result<()> {
-    with_kubernetes(|kubernetes, _| teams::check_web_page(kubernetes))
+    with_kubernetes(|kubernetes, _| tenants::check_web_page(kubernetes))
 }
 
 /// Takes five minutes.
 #[test]
 #[ignore = "takes long, and needs an idle machine"]
-fn measure_teams() -> Result<()> {
-    with_kubernetes(|kubernetes, _| teams::measure(kubernetes))
+fn measure_tenants() -> Result<()> {
+    with_kubernetes(|kubernetes, _| tenants::measure(kubernetes))
 }
 
 #[test]

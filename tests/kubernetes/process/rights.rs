@@ -553,7 +553,7 @@ async fn operator_changes_only_its_annotations_of_pods() {
     // The controller of ServiceAccounts may have been faster.
     accounts.create(&PostParams::default(), &account).await.ok();
     let pod = json!({
-        "metadata": {"name": "other", "labels": {"app": "other"}, "annotations": {"team": "one"}},
+        "metadata": {"name": "other", "labels": {"app": "other"}, "annotations": {"tenant": "one"}},
         "spec": {"containers": [container]},
     });
     clients.create::<Pod>(pod).await;
@@ -593,8 +593,8 @@ async fn operator_changes_only_its_annotations_of_pods() {
     for (metadata, spec) in [
         (json!({}), image),
         (json!({"labels": {"app": "postgres"}}), json!({})),
-        (json!({"annotations": {"team": "two"}}), json!({})),
-        (json!({"annotations": {"team": null}}), json!({})),
+        (json!({"annotations": {"tenant": "two"}}), json!({})),
+        (json!({"annotations": {"tenant": null}}), json!({})),
         (json!({"annotations": {"more": "1"}}), json!({})),
         (json!({"finalizers": ["example.com/never"]}), json!({})),
     ] {

@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use kube::api::{DeleteParams, DynamicObject, PostParams};
 use kube::{Api, Client};
 use serde_json::{Value, json};
-use warren_operator::api::names::QueueRef;
+use warren_crds::names::QueueRef;
 use warren_operator::message_queue::resources::config_map::CaConfigMap;
 use warren_operator::message_queue::resources::owned::OwnedResource;
 

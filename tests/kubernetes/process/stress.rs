@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::api::ListParams;
 use kube::{Api, Client};
 use serde_json::{Value, json};
-use warren_operator::api::MessageQueue;
+use warren_crds::MessageQueue;
 use warren_operator::message_queue::status::{READY, find};
 use warren_testkit::sample::sample_size;
 

@@ -6,7 +6,7 @@ use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use kube::runtime::wait::await_condition;
 use kube::{Api, Client};
 use serde_json::{Value, json};
-use warren_operator::api::MessageQueue;
+use warren_crds::MessageQueue;
 use warren_operator::message_queue::status::{USERS_READY, find};
 
 use crate::kubernetes::{administrator, apply, make_namespace, remove_namespace, within};

@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use http::Method;
 use serde_json::{Value, json};
-use warren_operator::broker_api::credentials::Credentials;
-use warren_operator::broker_api::{BrokerApi, Endpoint, QueueSelector};
+use warren_autoscaler::QueueSelector;
+use warren_client::credentials::Credentials;
+use warren_client::{BrokerApi, Endpoint};
 use warren_testkit::kubernetes::{Kubernetes, KubernetesGuard, Options};
 use warren_testkit::{Broker, Connection, DataDirectory, Event};
 

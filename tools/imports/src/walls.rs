@@ -136,8 +136,23 @@ pub(crate) const WALLS: &[Wall] = &[
         reason: "the broker runs without Kubernetes, and contains no code of tests",
     },
     Wall {
-        package: "warren-operator",
+        package: "warren-crds",
         allowed: &[],
+        reason: "other controllers can use the types without the operator",
+    },
+    Wall {
+        package: "warren-autoscaler",
+        allowed: &["warren-crds"],
+        reason: "its rules are pure, so recorded loads can be replayed",
+    },
+    Wall {
+        package: "warren-client",
+        allowed: &["warren-autoscaler", "warren-crds"],
+        reason: "it knows the broker only through the management API",
+    },
+    Wall {
+        package: "warren-operator",
+        allowed: &["warren-autoscaler", "warren-client", "warren-crds"],
         reason: "operator and broker share only the management API and the configuration file",
     },
     Wall {

@@ -9,9 +9,9 @@ use http::{Method, StatusCode};
 use serde_json::Value;
 
 use super::{DesiredState, Sync};
-use crate::api::{DEAD_LETTERS_SUFFIX, ObjectReason};
-use crate::broker_api::{BrokerError, encoded};
 use crate::declarations::object::BrokerObject;
+use warren_client::{BrokerError, encoded};
+use warren_crds::{DEAD_LETTERS_SUFFIX, ObjectReason};
 
 /// Type of exchanges that keep messages until their delay is over.
 pub(crate) const DELAYED_EXCHANGE: &str = "x-delayed-message";

@@ -4,9 +4,9 @@ use http::Method;
 use serde_json::json;
 
 use super::Sync;
-use crate::api::{ObjectReason, VhostLimits};
-use crate::broker_api::{BrokerError, encoded};
 use crate::declarations::object::BrokerObject;
+use warren_client::{BrokerError, encoded};
+use warren_crds::{ObjectReason, VhostLimits};
 
 impl Sync<'_> {
     /// Makes the limits of a virtual host match their declaration.

@@ -22,10 +22,10 @@ use super::desired::{Declaration, DesiredState, DesiredUser, Login};
 use super::inventory::{self, Inventory, Records};
 use super::object::BrokerObject;
 use super::password::{self, Password};
-use crate::api::{ObjectProblem, ObjectReason};
-use crate::broker_api::{Answer, BrokerApi, BrokerError};
 use crate::platform::fingerprint::fingerprint;
 pub(crate) use deletion::DELAYED_EXCHANGE;
+use warren_client::{Answer, BrokerApi, BrokerError};
+use warren_crds::{ObjectProblem, ObjectReason};
 
 /// Time until a rejected declaration is sent again without a change. An object that it needs may
 /// exist by then.

@@ -14,11 +14,11 @@ use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::{Sync, SyncCache, SyncReport, key, list};
-use crate::api::{DEAD_LETTERS_SUFFIX, DestinationType, ObjectReason, VhostLimits};
-use crate::broker_api::{BrokerApi, BrokerError};
 use crate::declarations::desired::DesiredState;
 use crate::declarations::inventory::{self, Inventory, Records};
 use crate::declarations::object::BrokerObject;
+use warren_client::{BrokerApi, BrokerError};
+use warren_crds::{DEAD_LETTERS_SUFFIX, DestinationType, ObjectReason, VhostLimits};
 
 /// Start of the tag with the UID of the namespace.
 pub(crate) const OWNER_TAG: &str = "namespace-uid:";
@@ -211,7 +211,7 @@ impl<'a> NamespaceSync<'a> {
         let mut records = stored.clone();
         records.adopt(&objects);
         records.adopt(&settings_of_queues(&stored.inherited, &objects));
-        // Deleted and changed access comes first. A team can make each later step fail, and would keep its permissions.
+        // Deleted and changed access comes first. A tenant can make each later step fail, and would keep its permissions.
         self.delete_users(&mut records.own, &needed).await?;
         records.inherited = self.keep_inherited(&records.inherited).await?;
         if !self.declare_vhost(uid, &desired.home).await? {
@@ -320,7 +320,7 @@ impl<'a> NamespaceSync<'a> {
             inherited.retain(|object| !taken.contains(object));
         }
         for object in &inherited {
-            // Another team could never withdraw the permission that its `openTo` once gave.
+            // Another tenant could never withdraw the permission that its `openTo` once gave.
             if let BrokerObject::User(name) = object {
                 self.sync.confine_user(name, self.namespace).await?;
             }

@@ -5,11 +5,11 @@ use http::Method;
 use serde_json::Value;
 
 use super::Sync;
-use crate::api::ObjectReason;
-use crate::broker_api::BrokerError;
 use crate::declarations::desired::Declaration;
 use crate::declarations::object::BrokerObject;
 use crate::declarations::queues::policy_pattern;
+use warren_client::BrokerError;
+use warren_crds::ObjectReason;
 
 /// Fields and keys of declarations that name an exchange.
 const EXCHANGE_KEYS: [(&str, &str); 4] = [

@@ -4,10 +4,10 @@ use http::Method;
 use serde_json::Value;
 
 use super::{DELAYED_EXCHANGE, Sync, list};
-use crate::api::ObjectReason;
-use crate::broker_api::BrokerError;
 use crate::declarations::desired::Declaration;
 use crate::declarations::object::{BrokerObject, SOURCE_VHOST};
+use warren_client::BrokerError;
+use warren_crds::ObjectReason;
 
 impl Sync<'_> {
     /// Deletes a subscription exchange that has another type or source than its declaration. Returns false if it has to stay, because

@@ -4,9 +4,9 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::{DesiredUser, KnownHash, Login, Password, Sync, list, password};
-use crate::api::ObjectReason;
-use crate::broker_api::{BrokerError, encoded};
 use crate::declarations::object::BrokerObject;
+use warren_client::{BrokerError, encoded};
+use warren_crds::ObjectReason;
 
 impl Sync<'_> {
     /// Makes a user in the broker match its declaration.

@@ -12,8 +12,8 @@ use std::sync::{Mutex, PoisonError};
 
 use serde_json::Value;
 
-use crate::api::names::QueueRef;
 use crate::platform::fingerprint::fingerprint;
+use warren_crds::names::QueueRef;
 
 /// The applied objects of all MessageQueues.
 #[derive(Default)]

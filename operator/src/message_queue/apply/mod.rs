@@ -15,14 +15,14 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 use tracing::debug;
 
-use crate::api::names::{FIELD_MANAGER, QueueRef};
-use crate::api::{MessageQueue, MessageQueueStatus};
 use crate::message_queue::apply::applied_objects::AppliedObjects;
 use crate::message_queue::resources::owned::Stage;
 use crate::message_queue::resources::{ALL, Objects};
 use crate::message_queue::watch::Leftover;
 use crate::metrics::Metrics;
 use crate::platform::api_server::{KubernetesObject, REQUEST_TIMEOUT, error_message, is_rejection};
+use warren_crds::names::{FIELD_MANAGER, QueueRef};
+use warren_crds::{MessageQueue, MessageQueueStatus};
 
 /// Field manager of writes that server-side apply cannot do. The operator releases the fields that
 /// it owns at once.

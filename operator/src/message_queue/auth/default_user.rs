@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use aws_lc_rs::error::Unspecified;
 
-use crate::broker_api::credentials::{Credentials, NextPassword, generate_password};
+use warren_client::credentials::{Credentials, NextPassword, generate_password};
 
 /// The default user, as stored in its Secret.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt;
 use x509_parser::pem::Pem;
 
-use crate::api::{ConfigMapKey, Issuer, ObjectProblem, ObjectReason};
+use warren_crds::{ConfigMapKey, Issuer, ObjectProblem, ObjectReason};
 
 /// Limit for the CA certificates of one issuer, in bytes. The broker's ConfigMap holds those of all
 /// issuers and is limited to 1 MiB.

@@ -19,8 +19,6 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 
-use crate::api::names::{FIELD_MANAGER, QueueRef};
-use crate::api::{MessageQueue, QueueMeta};
 use crate::message_queue::resources::owned::{OwnedResource, is_controlled_by};
 use crate::message_queue::resources::service_account::{
     BrokerServiceAccount, NO_TOKEN_REVIEWS_LABEL,
@@ -29,6 +27,8 @@ use crate::message_queue::watch::Watches;
 use crate::metrics::Metrics;
 use crate::platform::api_server::{error_message, with_timeout};
 use crate::platform::scope::Scope;
+use warren_crds::names::{FIELD_MANAGER, QueueRef};
+use warren_crds::{MessageQueue, QueueMeta};
 
 /// Time between two checks for new and deleted ServiceAccounts. A check sends no request.
 const CHECK_PERIOD: Duration = Duration::from_secs(1);

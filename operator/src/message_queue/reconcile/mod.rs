@@ -15,9 +15,6 @@ use kube::ResourceExt;
 use kube::runtime::events::Event;
 use tracing::{debug, info, warn};
 
-use crate::api::names::QueueRef;
-use crate::api::{MessageQueue, MessageQueueStatus};
-use crate::broker_api::BrokerApi;
 use crate::message_queue::aliases;
 use crate::message_queue::apply::{ApplyError, Changes, Writer, write_error, write_status};
 use crate::message_queue::auth::issuer_ca;
@@ -50,6 +47,9 @@ use crate::message_queue::volumes::retention::{
     delete_surplus_volumes, deleted_claims, retain_volume,
 };
 pub use outcome::{Outcome, ReconcileError, Reconciled};
+use warren_client::BrokerApi;
+use warren_crds::names::QueueRef;
+use warren_crds::{MessageQueue, MessageQueueStatus};
 
 /// Time between two attempts to remove brokers from a cluster.
 const SHRINK_PERIOD: Duration = Duration::from_secs(2);
@@ -329,7 +329,7 @@ async fn apply_objects(
         && let Some(uid) = current.service_account.as_ref().and_then(ResourceExt::uid)
         && let Some(set) = &mut desired.stateful_set
     {
-        set_account_uid(set, uid, result.kept_release.is_some());
+        set_account_uid(set, uid);
     }
     // A rejected Service must not stop the repair of brokers, or hide behind the error of an optional object.
     let service = writer

@@ -8,8 +8,8 @@ use k8s_openapi::api::core::v1::Pod;
 use serde::Deserialize;
 
 use super::restart::{is_running, ordinal};
-use crate::api::names::QueueRef;
-use crate::broker_api::BrokerApi;
+use warren_client::BrokerApi;
+use warren_crds::names::QueueRef;
 
 const PATH: &str = "/leaderless";
 

@@ -4,8 +4,8 @@ use http::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::api::Role;
-use crate::broker_api::{Answer, BrokerApi, BrokerError, BrokerProblem, encoded};
+use warren_client::{Answer, BrokerApi, BrokerError, BrokerProblem, encoded};
+use warren_crds::Role;
 
 const MEMBERS_PATH: &str = "/api/warren/members";
 const LIMIT_PATH: &str = "/api/warren/members-limit";
@@ -34,7 +34,7 @@ struct Element {
     address: Option<String>,
     role: ElementRole,
     answers: bool,
-    /// Absent in an earlier release.
+    /// Absent for a member that doesn't answer.
     #[serde(default)]
     problems: Vec<BrokerProblem>,
 }
@@ -47,8 +47,7 @@ enum ElementRole {
     Learner,
 }
 
-/// Reads the members of the cluster. Returns `None` for a broker without others, and for a release that does not
-/// report members.
+/// Reads the members of the cluster. Returns `None` for a broker without others.
 ///
 /// # Errors
 /// See [`BrokerError`].
@@ -82,11 +81,7 @@ pub(crate) async fn remove_member(
 pub(crate) async fn limit_members(broker: &BrokerApi, limit: i32) -> Result<(), BrokerError> {
     let body = json!({ "value": limit });
     let answer = broker.call(Method::PUT, LIMIT_PATH, Some(&body)).await?;
-    match answer.status {
-        // Brokers of an earlier release have no limit.
-        StatusCode::NOT_FOUND => Ok(()),
-        _ => check(answer).map(drop),
-    }
+    check(answer).map(drop)
 }
 
 /// Lets another broker lead the cluster.

@@ -16,9 +16,6 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use tracing::{debug, info};
 
-use crate::api::names::QueueRef;
-use crate::api::{MessageQueue, Role};
-use crate::broker_api::BrokerApi;
 use crate::message_queue::context::{endpoint, has_ready_broker};
 use crate::message_queue::observe::Observed;
 use crate::message_queue::resources::config_map::configured_replicas;
@@ -27,6 +24,9 @@ use crate::message_queue::status::{Problem, Reason};
 use crate::message_queue::tls::Certificates;
 use crate::message_queue::validate::{Plan, planned_tls};
 use members::{BrokerMember, hand_over, limit_members, read_members, remove_member};
+use warren_client::BrokerApi;
+use warren_crds::names::QueueRef;
+use warren_crds::{MessageQueue, Role};
 
 /// Settings of a cluster of brokers.
 #[derive(Clone, Debug, PartialEq)]
@@ -270,8 +270,8 @@ pub(crate) fn next_restart<'a>(observed: &'a Observed, set: &StatefulSet) -> Opt
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::Role;
-    use crate::broker_api::BrokerProblem;
+    use warren_client::BrokerProblem;
+    use warren_crds::Role;
 
     fn members(count: i32) -> Vec<BrokerMember> {
         let member = |ordinal: i32| BrokerMember {

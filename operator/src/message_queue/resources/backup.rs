@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{
 };
 use toml::{Table, Value};
 
-use crate::api::{IfExists, MessageQueueSpec, SecretRef};
+use warren_crds::{IfExists, MessageQueueSpec, SecretRef};
 
 const BACKUP: &str = "backup";
 const RESTORE: &str = "restore";

@@ -2,12 +2,12 @@
 
 use super::metadata;
 use super::owned::{OwnedResource, Stage};
-use crate::api::names::QueueRef;
-use crate::api::{MessageQueue, TlsMode};
 use crate::message_queue::tls::COMMON_NAME_MAX;
 use crate::message_queue::tls::cert_manager::{Certificate, CertificateSpec, PrivateKey};
 use crate::message_queue::validate::Plan;
 use crate::message_queue::watch::optional_apis::InstalledApis;
+use warren_crds::names::QueueRef;
+use warren_crds::{MessageQueue, TlsMode};
 
 /// Request to cert-manager. It exists only if `spec.tls.mode` is CertManager.
 pub(crate) struct TlsCertificate;

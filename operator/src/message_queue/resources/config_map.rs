@@ -14,12 +14,12 @@ use super::{
     AMQP_PORT, AMQPS_PORT, MANAGEMENT_PORT, MANAGEMENT_TLS_PORT, MAX_REPLICAS, NODES_PORT,
     metadata, paths,
 };
-use crate::api::names::QueueRef;
-use crate::api::{BrokerConfig, ConfigMapKey, Issuer, RightsFrom, SignatureAlgorithm};
-use crate::broker_api::METRICS_PORT;
 use crate::message_queue::auth::issuer_ca::ca_certificates;
 use crate::message_queue::validate::Plan;
 use crate::platform::fingerprint::fingerprint;
+use warren_client::METRICS_PORT;
+use warren_crds::names::QueueRef;
+use warren_crds::{BrokerConfig, ConfigMapKey, Issuer, RightsFrom, SignatureAlgorithm};
 
 /// Separates the two parts of the configuration file. Brokers reload the part after it. The part
 /// before it cannot contain this text: the definition allows no spaces in the texts of `spec.config`.

@@ -24,7 +24,6 @@ pub(crate) mod stateful_set;
 use futures::try_join;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use crate::broker_api::{MANAGEMENT_PORT, MANAGEMENT_TLS_PORT};
 use crate::message_queue::observe::{ObserveError, Reader};
 use crate::message_queue::validate::Plan;
 use certificate::TlsCertificate;
@@ -39,6 +38,7 @@ use service::{ClientService, NodesService};
 use service_account::BrokerServiceAccount;
 use service_monitor::BrokerServiceMonitor;
 use stateful_set::BrokerStatefulSet;
+use warren_client::{MANAGEMENT_PORT, MANAGEMENT_TLS_PORT};
 
 /// Declares [`Objects`] with a field for each owned object, and [`ALL`] with their descriptions.
 macro_rules! owned_resources {

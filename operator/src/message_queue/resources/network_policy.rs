@@ -15,8 +15,8 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::owned::OwnedResource;
 use super::{NODES_PORT_NAME, metadata, service};
-use crate::api::names::{CONNECT_LABEL, CONNECT_NAMESPACE_LABEL, QueueRef};
 use crate::message_queue::validate::Plan;
+use warren_crds::names::{CONNECT_LABEL, CONNECT_NAMESPACE_LABEL, QueueRef};
 
 /// Allowed peers for each port of the brokers.
 pub(crate) struct BrokerNetworkPolicy;
@@ -33,11 +33,11 @@ impl OwnedResource for BrokerNetworkPolicy {
         let mut clients = access.clients.clone();
         if !clients.is_empty() {
             clients.push(sidecar_pods(plan));
-            clients.extend(sidecar_pods_of_teams(plan));
+            clients.extend(sidecar_pods_of_tenants(plan));
         }
         let mut management = access.management.clone();
         management.extend(operator_pods(plan));
-        management.extend(relay_pods_of_teams(plan));
+        management.extend(relay_pods_of_tenants(plan));
         let mut metrics = access.metrics.clone();
         // A broker reports its state there while it downloads a backup, waits beside one, or has no leader.
         let uses_backups = plan.spec.backup.is_some() || plan.spec.restore_source().is_some();
@@ -97,7 +97,7 @@ fn sidecar_pods(plan: &Plan) -> NetworkPolicyPeer {
 }
 
 /// The pods of allowed namespaces that name this MessageQueue, with one label or with two.
-fn sidecar_pods_of_teams(plan: &Plan) -> Vec<NetworkPolicyPeer> {
+fn sidecar_pods_of_tenants(plan: &Plan) -> Vec<NetworkPolicyPeer> {
     const LABEL_LENGTH_MAX: usize = 63;
     let Some(namespaces) = &plan.spec.allowed_namespaces else {
         return Vec::new();
@@ -122,7 +122,7 @@ fn sidecar_pods_of_teams(plan: &Plan) -> Vec<NetworkPolicyPeer> {
 }
 
 /// The pods through which `kubectl warren` reaches the management API from allowed namespaces.
-fn relay_pods_of_teams(plan: &Plan) -> Option<NetworkPolicyPeer> {
+fn relay_pods_of_tenants(plan: &Plan) -> Option<NetworkPolicyPeer> {
     Some(NetworkPolicyPeer {
         namespace_selector: Some(plan.spec.allowed_namespaces.clone()?),
         pod_selector: Some(with_label("warrenmq.dev/relay", &plan.queue.name)),

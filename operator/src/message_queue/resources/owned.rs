@@ -7,14 +7,14 @@ use kube::Resource;
 use kube::core::ApiResource;
 
 use super::Objects;
-use crate::api::MessageQueue;
-use crate::api::names::{MANAGED_BY_LABEL, QUEUE_LABEL, QueueRef};
 use crate::message_queue::apply::{ApplyError, Writer};
 use crate::message_queue::observe::{ObserveError, Reader};
 use crate::message_queue::validate::{Plan, Refusal};
 use crate::message_queue::watch::WatchStarter;
 use crate::message_queue::watch::optional_apis::InstalledApis;
 use crate::platform::api_server::KubernetesObject;
+use warren_crds::MessageQueue;
+use warren_crds::names::{MANAGED_BY_LABEL, QUEUE_LABEL, QueueRef};
 
 /// An object that the operator owns for each MessageQueue.
 pub trait OwnedResource: Sync + 'static {

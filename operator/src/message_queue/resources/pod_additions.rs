@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{
     Volume, VolumeMount, VolumeProjection,
 };
 
-use crate::api::{ExtraVolume, Variable};
+use warren_crds::{ExtraVolume, Variable};
 
 /// The only CSI driver that the admission policies allow. Others could mount files of the node.
 const SECRETS_STORE_DRIVER: &str = "secrets-store.csi.k8s.io";

@@ -6,8 +6,8 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::metadata;
 use super::owned::OwnedResource;
-use crate::api::names::QueueRef;
 use crate::message_queue::validate::Plan;
+use warren_crds::names::QueueRef;
 
 const NO_PODS: IntOrString = IntOrString::Int(0);
 

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::owned::{OwnedResource, Stage};
 use super::service::NodesService;
 use super::service_monitor::monitoring_metadata;
-use crate::api::names::QueueRef;
 use crate::message_queue::validate::Plan;
+use warren_crds::names::QueueRef;
 
 const RULES: &str = include_str!("../../../../deploy/prometheus/rules.yaml");
 
@@ -86,11 +86,25 @@ fn scoped(plan: &Plan, alert: Alert) -> Alert {
         labels.insert("namespace".to_owned(), namespace.clone());
     }
     labels.insert("messagequeue".to_owned(), plan.queue.name.clone());
+    let mut annotations = alert.annotations;
+    if let Some(summary) = annotations.get_mut("summary") {
+        *summary = summary_for(&plan.queue, summary);
+    }
     Alert {
         expr,
         labels,
+        annotations,
         ..alert
     }
+}
+
+/// Adapts a summary to Kubernetes, where people know a broker by its MessageQueue and pod rather
+/// than by its address.
+fn summary_for(queue: &QueueRef, summary: &str) -> String {
+    let summary = summary
+        .replace("$labels.instance", "$labels.pod")
+        .replace("`warren ", "`kubectl warren ");
+    format!("MessageQueue {}/{}: {summary}", queue.namespace, queue.name)
 }
 
 /// Returns the expression of an alert about a virtual host or queue. A change of the leader neither resolves

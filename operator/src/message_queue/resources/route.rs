@@ -9,12 +9,12 @@ use serde_json::{Value, json};
 use super::config_map::CaConfigMap;
 use super::owned::{OwnedResource, Stage};
 use super::{metadata, service};
-use crate::api::MessageQueue;
-use crate::api::names::QueueRef;
 use crate::message_queue::apply::ApplyError;
 use crate::message_queue::status::{Problem, Reason};
 use crate::message_queue::validate::Plan;
 use crate::message_queue::watch::optional_apis::InstalledApis;
+use warren_crds::MessageQueue;
+use warren_crds::names::QueueRef;
 
 /// Service with the management port of the brokers that are ready.
 pub(crate) struct ManagementService;

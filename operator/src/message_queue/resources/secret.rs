@@ -21,12 +21,12 @@ use kube::ResourceExt;
 
 use super::owned::{OwnedResource, Stage};
 use super::{Objects, metadata};
-use crate::api::names::QueueRef;
-use crate::broker_api::credentials::{Credentials, NextPassword};
-use crate::broker_api::encoded;
 use crate::message_queue::auth::default_user::{DefaultUser, MetricsToken, PreviousPassword};
 use crate::message_queue::tls::{Certificates, PemPair, StoredCertificates, TrustBundle};
 use crate::message_queue::validate::{Plan, PlannedTls};
+use warren_client::credentials::{Credentials, NextPassword};
+use warren_client::encoded;
+use warren_crds::names::QueueRef;
 
 /// Entry with a certificate in PEM.
 pub(crate) const CERTIFICATE_ENTRY: &str = "tls.crt";

@@ -7,10 +7,10 @@ use super::owned::{OwnedResource, Stage};
 use super::{
     AMQP_PORT, MANAGEMENT_PORT, MANAGEMENT_TLS_PORT, NODES_PORT, NODES_PORT_NAME, metadata,
 };
-use crate::api::names::QueueRef;
-use crate::broker_api::METRICS_PORT;
 use crate::message_queue::status::{Problem, Reason};
 use crate::message_queue::validate::Plan;
+use warren_client::METRICS_PORT;
+use warren_crds::names::QueueRef;
 
 /// Service that clients connect to. It has only AMQP ports, so a LoadBalancer never publishes
 /// metrics.

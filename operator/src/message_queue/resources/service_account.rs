@@ -4,8 +4,8 @@ use k8s_openapi::api::core::v1::ServiceAccount;
 
 use super::metadata;
 use super::owned::{OwnedResource, Stage};
-use crate::api::names::QueueRef;
 use crate::message_queue::validate::Plan;
+use warren_crds::names::QueueRef;
 
 /// Label of an account whose brokers must not use the TokenReview API.
 pub(crate) const NO_TOKEN_REVIEWS_LABEL: &str = "warrenmq.dev/no-token-reviews";

@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::metadata;
 use super::owned::{OwnedResource, Stage};
 use super::secret::{DefaultUserSecret, METRICS_TOKEN_ENTRY};
-use crate::api::SecretKey;
-use crate::api::names::{NAME_LABEL, QueueRef};
 use crate::message_queue::validate::Plan;
+use warren_crds::SecretKey;
+use warren_crds::names::{NAME_LABEL, QueueRef};
 
 /// Metric families that dashboards and alerts need for single queues.
 const QUEUE_FAMILIES: [&str; 4] = [
@@ -63,6 +63,8 @@ fn endpoint(plan: &Plan, path: &str) -> Endpoint {
         port: "metrics".into(),
         path: path.into(),
         interval: plan.spec.monitoring.interval.clone(),
+        // The dashboards select a broker by this label and the namespace.
+        relabelings: vec![Relabeling::set("messagequeue", &plan.queue.name)],
         authorization: plan.spec.has_metrics_token().then(|| Authorization {
             credentials: SecretKey {
                 name: DefaultUserSecret::name(&plan.queue),
@@ -76,17 +78,13 @@ fn endpoint(plan: &Plan, path: &str) -> Endpoint {
 /// The page with metrics of single queues.
 fn queue_endpoint(plan: &Plan) -> Endpoint {
     let families = QUEUE_FAMILIES.map(str::to_owned).to_vec();
-    Endpoint {
-        params: BTreeMap::from([("family".to_owned(), families)]),
-        // Both pages belong to the same pod. Without this label their `up` series would be the
-        // same.
-        relabelings: vec![Relabeling {
-            action: "replace".into(),
-            target_label: "page".into(),
-            replacement: "detailed".into(),
-        }],
-        ..endpoint(plan, "/metrics/detailed")
-    }
+    let mut endpoint = endpoint(plan, "/metrics/detailed");
+    endpoint.params.insert("family".to_owned(), families);
+    // Both pages belong to the same pod, so their `up` series would collide without this label.
+    endpoint
+        .relabelings
+        .push(Relabeling::set("page", "detailed"));
+    endpoint
 }
 
 /// Metadata with the labels of `spec.monitoring.labels`, by which a Prometheus selects objects. The
@@ -160,4 +158,14 @@ pub struct Relabeling {
     pub action: String,
     pub target_label: String,
     pub replacement: String,
+}
+
+impl Relabeling {
+    fn set(label: &str, value: &str) -> Self {
+        Self {
+            action: "replace".into(),
+            target_label: label.into(),
+            replacement: value.into(),
+        }
+    }
 }

@@ -34,12 +34,12 @@ use super::{
     AMQP_PORT, AMQPS_PORT, BROKER_CONTAINER, MANAGEMENT_PORT, MANAGEMENT_TLS_PORT, NODES_PORT,
     NODES_PORT_NAME, backup, metadata, paths, pod_additions,
 };
-use crate::api::names::{DATA_VOLUME, QueueRef};
-use crate::api::{DeletionPolicy, ResourceAmounts, Resources};
-use crate::broker_api::METRICS_PORT;
 use crate::message_queue::upgrade;
 use crate::message_queue::validate::Plan;
 use crate::platform::fingerprint::fingerprint;
+use warren_client::METRICS_PORT;
+use warren_crds::names::{DATA_VOLUME, QueueRef};
+use warren_crds::{DeletionPolicy, ResourceAmounts, Resources};
 
 /// Annotation of the pod template with the hash of the configuration. A new value restarts the pods.
 pub(crate) const CONFIG_HASH_ANNOTATION: &str = "warrenmq.dev/config-hash";
@@ -248,18 +248,14 @@ fn template_annotations(plan: &Plan) -> BTreeMap<String, String> {
 }
 
 /// Ties the pods to the ServiceAccount with this UID. Their tokens end with it, so they must restart if it is created again.
-///
-/// `is_kept`: the template is that of an earlier release. If it lacks the annotation, adding it would restart the brokers.
-pub(crate) fn set_account_uid(set: &mut StatefulSet, uid: String, is_kept: bool) {
+pub(crate) fn set_account_uid(set: &mut StatefulSet, uid: String) {
     let template = &mut set.spec.get_or_insert_default().template;
     let annotations = template
         .metadata
         .get_or_insert_default()
         .annotations
         .get_or_insert_default();
-    if !is_kept || annotations.contains_key(ACCOUNT_UID_ANNOTATION) {
-        annotations.insert(ACCOUNT_UID_ANNOTATION.to_owned(), uid);
-    }
+    annotations.insert(ACCOUNT_UID_ANNOTATION.to_owned(), uid);
 }
 
 /// Hash of everything in the broker's configuration that needs a restart, and of the name of the

@@ -3,8 +3,8 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use super::{PUBLISHERS_BLOCKED, Problem, Reason, StatusInput};
-use crate::api::BrokerConfig;
-use crate::broker_api::Alarm;
+use warren_client::Alarm;
+use warren_crds::BrokerConfig;
 
 /// The condition, or `None` while publishers are not blocked.
 pub(super) fn condition(input: &StatusInput<'_>) -> Option<Condition> {
@@ -52,7 +52,7 @@ mod tests {
 
     use super::super::{DEGRADED, compute, find};
     use super::*;
-    use crate::api::{MessageQueue, MessageQueueSpec};
+    use warren_crds::{MessageQueue, MessageQueueSpec};
 
     #[test]
     fn an_alarm_degrades_the_message_queue_until_it_ends() {

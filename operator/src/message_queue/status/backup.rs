@@ -3,8 +3,8 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use super::{BACKUP_READY, Problem, RESTORED, Reason, StatusInput};
-use crate::api::{BackupStatus, RestoreStatus, Takeover};
 use crate::declarations::backup::{BackupReport, RunningBackup};
+use warren_crds::{BackupStatus, RestoreStatus, Takeover};
 
 /// State of the backup. The last one stays while the broker does not respond.
 pub(super) fn status(input: &StatusInput<'_>) -> Option<BackupStatus> {
@@ -203,7 +203,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::api::MessageQueue;
+    use warren_crds::MessageQueue;
 
     fn running(destination: &str, problem: Option<&str>) -> BackupReport {
         let backup = RunningBackup {

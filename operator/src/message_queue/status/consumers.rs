@@ -4,8 +4,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use super::declarations::summary;
 use super::{CONSUMERS_READY, Problem, Reason, StatusInput};
-use crate::api::ConsumerStatus;
-use crate::scaling::reason::Reason as ConsumerReason;
+use warren_autoscaler::Reason as ConsumerReason;
+use warren_crds::ConsumerStatus;
 
 const STATISTICS_MISSING: Reason = Reason::Consumer(ConsumerReason::StatisticsMissing);
 
@@ -62,7 +62,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::api::MessageQueue;
+    use warren_crds::MessageQueue;
 
     fn status(reason: &str, message: Option<&str>) -> ConsumerStatus {
         let message = message.map(ToOwned::to_owned);

@@ -3,7 +3,7 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
 use super::{Problem, Reason, StatusInput, TOPOLOGY_READY, USERS_READY, described_generation};
-use crate::api::{Auth, ObjectProblem, ObjectReason, Topology};
+use warren_crds::{Auth, ObjectProblem, ObjectReason, Topology};
 
 /// Limit for the problems in `status.topology`.
 const PROBLEMS_MAX: usize = 32;

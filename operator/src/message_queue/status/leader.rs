@@ -1,8 +1,8 @@
 //! A cluster of brokers without a leader.
 
 use super::{Problem, Reason, StatusInput, backup};
-use crate::api::names::QueueRef;
 use crate::message_queue::replication::leaderless::{LeaderProblem, Leaderless};
+use warren_crds::names::QueueRef;
 
 /// The loss of so many volumes that the brokers cannot elect a leader any more.
 pub(super) fn lost_volumes(input: &StatusInput<'_>) -> Option<Problem> {
@@ -92,8 +92,8 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::api::{MessageQueue, MessageQueueSpec};
     use crate::message_queue::status::{DEGRADED, READY, compute, find};
+    use warren_crds::{MessageQueue, MessageQueueSpec};
 
     /// Returns the condition of this type as `status reason: message`, for three brokers with this report.
     fn condition(type_: &str, report: Value) -> String {

@@ -5,8 +5,8 @@ use k8s_openapi::jiff::SignedDuration;
 use kube::ResourceExt;
 
 use super::{Problem, Reason, StatusInput, backup, pods};
-use crate::api::Member;
 use crate::message_queue::replication::restart::ordinal;
+use warren_crds::Member;
 
 /// Number of brokers that have joined the cluster. It grows when all pods are ready, because a broker is ready when it
 /// has the messages and a vote.
@@ -67,7 +67,7 @@ pub(super) fn members(input: &StatusInput<'_>) -> Vec<Member> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{MessageQueue, MessageQueueSpec, MessageQueueStatus};
+    use warren_crds::{MessageQueue, MessageQueueSpec, MessageQueueStatus};
 
     fn joined(before: Option<i32>, replicas: i32, ready: i32) -> Option<i32> {
         let mut queue = MessageQueue::new("orders", MessageQueueSpec::default());

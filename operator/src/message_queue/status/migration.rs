@@ -3,8 +3,8 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use super::{CUT_OVER, Problem, Reason, StatusInput};
-use crate::api::{MessageQueue, MigrationPhase, MigrationState, MigrationStatus};
 use crate::declarations::migration::MigrationReport;
+use warren_crds::{MessageQueue, MigrationPhase, MigrationState, MigrationStatus};
 
 /// Progress of the migration. The last one stays while the broker does not respond.
 pub(crate) fn migration_status(
@@ -61,7 +61,7 @@ pub(super) fn condition(input: &StatusInput<'_>) -> Option<Condition> {
         return Some(input.condition(CUT_OVER, false, Reason::SourceUnusable, problem));
     }
     if let Some(awaited) = &report.awaited {
-        return Some(input.condition(CUT_OVER, false, Reason::AwaitingTeams, awaited));
+        return Some(input.condition(CUT_OVER, false, Reason::AwaitingTenants, awaited));
     }
     let message = match report.status.phase {
         Some(MigrationPhase::Switched) if report.is_complete => {
@@ -87,7 +87,7 @@ mod tests {
 
     use super::super::{DEGRADED, compute, find};
     use super::*;
-    use crate::api::MessageQueueSpec;
+    use warren_crds::MessageQueueSpec;
 
     #[test]
     fn queue_that_cannot_move_degrades_the_message_queue() {

@@ -23,12 +23,6 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 
-use crate::api::names::QueueRef;
-use crate::api::{
-    Binding, CertificateAuthority, ConsumerStatus, MessageQueue, MessageQueueStatus, ObjectProblem,
-    PAUSED_ANNOTATION,
-};
-use crate::broker_api::{Alarm, BrokerProblem};
 use crate::declarations::backup::BackupReport;
 use crate::declarations::migration::MigrationReport;
 use crate::declarations::tasks::DeclarationStatus;
@@ -44,6 +38,12 @@ use crate::message_queue::volumes::expansion::{VolumeExpansion, is_bound, reques
 pub(crate) use migration::migration_status;
 use progress::Progress;
 pub(crate) use reason::Reason;
+use warren_client::{Alarm, BrokerProblem};
+use warren_crds::names::QueueRef;
+use warren_crds::{
+    Binding, CertificateAuthority, ConsumerStatus, MessageQueue, MessageQueueStatus, ObjectProblem,
+    PAUSED_ANNOTATION,
+};
 
 /// Condition type: the broker matches the specification, and clients can connect. It is also true
 /// for a broker that the specification stops.
@@ -420,7 +420,7 @@ fn broker_problem(problems: &[&BrokerProblem]) -> Option<Problem> {
     })
 }
 
-/// Reports teams that only an administrator can give their virtual host.
+/// Reports tenants that only an administrator can give their virtual host.
 fn locked_out(input: &StatusInput<'_>) -> Option<Problem> {
     const NAMES_MAX: usize = 20;
     if input.locked_out.is_empty() {

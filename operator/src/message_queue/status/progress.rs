@@ -5,8 +5,8 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use super::{PROGRESSING, Problem, READY, Reason, StatusInput, backup, leader, pods, tls, volume};
-use crate::api::Role;
 use crate::message_queue::replication::restart::has_other_revision;
+use warren_crds::Role;
 
 /// State of the StatefulSet.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -4,8 +4,8 @@ use std::fmt;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
-use crate::api::ObjectReason;
-use crate::scaling::reason::Reason as ConsumerReason;
+use warren_autoscaler::Reason as ConsumerReason;
+use warren_crds::ObjectReason;
 
 /// Reason of a condition. The status contains the name of the variant, and the alerts and scripts of
 /// users depend on it.
@@ -158,8 +158,8 @@ pub(crate) enum Reason {
     PromotedWithLoss,
     /// The broker refuses clients, so that a standby can take over.
     Demoted,
-    /// A step of a migration waits until teams have changed their objects and pods.
-    AwaitingTeams,
+    /// A step of a migration waits until tenants have changed their objects and pods.
+    AwaitingTenants,
     /// The switch of a migration is not complete.
     Migrating,
     /// The source of a migration has neither messages nor clients.

@@ -8,8 +8,8 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::*;
-use crate::api::{MessageQueueSpec, Role};
 use crate::message_queue::tls::cert_manager::NotReady;
+use warren_crds::{MessageQueueSpec, Role};
 
 const NOW: i64 = 1_000_000;
 

@@ -6,10 +6,10 @@
 use kube::ResourceExt;
 
 use super::{Problem, Reason};
-use crate::api::{MessageQueue, quantity};
 use crate::message_queue::volumes::expansion::{
     VolumeExpansion, is_bound, is_smaller, requested_size, volume_size,
 };
+use warren_crds::{MessageQueue, quantity};
 
 /// The remedy for a claim that the operator cannot replace.
 const REPLACE_CLAIM: &str = "Delete this claim and its pod: both are created again as specified";
@@ -128,7 +128,7 @@ pub(super) mod tests {
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
     use super::*;
-    use crate::api::{MessageQueueSpec, Storage};
+    use warren_crds::{MessageQueueSpec, Storage};
 
     pub(in crate::message_queue::status) fn claim(
         size: &str,

@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::{CustomResource, ResourceExt};
 use serde::{Deserialize, Serialize};
 
-use crate::api::IssuerRef;
+use warren_crds::IssuerRef;
 
 /// Annotation in which cert-manager notes the Certificate of a Secret.
 const CERTIFICATE_NAME_ANNOTATION: &str = "cert-manager.io/certificate-name";

@@ -23,8 +23,8 @@ mod x509;
 use std::fmt;
 use std::time::Duration;
 
-use crate::api::Lifetimes;
 pub use trust_bundle::TrustBundle;
+use warren_crds::Lifetimes;
 pub(crate) use x509::COMMON_NAME_MAX;
 use x509::Ca;
 pub use x509::CertificateError;

@@ -10,8 +10,6 @@ use k8s_openapi::api::core::v1::{LocalObjectReference, PersistentVolumeClaim, Se
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource, ResourceExt};
 
-use crate::api::names::QueueRef;
-use crate::api::{Auth, IpFamilyPolicy, MessageQueueSpec, Policy, Queue, TlsMode, Topology};
 use crate::declarations::queues::expanded;
 use crate::message_queue::auth::default_user::DefaultUser;
 use crate::message_queue::auth::issuer_ca::ConfigMaps;
@@ -29,6 +27,8 @@ use crate::message_queue::tls::cert_manager::{Certificate, Issuance, NotReady, i
 use crate::message_queue::tls::{Certificates, TrustBundle};
 use crate::message_queue::upgrade::RESTART_ANNOTATION;
 use crate::message_queue::watch::optional_apis::InstalledApis;
+use warren_crds::names::QueueRef;
+use warren_crds::{Auth, IpFamilyPolicy, MessageQueueSpec, Policy, Queue, TlsMode, Topology};
 
 /// Limit for the size of `spec.auth` and `spec.topology` as JSON, in bytes. `kubectl apply` has the
 /// same limit, because it stores the object in an annotation.

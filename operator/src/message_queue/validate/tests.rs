@@ -5,12 +5,12 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::api::{MessageQueue, MessageQueueStatus};
-use crate::broker_api::credentials::Credentials;
 use crate::message_queue::replication::{ObservedReplication, update_members};
 use crate::message_queue::resources::service_monitor::{ServiceMonitor, ServiceMonitorSpec};
 use crate::message_queue::resources::tests::{certificates, settings};
 use crate::message_queue::volumes::retention::deleted_claims;
+use warren_client::credentials::Credentials;
+use warren_crds::{MessageQueue, MessageQueueStatus};
 
 fn observed(spec: MessageQueueSpec, objects: Objects) -> Observed {
     let mut queue = MessageQueue::new("hello", spec);
@@ -416,7 +416,7 @@ fn a_refusal_contains_the_cause_and_the_solution() {
 #[test]
 fn labels_of_tools_are_not_inherited() {
     let labels = [
-        ("team", "orders"),
+        ("tenant", "orders"),
         ("example.com/cost-center", "4711"),
         ("app.kubernetes.io/instance", "shop"),
         ("argocd.argoproj.io/instance", "shop"),
@@ -424,7 +424,7 @@ fn labels_of_tools_are_not_inherited() {
     let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned()));
     let inherited = inherited_labels(&labels.into());
     let keys: Vec<_> = inherited.keys().map(String::as_str).collect();
-    assert_eq!(keys, ["example.com/cost-center", "team"]);
+    assert_eq!(keys, ["example.com/cost-center", "tenant"]);
 }
 
 #[test]

@@ -22,12 +22,12 @@ use kube::{Api, Resource, ResourceExt};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::api::names::FIELD_MANAGER;
-use crate::api::quantity;
 use crate::message_queue::apply::{ApplyError, Writer, write_error};
 use crate::message_queue::observe::Observed;
 use crate::message_queue::validate::Plan;
 use crate::platform::api_server::error_message;
+use warren_crds::names::FIELD_MANAGER;
+use warren_crds::quantity;
 
 /// Time that the garbage collector has to orphan the pods of a StatefulSet. After that, the next
 /// reconcile continues.
@@ -369,7 +369,7 @@ mod tests {
             serde_json::from_value(json!({"spec": spec})).unwrap()
         };
         let mut plan =
-            crate::message_queue::resources::tests::plan(crate::api::MessageQueueSpec::default());
+            crate::message_queue::resources::tests::plan(warren_crds::MessageQueueSpec::default());
         assert!(
             !differs(&claim(Some("standard"), "10Gi"), &plan),
             "any class"

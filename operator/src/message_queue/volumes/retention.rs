@@ -15,14 +15,14 @@ use kube::api::{Patch, PatchParams};
 use kube::{Api, Resource, ResourceExt};
 use serde_json::json;
 
-use crate::api::DeletionPolicy;
-use crate::api::names::FIELD_MANAGER;
 use crate::message_queue::apply::{ApplyError, Writer, write_error};
 use crate::message_queue::observe::Observed;
 use crate::message_queue::resources::owned::OwnedResource;
 use crate::message_queue::resources::stateful_set::BrokerStatefulSet;
 use crate::message_queue::status::{Problem, Reason};
 use crate::message_queue::validate::Plan;
+use warren_crds::DeletionPolicy;
+use warren_crds::names::FIELD_MANAGER;
 
 /// Removes the StatefulSet from the owners of `claim` if the broker is stopped and its volume must
 /// be retained.

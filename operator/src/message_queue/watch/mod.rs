@@ -26,14 +26,14 @@ use kube::runtime::watcher::{self, watcher};
 use kube::{Api, Client, Resource};
 use tokio::sync::watch;
 
-use crate::api::QueueMeta;
-use crate::api::names::{FIELD_MANAGER, MANAGED_BY_LABEL};
 use crate::message_queue::resources::owned::is_controlled_by;
 use crate::message_queue::resources::service_account::NO_TOKEN_REVIEWS_LABEL;
 use crate::message_queue::resources::{ALL, Objects};
 use crate::message_queue::watch::optional_apis::InstalledApis;
 use crate::platform::api_server::KubernetesObject;
 use crate::platform::scope::Scope;
+use warren_crds::QueueMeta;
+use warren_crds::names::{FIELD_MANAGER, MANAGED_BY_LABEL};
 
 /// Objects in one page of the initial list. A page is held in memory, with up to 0.5 MB for each
 /// object.

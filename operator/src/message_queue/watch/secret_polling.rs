@@ -14,11 +14,11 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::sleep;
 use tracing::debug;
 
-use crate::api::QueueMeta;
-use crate::api::names::QueueRef;
 use crate::message_queue::resources::owned::OwnedResource;
 use crate::message_queue::resources::secret::{CaSecret, DefaultUserSecret, TlsSecret};
 use crate::platform::api_server::{REQUEST_TIMEOUT, with_timeout};
+use warren_crds::QueueMeta;
+use warren_crds::names::QueueRef;
 
 /// Time between two reads of a MessageQueue's Secrets, if there are few MessageQueues.
 const PERIOD: Duration = Duration::from_secs(4);

@@ -21,19 +21,20 @@ use kube::ResourceExt;
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::desired_replicas::DesiredReplicas;
 use super::listener::RETRY_DELAY_MAX;
 use super::pods::{
     CONCURRENCY, Resize, TargetPods, alive, clients, grace_period, has_ordinals, is_running,
     is_starting, is_terminating, ordinal, removal_rank, surplus_pods,
 };
-use super::reason::Reason;
 use super::report::REPORTED_FAILURES;
 use super::scale::TargetScale;
-use crate::broker_api::statistics::{Peer, Statistics};
-use crate::broker_api::{BrokerApi, BrokerError, QueueSelector};
 use crate::platform::api_server::error_message;
 use crate::platform::backoff::Retry;
+use warren_autoscaler::DesiredReplicas;
+use warren_autoscaler::QueueSelector;
+use warren_autoscaler::Reason;
+use warren_autoscaler::{Peer, Statistics};
+use warren_client::{BrokerApi, BrokerError};
 
 /// Duration of a drain without a renewal.
 const DRAIN_TIME: Duration = Duration::from_secs(120);
@@ -245,7 +246,7 @@ impl Drains {
         }
         let pods = target.list().await?;
         let drained = self.known_drains(broker, &pods).await?;
-        let terminating = terminating_to_drain(&pods, &drained, statistics);
+        let terminating = terminating_to_drain(&pods, &drained);
         let is_rolling_out = target.is_rolling_out(&pods, resize).await?;
         let first_ordinal = target.first_ordinal(&pods, resize.current).await?;
         let mut leaving = if is_rolling_out {
@@ -371,11 +372,7 @@ fn pods_to_remove<'a>(
 }
 
 /// The terminating pods that get no messages. Those that are `drained` already come first.
-fn terminating_to_drain<'a>(
-    pods: &'a [Pod],
-    drained: &BTreeSet<String>,
-    statistics: &Statistics,
-) -> Vec<&'a Pod> {
+fn terminating_to_drain<'a>(pods: &'a [Pod], drained: &BTreeSet<String>) -> Vec<&'a Pod> {
     let now = Timestamp::now().as_second();
     let mut terminating = Vec::new();
     for pod in pods {
@@ -383,9 +380,7 @@ fn terminating_to_drain<'a>(
         let Some(end) = &pod.metadata.deletion_timestamp else {
             continue;
         };
-        // A broker of an earlier release would also stop the replies that a running job waits for.
-        let is_safe = statistics.has_selective_drains() || has_client_in(pod, drained);
-        if is_safe && now - end.0.as_second() <= OVERDUE_SECONDS {
+        if now - end.0.as_second() <= OVERDUE_SECONDS {
             terminating.push(pod);
         }
     }

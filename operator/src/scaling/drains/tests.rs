@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use tower::service_fn;
 
 use super::*;
-use crate::api::Target;
-use crate::broker_api::statistics::Peer;
 use crate::scaling::pods::started_pods;
+use warren_autoscaler::Peer;
+use warren_crds::Target;
 
 /// Kind of the controller that runs the pods of a target.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -186,7 +186,6 @@ impl State {
             ready: self.ready,
             unacked: peers.iter().map(|peer| peer.unacked).sum(),
             peers,
-            paused: Some(false),
             ..Statistics::default()
         }
     }
@@ -564,20 +563,14 @@ async fn pod_that_another_client_deletes_gets_no_more_messages() {
 }
 
 #[test]
-fn terminating_pod_is_not_drained_long_after_its_grace_period_or_by_an_earlier_broker() {
-    let count = |end: Timestamp, paused| {
+fn terminating_pod_is_not_drained_long_after_its_grace_period() {
+    let count = |end: Timestamp| {
         let pod = json!({"metadata": {"deletionTimestamp": end}});
         let pods = [serde_json::from_value(pod).unwrap()];
-        let statistics = Statistics {
-            paused,
-            ..Statistics::default()
-        };
-        terminating_to_drain(&pods, &BTreeSet::new(), &statistics).len()
+        terminating_to_drain(&pods, &BTreeSet::new()).len()
     };
-    let later = Timestamp::now() + Duration::from_secs(3_600);
-    assert_eq!(count(later, Some(false)), 1);
-    assert_eq!(count(later, None), 0);
-    assert_eq!(count(Timestamp::UNIX_EPOCH, Some(false)), 0);
+    assert_eq!(count(Timestamp::now() + Duration::from_secs(3_600)), 1);
+    assert_eq!(count(Timestamp::UNIX_EPOCH), 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -17,12 +17,13 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::listener::Listener;
 use super::metrics::ConsumerMetrics;
-use super::reason::Reason;
 use super::statistics_streams::StatisticsStreams;
 use super::target_claims::Claims;
-use crate::api::names::QueueRef;
-use crate::api::{Consumer, ConsumerStatus, MessageQueue, QueueMeta, Topology};
-use crate::broker_api::{Endpoint, QueueSelector};
+use warren_autoscaler::QueueSelector;
+use warren_autoscaler::Reason;
+use warren_client::Endpoint;
+use warren_crds::names::QueueRef;
+use warren_crds::{Consumer, ConsumerStatus, MessageQueue, QueueMeta, Topology};
 
 /// Input of the tasks of one MessageQueue.
 #[derive(Clone, Debug, PartialEq)]

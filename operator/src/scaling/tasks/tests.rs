@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use tower::service_fn;
 
 use super::*;
-use crate::broker_api::credentials::Credentials;
+use warren_client::credentials::Credentials;
 
 /// Only a task that hangs takes this long.
 const HANG: Duration = Duration::from_secs(120);
@@ -99,7 +99,8 @@ async fn broker(waiting: &Numbers, interval: Duration) -> Endpoint {
                     let line = json!({
                         "kind": "queue", "vhost": "/", "name": name, "at_ms": number * interval.as_millis(), "since_ms": 1,
                         "ready": ready, "unacked": 0, "published": ready, "delivered": 0, "redelivered": 0, "completed": 0,
-                        "unacked_message_ms": 0, "single_active_consumer": false, "stream": false, "peers": [],
+                        "unacked_message_ms": 0, "single_active_consumer": false, "stream": false, "paused": false, "peers": [],
+                        "no_ack_consumers": 0, "immediate_first_settlements": 0, "later_first_settlements": 0, "consumer_timeouts": 0,
                     });
                     lines += &format!("{line}\n");
                 }
@@ -211,12 +212,12 @@ async fn consumers_of_330_namespaces_scale_with_one_broker() {
     let streams = StatisticsStreams::default();
     let metrics = ConsumerMetrics::new().unwrap();
     let mut expected = BTreeMap::new();
-    let mut teams = Vec::new();
-    for team in 0..330 {
+    let mut tenants = Vec::new();
+    for tenant in 0..330 {
         // The first stream reaches the limit of queues, and the long names exceed the length of one request.
-        let padding = if team < 257 { 0 } else { 240 };
-        let name = format!("team-{team}{}", "x".repeat(padding));
-        let pods = 1 + team % 7;
+        let padding = if tenant < 257 { 0 } else { 240 };
+        let name = format!("tenant-{tenant}{}", "x".repeat(padding));
+        let pods = 1 + tenant % 7;
         waiting.lock().unwrap().insert(name.clone(), 100 * pods);
         expected.insert(name.clone(), pods);
         let tasks = ScalingTasks::new(cluster(&sizes), unbounded_channel().0, metrics.clone())
@@ -229,8 +230,12 @@ async fn consumers_of_330_namespaces_scale_with_one_broker() {
             declared: Vec::new(),
             consumers: vec![consumer(&name, &name)],
         };
-        tasks.set(&QueueRef::new(&format!("team-{team}"), "hello"), spec, &[]);
-        teams.push(tasks);
+        tasks.set(
+            &QueueRef::new(&format!("tenant-{tenant}"), "hello"),
+            spec,
+            &[],
+        );
+        tenants.push(tasks);
     }
     let scaled = async {
         while *sizes.lock().unwrap() != expected {

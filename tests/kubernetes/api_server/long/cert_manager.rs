@@ -11,7 +11,7 @@ use kube::core::{ApiResource, GroupVersionKind};
 use kube::runtime::wait::await_condition;
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
-use warren_operator::api::MessageQueue;
+use warren_crds::MessageQueue;
 use warren_operator::message_queue::status::{DEGRADED, TLS_READY, find};
 use warren_operator::message_queue::tls::cert_manager::Certificate;
 use warren_testkit::machine::programs::{Programs, cert_manager_definitions};

@@ -7,7 +7,7 @@ use kube::api::{DeleteParams, PostParams};
 use kube::runtime::wait::await_condition;
 use kube::{Api, ResourceExt};
 use serde_json::json;
-use warren_operator::api::MessageQueue;
+use warren_crds::MessageQueue;
 use warren_operator::message_queue::reconcile::reconcile;
 use warren_operator::message_queue::resources::owned::is_controlled_by;
 use warren_operator::message_queue::status::{DEGRADED, READY, find};

@@ -15,9 +15,6 @@ use serde_json::json;
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::api::names::{QUEUE_LABEL, QueueRef};
-use crate::api::{Auth, Issuer, MessageQueue, MessageQueueSpec, Tls, TlsMode};
-use crate::broker_api::credentials::Credentials;
 use crate::message_queue::auth::default_user::{DefaultUser, MetricsToken, PreviousPassword};
 use crate::message_queue::auth::issuer_ca::ConfigMaps;
 use crate::message_queue::auth::issuer_ca::tests::config_map;
@@ -28,6 +25,9 @@ use crate::message_queue::settings::Settings;
 use crate::message_queue::tls::{Certificates, PemPair, TrustBundle};
 use crate::message_queue::validate::{PlannedTls, validate};
 use crate::message_queue::watch::optional_apis::InstalledApis;
+use warren_client::credentials::Credentials;
+use warren_crds::names::{QUEUE_LABEL, QueueRef};
+use warren_crds::{Auth, Issuer, MessageQueue, MessageQueueSpec, Tls, TlsMode};
 
 /// Settings of an operator that runs in the cluster.
 pub(crate) fn settings() -> Settings {

@@ -1,7 +1,7 @@
 //! The objects for Prometheus.
 
 use super::*;
-use crate::api::Monitoring;
+use warren_crds::Monitoring;
 
 #[test]
 fn monitoring_follows_the_specification_if_the_cluster_has_its_apis() {

@@ -1,0 +1,301 @@
+//! Kind `Queue`: a queue of a namespace in a MessageQueue that several namespaces share.
+//!
+//! The definition has no defaults, so that GitOps tools find no difference from a manifest.
+
+#![expect(
+    unreachable_pub,
+    reason = "the derive KubeSchema copies each struct into a function, where pub has no effect"
+)]
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::{CustomResource, KubeSchema, ResourceExt};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::consumers::{ConsumerWarning, Scaling, Target};
+use super::message_queue::DeletionPolicy;
+use super::queue_settings::{DEAD_LETTERS_SUFFIX, QueueSettings, flat_arguments};
+use super::topology::Arguments;
+
+/// Specification of a Queue.
+#[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
+#[kube(
+    group = "warrenmq.dev",
+    version = "v1alpha1",
+    kind = "Queue",
+    root = "NamespaceQueue",
+    plural = "queues",
+    singular = "queue",
+    shortname = "wq",
+    category = "warren",
+    namespaced,
+    status = "QueueStatus",
+    derive = "PartialEq",
+    doc = "Queue is a durable queue with its exchanges, bindings and dead letters, in the virtual host of its namespace in a MessageQueue.",
+    annotation("helm.sh/resource-policy", "keep"),
+    printcolumn(
+        name = "MessageQueue",
+        type_ = "string",
+        json_path = ".spec.messageQueue.name",
+        description = "Name of the MessageQueue"
+    ),
+    printcolumn(
+        name = "Ready",
+        type_ = "string",
+        json_path = ".status.conditions[?(@.type==\"Ready\")].status",
+        description = "True if the broker matches the specification"
+    ),
+    printcolumn(
+        name = "Reason",
+        type_ = "string",
+        json_path = ".status.conditions[?(@.type==\"Ready\")].reason",
+        description = "Reason of the Ready condition"
+    ),
+    printcolumn(
+        name = "Consumers",
+        type_ = "string",
+        json_path = ".status.consumers.reason",
+        description = "Reason for the number of consumer pods"
+    ),
+    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
+    printcolumn(
+        name = "Message",
+        type_ = "string",
+        priority = 1,
+        json_path = ".status.conditions[?(@.type==\"Ready\")].message",
+        description = "Problem and its solution"
+    ),
+    validation = Rule::new("has(self.spec.name) || self.metadata.name.size() <= 200 && !self.metadata.name.startsWith('amq.')").message(
+        "metadata.name is the name of the queue, so it must have at most 200 characters and not begin with amq.; or set spec.name"
+    ),
+    validation = Rule::new(
+        "(!has(self.spec.policy) || !('expires' in self.spec.policy)) && (!has(self.spec.arguments) || !('x-expires' in self.spec.arguments))"
+    ).message(
+        "expires and x-expires would delete the declared queue with its messages: use message-ttl, or delete the Queue"
+    ),
+    // A stalled Queue may need the edit to match an existing queue, or to correct a refused argument.
+    validation = Rule::new(
+        "!has(oldSelf.status) || !has(oldSelf.status.virtualHost) || has(oldSelf.status.conditions) && oldSelf.status.conditions.exists(c, c.type == 'Stalled') || \
+         (has(self.spec.type) ? self.spec.type : 'quorum') == (has(oldSelf.spec.type) ? oldSelf.spec.type : 'quorum') && \
+         (has(self.spec.orderingKey) ? has(oldSelf.spec.orderingKey) && self.spec.orderingKey == oldSelf.spec.orderingKey : !has(oldSelf.spec.orderingKey)) && \
+         (has(self.spec.arguments) ? has(oldSelf.spec.arguments) && self.spec.arguments == oldSelf.spec.arguments : !has(oldSelf.spec.arguments))"
+    ).message(
+        "type, orderingKey and arguments of a declared queue cannot be changed: use the keys of spec.policy, or create a Queue with another name and use `kubectl warren move`"
+    )
+)]
+#[serde(rename_all = "camelCase")]
+#[x_kube(
+    validation = Rule::new("has(self.name) ? has(oldSelf.name) && self.name == oldSelf.name : !has(oldSelf.name)").message(
+        "name cannot be changed: create another Queue"
+    ),
+    validation = Rule::new(
+        "has(self.deadLetters) || !has(oldSelf.deadLetters) || has(self.type) && self.type != 'quorum' || \
+         has(self.policy) && 'overflow' in self.policy || has(self.arguments) && 'x-overflow' in self.arguments || \
+         !(has(self.policy) && ('max-length' in self.policy || 'max-length-bytes' in self.policy)) && \
+         !(has(self.arguments) && ('x-max-length' in self.arguments || 'x-max-length-bytes' in self.arguments))"
+    ).message(
+        "without deadLetters, the length limit would drop the oldest messages: set policy.overflow to reject-publish as before, or to drop-head"
+    ),
+    validation = Rule::new(
+        "!has(self.policy) || !('dead-letter-strategy' in self.policy) || self.policy['dead-letter-strategy'] != 'at-least-once' || \
+         (has(self.deadLetters) || 'dead-letter-exchange' in self.policy || has(self.arguments) && 'x-dead-letter-exchange' in self.arguments) && \
+         ('overflow' in self.policy ? self.policy['overflow'] == 'reject-publish' : \
+         has(self.arguments) && 'x-overflow' in self.arguments ? self.arguments['x-overflow'] == 'reject-publish' : has(self.deadLetters))"
+    ).message(
+        "at-least-once has no effect without a dead-letter-exchange and the overflow reject-publish: set both in policy"
+    ),
+    validation = Rule::new(
+        "!has(oldSelf.policy) || !('message-ttl' in oldSelf.policy) || !has(oldSelf.deadLetters) && !('dead-letter-exchange' in oldSelf.policy) || \
+         has(self.deadLetters) || has(self.policy) && ('dead-letter-exchange' in self.policy || \
+         'message-ttl' in self.policy && self.policy['message-ttl'] == oldSelf.policy['message-ttl'])"
+    ).message(
+        "stored messages keep their message-ttl, and would be dropped: change it first, and remove deadLetters or dead-letter-exchange when they have left the queue"
+    ),
+    validation = Rule::new("!has(self.type) || self.type != 'stream' || !has(self.consumers)").message(
+        "a stream cannot have consumers: it keeps consumed messages"
+    )
+)]
+pub struct QueueSpec {
+    /// MessageQueue that stores the queue. Its `spec.allowedNamespaces` must select this namespace. After a change, the
+    /// queue stays where it is until `spec.migrateFrom` of the new MessageQueue moves the namespace.
+    pub message_queue: MessageQueueRef,
+
+    /// Name of the queue in the broker. It cannot be changed. Default: the name of this object.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 200))]
+    #[x_kube(validation = Rule::new("self.matches('^[!-~]([ -~]*[!-~])?$') && !self.startsWith('amq.')").message(
+        "name must consist of printable ASCII characters, and not begin with amq."
+    ))]
+    pub name: Option<String>,
+
+    /// Type, arguments, bindings and dead letters, as in `spec.topology.queues` of a MessageQueue.
+    #[serde(flatten)]
+    pub settings: QueueSettings,
+
+    /// Exchanges of this namespace. Several Queues can declare the same exchange.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 8))]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
+    pub exchanges: Vec<NamespaceExchange>,
+
+    /// Workload that consumes the queue. The operator scales it by the load of the queue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consumers: Option<QueueConsumers>,
+
+    /// True to pause deliveries to all consumers of the queue. Running jobs continue, and the queue still
+    /// accepts messages. They start no pods. Default: false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
+
+    /// Treatment of messages when this object is deleted. With Retain, the queue stays until it has
+    /// neither messages nor consumers. Delete deletes it with its messages, dead letters and
+    /// delayed exchanges. Default: Retain.
+    #[serde(default)]
+    pub deletion_policy: DeletionPolicy,
+}
+
+impl NamespaceQueue {
+    /// Name of the queue in the broker.
+    pub fn queue_name(&self) -> String {
+        self.spec.name.clone().unwrap_or_else(|| self.name_any())
+    }
+
+    /// Name of the queue for its dead letters.
+    pub fn dead_letter_name(&self) -> String {
+        self.queue_name() + DEAD_LETTERS_SUFFIX
+    }
+}
+
+/// Reference to a MessageQueue.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct MessageQueueRef {
+    /// Name of the MessageQueue.
+    #[schemars(length(max = 52), pattern("^[a-z]([-a-z0-9]*[a-z0-9])?$"))]
+    pub name: String,
+
+    /// Namespace of the MessageQueue.
+    #[schemars(length(max = 63), pattern("^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))]
+    pub namespace: String,
+}
+
+/// A durable exchange.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
+#[serde(rename_all = "camelCase")]
+#[x_kube(validation = Rule::new("!has(self.subscribers) || !has(self.type) || self.type in ['topic', 'direct', 'fanout', 'headers']").message(
+    "exchanges: subscribers needs the type topic, direct, fanout or headers"
+))]
+pub struct NamespaceExchange {
+    /// Name of the exchange.
+    #[schemars(length(min = 1, max = 200))]
+    #[x_kube(validation = Rule::new("self.matches('^[!-~]([ -~]*[!-~])?$') && !self.startsWith('amq.')").message(
+        "exchanges: name must consist of printable ASCII characters, and not begin with amq."
+    ))]
+    pub name: String,
+
+    /// Type of the exchange: topic, direct, fanout, headers, x-consistent-hash, x-modulus-hash,
+    /// x-random, x-local-random or x-delayed-message. An existing exchange keeps its type. Default:
+    /// topic.
+    #[serde(default = "default_exchange_type", rename = "type")]
+    #[schemars(length(max = 64))]
+    #[x_kube(validation = Rule::new("self in ['direct', 'fanout', 'topic', 'headers', 'x-consistent-hash', 'x-modulus-hash', 'x-random', 'x-local-random', 'x-delayed-message']").message(
+        "exchanges: type must be direct, fanout, topic, headers, x-consistent-hash, x-modulus-hash, x-random, x-local-random or x-delayed-message"
+    ))]
+    pub type_: String,
+
+    /// Arguments as in RabbitMQ, such as alternate-exchange. Values are integers or texts.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(schema_with = "flat_arguments")]
+    pub arguments: Arguments,
+
+    /// Other namespaces that can publish to the exchange, with `publishTo` in a QueueAccess.
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = 64),
+        inner(length(max = 63), pattern("^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))
+    )]
+    pub open_to: Vec<String>,
+
+    /// Other namespaces that can bind their Queues to the exchange, and get a copy of each matching
+    /// message. Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = 64),
+        inner(length(max = 63), pattern("^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))
+    )]
+    pub subscribers: Vec<String>,
+}
+
+/// A workload that consumes the queue.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
+#[serde(rename_all = "camelCase")]
+pub struct QueueConsumers {
+    /// Object that the operator scales, in this namespace. It must have a scale subresource.
+    /// Several Queues can name the same target, and their needs add up.
+    pub target: Target,
+
+    /// Bounds and goal for the number of pods.
+    #[serde(flatten)]
+    pub scaling: Scaling,
+}
+
+/// State of a Queue. It contains no numbers of messages, because each change would cost a write.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
+#[serde(rename_all = "camelCase")]
+pub struct QueueStatus {
+    /// Generation of the specification that this status describes, or -1 before the first status.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub observed_generation: Option<i64>,
+
+    /// Virtual host of the namespace. Absent until the MessageQueue has accepted this object.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub virtual_host: Option<String>,
+
+    /// MessageQueue that has accepted this object. It changes when a migration is finished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message_queue: Option<MessageQueueRef>,
+
+    /// Destination of the unfinished migration that moves this object.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moving_to: Option<MessageQueueRef>,
+
+    /// Pods of `spec.consumers`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consumers: Option<ConsumerPods>,
+
+    /// Conditions of the object. Ready: the broker matches the specification. Reconciling: the
+    /// operator waits for the broker or for another object. Stalled: a user must solve a problem.
+    /// ConsumersReady: the operator can scale `spec.consumers`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
+    pub conditions: Vec<Condition>,
+}
+
+/// Number of pods that consume a queue.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct ConsumerPods {
+    /// Number of pods that the target requests.
+    pub current_replicas: i32,
+
+    /// Desired number of pods.
+    pub wanted_replicas: i32,
+
+    /// Reason for the desired number, as in `status.consumers` of a MessageQueue.
+    pub reason: String,
+
+    /// Age of the oldest ready or unacknowledged message in seconds, updated once a minute. Absent
+    /// without messages. After a restart or failover of the broker, it begins at 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oldest_message_age_seconds: Option<i64>,
+
+    /// Risks for jobs. They do not prevent scaling.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<ConsumerWarning>,
+}
+
+fn default_exchange_type() -> String {
+    "topic".into()
+}

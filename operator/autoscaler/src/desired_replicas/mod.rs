@@ -1,0 +1,538 @@
+//! The number of pods that a workload needs. All functions are pure.
+//!
+//! The needs of its queues add up. Each is in pods, which is time of work, and not in messages.
+//!
+//! **Growing:** the number grows in one step at the end of a burst. It grows again when the last pods
+//! have had time to help. Without pods it grows with the first message, unless that message belongs
+//! to a large burst.
+//!
+//! **Shrinking:** the number shrinks to the largest need of the last [`SHRINK_AFTER_MS`]. It never
+//! shrinks while statistics are missing.
+//!
+//! The replay in `tests/simulation` measures these rules with typical loads.
+
+use std::collections::BTreeSet;
+
+use crate::backlog::Backlog;
+use crate::history::History;
+use crate::need::Need;
+use crate::queue_load::Moment;
+use crate::queue_selector::QueueSelector;
+use crate::queues::{QueueProblem, Queues, Selected};
+use crate::reason::Reason;
+use crate::saturation::Saturation;
+use crate::statistics::Line;
+use crate::statistics::Statistics;
+use crate::workload::{Entry, Goal, ScalingRule, Workload};
+
+/// Part of the arrivals that counts when more pods are requested. The measured arrivals of a steady
+/// load vary, and would otherwise change the number again and again.
+const GROW_PART: f64 = 0.95;
+
+/// Time for which fewer pods must be enough before pods are removed.
+pub(crate) const SHRINK_AFTER_MS: u64 = 15_000;
+
+/// Drains end if no pod has taken a waiting message for this time.
+const DRAIN_STARVATION_MS: u64 = 3_000;
+
+/// Time that running pods have to help before more are requested.
+const GROW_AFTER_MS: u64 = 5_000;
+
+/// Time that requested pods have to start before more are requested.
+const START_MS: u64 = 30_000;
+
+/// Arrivals no longer count after this idle time. Their mean decreases slowly, and would keep pods
+/// for minutes after the last message.
+const QUIET_MS: u64 = 3_000;
+
+/// Statistics expire after this time.
+pub const STATISTICS_AGE_MAX_MS: u64 = 10_000;
+
+/// Longest burst that is awaited while pods are running.
+const BURST_MS: u64 = 5_000;
+
+/// Longest burst that is awaited while no pods are running.
+const FIRST_BURST_MS: u64 = 2_000;
+
+/// Without pods, fewer messages than this are no burst. Each of them may be the only one.
+const BURST_MIN: u64 = 100;
+
+/// A burst is awaited for at most this part of `drainWithin`.
+const BURST_PART: u64 = 10;
+
+/// Time after which more pods are tested again with a saturated downstream.
+const SATURATION_TEST_MS: u64 = 300_000;
+
+/// A test with a saturated downstream adds one pod for this number of pods.
+const TEST_PART: u32 = 4;
+
+/// Number of pods that a consumer should have, and the reason.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DesiredReplicas {
+    /// Number of pods.
+    pub replicas: u32,
+    /// Reason for the number.
+    pub reason: Reason,
+}
+
+impl DesiredReplicas {
+    /// `replicas` pods for `reason`.
+    pub fn new(replicas: u32, reason: Reason) -> Self {
+        Self { replicas, reason }
+    }
+}
+
+/// Traffic of the queues of an entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Traffic {
+    /// Waiting messages.
+    pub ready: u64,
+    /// Unacknowledged messages.
+    pub unacked: u64,
+    /// Arrivals per second.
+    pub arrivals: f64,
+    /// Completions per second.
+    pub completions: f64,
+    /// Age of the oldest message in seconds.
+    pub oldest_seconds: Option<u64>,
+}
+
+/// Load of a workload's queues over time, and the last decisions about its pods.
+#[derive(Debug, Default)]
+pub struct Demand {
+    pub(crate) queues: Queues,
+    /// Pods of the target that have had the time to consume.
+    pub started_pods: usize,
+    /// True if fewer pods than requested have consumed for a while.
+    pub has_pods_without_consumers: bool,
+    /// The sum of all queues, or `None` if none of them exists.
+    total: Option<Statistics>,
+    history: History,
+    backlog: Backlog,
+    saturation: Saturation,
+    /// The queues with waiting messages, whose throughput `saturation` compares.
+    waiting: Vec<QueueSelector>,
+    /// Time of the last report of the broker, by the clock of the operator.
+    reported_ms: Option<u64>,
+    /// Number of pods that the target requested at the last decision.
+    current: u32,
+    /// Time of the last request for more pods.
+    grown_ms: Option<u64>,
+    /// Time since which all requested pods have been connected.
+    complete_since_ms: Option<u64>,
+    last_shrink: Option<Shrink>,
+}
+
+/// A decision to remove pods.
+#[derive(Clone, Copy, Debug)]
+struct Shrink {
+    at_ms: u64,
+    replicas: u32,
+}
+
+impl Demand {
+    /// The sum of the last statistics, unless they have expired.
+    pub fn current_statistics(&self, now_ms: u64) -> Option<&Statistics> {
+        if self.has_expired(now_ms) {
+            return None;
+        }
+        self.total.as_ref()
+    }
+
+    /// Returns the combined traffic of an entry's queues, or `None` without current statistics.
+    pub fn traffic(&self, entry: &Entry, now_ms: u64) -> Option<Traffic> {
+        if self.has_expired(now_ms) {
+            return None;
+        }
+        let mut sum = None;
+        for load in self.queues.selected(&entry.selectors).values() {
+            let statistics = load.reported()?;
+            let sum: &mut Traffic = sum.get_or_insert_default();
+            sum.ready = sum.ready.saturating_add(statistics.ready);
+            sum.unacked = sum.unacked.saturating_add(statistics.unacked);
+            sum.arrivals += load.rates.arrivals();
+            sum.completions += load.rates.completions();
+            let age = statistics.oldest_age_ms().map(|age| age / 1_000);
+            sum.oldest_seconds = sum.oldest_seconds.max(age);
+        }
+        sum
+    }
+
+    /// Returns the names of the existing queues that an entry selects.
+    pub fn queue_names(&self, entry: &Entry) -> Vec<String> {
+        let queues = self.queues.selected(&entry.selectors);
+        queues.keys().map(|queue| queue.text.clone()).collect()
+    }
+
+    /// Returns one set for each of the workload's queues, with the clients that consume from it.
+    pub fn consuming_clients(&self, workload: &Workload) -> Vec<BTreeSet<String>> {
+        let queues = self.queues.selected(&workload.selectors);
+        let reported = queues.values().filter_map(|load| load.reported());
+        reported.map(Statistics::consuming_clients).collect()
+    }
+
+    /// Returns how many messages per second one pod completes from `queue`, once that has been measured.
+    pub fn pod_rate(&self, queue: &QueueSelector) -> Option<f64> {
+        self.queues.pod_rate(queue)
+    }
+
+    /// Restores a [`Self::pod_rate`] that was measured before the operator restarted.
+    pub fn set_pod_rate(&mut self, queue: &QueueSelector, pod_rate: Option<f64>) {
+        self.queues.set_pod_rate(queue, pod_rate);
+    }
+
+    fn has_expired(&self, now_ms: u64) -> bool {
+        self.reported_ms
+            .is_none_or(|at| now_ms.saturating_sub(at) > STATISTICS_AGE_MAX_MS)
+    }
+
+    /// Time for which the queues have had no messages.
+    pub fn idle_ms(&self, now_ms: u64) -> u64 {
+        self.history.idle_ms(now_ms)
+    }
+
+    /// The first problem with a queue of the workload.
+    pub fn problem(&self, workload: &Workload, now_ms: u64) -> Option<QueueProblem> {
+        if self.has_expired(now_ms) {
+            return None;
+        }
+        let mut problems = self.queues.problems(&workload.selectors);
+        for (queue, load) in self.queues.selected(&workload.selectors) {
+            if load.lacks_consumers && workload.target.is_some() {
+                problems.push(QueueProblem {
+                    reason: Reason::ConsumersMissing,
+                    queue: queue.clone(),
+                });
+            }
+        }
+        problems.into_iter().next()
+    }
+
+    /// Returns whether the pods can be at work without an unacknowledged message. A worker usually acknowledges in the same way
+    /// on all queues, so one queue with late acknowledgements outweighs others with very short jobs.
+    pub fn acknowledges_early(&self, workload: &Workload) -> bool {
+        let mut verdicts = Vec::new();
+        for load in self.queues.selected(&workload.selectors).values() {
+            if load.reported().is_some_and(|it| it.no_ack_consumers > 0) {
+                return true;
+            }
+            verdicts.extend(load.seems_to_acknowledge_early());
+        }
+        !verdicts.is_empty() && !verdicts.contains(&false)
+    }
+
+    /// Records that more pods were requested.
+    pub fn record_scale_up(&mut self, now_ms: u64) {
+        // The first pods are for the messages that had arrived by then. More may follow at once.
+        if self.current > 0 {
+            self.grown_ms = Some(now_ms);
+            self.complete_since_ms = None;
+        }
+        self.saturation.record_scale_up(now_ms);
+    }
+
+    /// Records lines of the broker that arrived at `now_ms`.
+    pub fn record<'a>(
+        &mut self,
+        lines: impl IntoIterator<Item = &'a Line>,
+        workload: &Workload,
+        now_ms: u64,
+    ) {
+        let moment = Moment {
+            now_ms,
+            is_continuous: !self.has_expired(now_ms),
+            replicas: self.current,
+        };
+        self.reported_ms = Some(now_ms);
+        let mut has_restarted = false;
+        for line in lines {
+            has_restarted |= self.queues.record(line, workload, moment);
+        }
+        self.queues.divide_pod_time();
+        let queues = self.queues.selected(&workload.selectors);
+        let total = sum(&queues);
+        let has_queues = !queues.is_empty();
+        // A queue without statistics can need any number of pods, so the history starts again and no pod is removed.
+        let lacks_statistics = self
+            .queues
+            .problems(&workload.selectors)
+            .iter()
+            .any(|problem| {
+                matches!(
+                    problem.reason,
+                    Reason::StatisticsMissing | Reason::TooManyQueues
+                )
+            });
+        if !moment.is_continuous || has_restarted || lacks_statistics || !has_queues {
+            self.history.interrupt();
+            self.saturation.interrupt();
+        }
+        if has_queues {
+            self.record_total(&total, workload, now_ms);
+            self.total = Some(total);
+        } else {
+            self.total = None;
+        }
+    }
+
+    fn record_total(&mut self, total: &Statistics, workload: &Workload, now_ms: u64) {
+        self.history.record(total, now_ms);
+        if (total.peers.len() as u64) < u64::from(self.current) {
+            self.complete_since_ms = None;
+        } else {
+            self.complete_since_ms.get_or_insert(now_ms);
+        }
+        // Only the bursts of this backlog are read. Each queue has its own served time.
+        self.backlog.record(total, self.current, 0, now_ms);
+        self.record_throughput(workload, now_ms);
+        let need = self.need(workload, 1.0, now_ms);
+        self.history
+            .record_need(need.replicas, SHRINK_AFTER_MS, now_ms);
+    }
+
+    /// Records the throughput of the queues with waiting messages. More pods cannot raise that of the others.
+    fn record_throughput(&mut self, workload: &Workload, now_ms: u64) {
+        let mut queues = self.queues.selected(&workload.selectors);
+        queues.retain(|_, load| load.statistics.as_ref().is_some_and(|it| it.ready > 0));
+        // Long jobs after short ones lower the throughput as a saturated downstream does, but more pods help.
+        if queues.values().any(|load| load.has_long_jobs()) {
+            self.saturation = Saturation::default();
+        }
+        // Messages of other queues take other times, so their numbers cannot be compared.
+        if !queues.keys().copied().eq(&self.waiting) {
+            self.waiting = queues.keys().map(|&queue| queue.clone()).collect();
+            self.saturation.interrupt();
+        }
+        let statistics = sum(&queues);
+        let rates = queues.values().filter_map(|load| load.rates.pod_rate());
+        self.saturation
+            .record(&statistics, rates.reduce(f64::min), now_ms);
+    }
+
+    /// Decides how many pods the workload should have at `now_ms`, while its target requests
+    /// `current` pods.
+    pub fn desired_replicas(
+        &mut self,
+        workload: &Workload,
+        current: u32,
+        now_ms: u64,
+    ) -> DesiredReplicas {
+        self.current = current;
+        let rule = &workload.rule();
+        let (Some(reported_ms), false) = (self.reported_ms, self.has_expired(now_ms)) else {
+            return keep(current, rule, Reason::StatisticsMissing);
+        };
+        let Some(statistics) = &self.total else {
+            let problem = self.problem(workload, now_ms);
+            let reason = problem.map_or(Reason::StatisticsMissing, |problem| problem.reason);
+            return keep(current.max(self.pods_to_declare(workload)), rule, reason);
+        };
+        if current > rule.max_replicas {
+            return DesiredReplicas::new(rule.max_replicas, Reason::MaxReplicas);
+        }
+        let need = self.need(workload, GROW_PART, now_ms);
+        if need.replicas >= current {
+            return self.grow(need, statistics, rule, now_ms);
+        }
+        let queues = self.queues.selected(&workload.selectors);
+        let with_messages = queues
+            .values()
+            .map(|load| load.pods_with_messages())
+            .max()
+            .unwrap_or(0);
+        if with_messages >= current {
+            return DesiredReplicas::new(current, Reason::Unacked);
+        }
+        // A drained pod can have a free process, for example beside a task that is due in an hour.
+        if queues
+            .values()
+            .any(|load| load.is_starved_by_all(current, DRAIN_STARVATION_MS))
+        {
+            return DesiredReplicas::new(current, Reason::Unacked);
+        }
+        // Time without reports must not remove pods.
+        let largest = self
+            .history
+            .largest_need(SHRINK_AFTER_MS, reported_ms)
+            .map(|replicas| replicas.max(with_messages));
+        match largest {
+            Some(replicas) if replicas < current => self.shrink(
+                DesiredReplicas::new(replicas, need.reason),
+                rule,
+                reported_ms,
+            ),
+            _ => DesiredReplicas::new(current, Reason::Stabilizing),
+        }
+    }
+
+    /// Pods that the current load needs, within the limits of the rules. It does not depend on the
+    /// current number. `arrivals_part` of the steady arrivals count.
+    fn need(&self, workload: &Workload, arrivals_part: f64, now_ms: u64) -> DesiredReplicas {
+        let is_quiet = self.history.idle_ms(now_ms) >= QUIET_MS;
+        let arrivals_part = if is_quiet { 0.0 } else { arrivals_part };
+        let mut need = Need::none(Reason::Idle);
+        let mut counted = BTreeSet::new();
+        let mut spare_pods: u64 = 0;
+        let are_pods_full = self
+            .queues
+            .selected(&workload.selectors)
+            .values()
+            .any(|load| load.awaits_free_pod());
+        for entry in &workload.entries {
+            let mut queues = self.queues.selected(&entry.selectors);
+            queues.retain(|queue, _| counted.insert(*queue));
+            let mut of_entry = Need::none(Reason::Idle);
+            for load in queues.values() {
+                let mut of_queue = load.need(entry.rule.goal, arrivals_part);
+                if are_pods_full {
+                    of_queue.raise(load.occupied_pods(), Reason::Unacked);
+                }
+                of_entry.add(of_queue);
+            }
+            let of_queues = queues
+                .values()
+                .map(|load| load.pods_against_starvation(entry.rule.goal));
+            if let Some(pods @ 1..) = of_queues.max() {
+                let room =
+                    u64::from(entry.rule.max_replicas).saturating_sub(sum(&queues).holders());
+                spare_pods = spare_pods.max(pods.min(room));
+            }
+            of_entry.limit(entry.rule.max_replicas, Reason::MaxReplicas);
+            need.add(of_entry);
+        }
+        if spare_pods > 0
+            && let Some(total) = &self.total
+        {
+            need.raise((total.busy_peers() + spare_pods) as f64, Reason::Backlog);
+        }
+        let rule = workload.rule();
+        let replicas = need.replicas().max(rule.min_replicas).max(1);
+        // A new pod helps if another one hangs, crashes or terminates slowly. Misconfigured workers look the same, so one is the limit.
+        if self.started_pods >= replicas as usize && self.lacks_consumers(workload) {
+            need.raise(f64::from(replicas) + 1.0, Reason::Backlog);
+        }
+        need.limit(rule.max_replicas, Reason::MaxReplicas);
+        if need.replicas() < rule.min_replicas {
+            return DesiredReplicas::new(rule.min_replicas, Reason::MinReplicas);
+        }
+        if need.replicas() < self.pods_to_declare(workload) {
+            return DesiredReplicas::new(1, Reason::QueueMissing);
+        }
+        DesiredReplicas::new(need.replicas(), need.reason)
+    }
+
+    /// Returns whether messages wait for pods that do not consume.
+    fn lacks_consumers(&self, workload: &Workload) -> bool {
+        let queues = self.queues.selected(&workload.selectors);
+        let has_waiting = self.total.as_ref().is_some_and(|total| total.ready > 0);
+        (has_waiting && self.has_pods_without_consumers)
+            || queues.values().any(|load| load.lacks_consumers)
+    }
+
+    /// One pod if a queue is missing that only the workload can declare, and otherwise none. Many workers declare their
+    /// queues when they start, and publishers lose their messages until then.
+    fn pods_to_declare(&self, workload: &Workload) -> u32 {
+        let problems = self.queues.problems(&workload.selectors);
+        let is_missing = problems.iter().any(|problem| {
+            problem.reason == Reason::QueueMissing && !workload.declared.contains(&problem.queue)
+        });
+        u32::from(is_missing)
+    }
+
+    /// Grows to `need`, unless a burst is arriving, the last pods have had no time to help, or more
+    /// pods are known to be of no use.
+    fn grow(
+        &self,
+        need: DesiredReplicas,
+        statistics: &Statistics,
+        rule: &ScalingRule,
+        now_ms: u64,
+    ) -> DesiredReplicas {
+        let current = self.current;
+        let is_first_message = current == 0 && statistics.depth() < BURST_MIN;
+        if need.replicas == current || current < rule.min_replicas || is_first_message {
+            return need;
+        }
+        if self.backlog.has_burst(burst_max_ms(rule, current), now_ms) {
+            return DesiredReplicas::new(current, Reason::Gathering);
+        }
+        if current == 0 {
+            return need;
+        }
+        if !self.may_scale_up(now_ms) {
+            return DesiredReplicas::new(current, Reason::Stabilizing);
+        }
+        match self.saturation.age_ms(now_ms) {
+            None => need,
+            Some(age_ms) if age_ms < SATURATION_TEST_MS => {
+                DesiredReplicas::new(current, Reason::DownstreamSaturated)
+            }
+            // A few more pods show whether the downstream is still saturated.
+            Some(_) => {
+                let limit = current + current.div_ceil(TEST_PART);
+                DesiredReplicas::new(need.replicas.min(limit), need.reason)
+            }
+        }
+    }
+
+    /// Returns whether the last requested pods have had time to help.
+    fn may_scale_up(&self, now_ms: u64) -> bool {
+        let has_passed = |since_ms: u64, ms| now_ms.saturating_sub(since_ms) >= ms;
+        self.grown_ms.is_none_or(|at| has_passed(at, START_MS))
+            || !self.saturation.is_measuring()
+                && self
+                    .complete_since_ms
+                    .is_some_and(|at| has_passed(at, GROW_AFTER_MS))
+    }
+
+    /// Shrinks, but at most once in [`SHRINK_AFTER_MS`]. The last pods remain until
+    /// the cooldown is over.
+    fn shrink(&mut self, to: DesiredReplicas, rule: &ScalingRule, now_ms: u64) -> DesiredReplicas {
+        let DesiredReplicas { replicas, reason } = to;
+        let replicas = match self.last_shrink {
+            Some(last) if now_ms.saturating_sub(last.at_ms) < SHRINK_AFTER_MS => {
+                replicas.max(last.replicas)
+            }
+            _ => {
+                self.last_shrink = Some(Shrink {
+                    at_ms: now_ms,
+                    replicas,
+                });
+                replicas
+            }
+        };
+        if replicas >= self.current {
+            return DesiredReplicas::new(self.current, Reason::Stabilizing);
+        }
+        if replicas == 0 && self.history.idle_ms(now_ms) < rule.cooldown_ms {
+            return DesiredReplicas::new(1, Reason::CoolingDown);
+        }
+        DesiredReplicas::new(replicas, reason)
+    }
+}
+
+/// The messages and consumers of these queues together.
+fn sum(queues: &Selected<'_>) -> Statistics {
+    Statistics::sum(queues.values().filter_map(|load| load.statistics.as_ref()))
+}
+
+/// Without usable statistics the number stays, but respects `minReplicas`.
+fn keep(current: u32, rule: &ScalingRule, problem: Reason) -> DesiredReplicas {
+    DesiredReplicas::new(current.max(rule.min_replicas), problem)
+}
+
+/// Longest burst that is awaited while `current` pods are requested.
+fn burst_max_ms(rule: &ScalingRule, current: u32) -> u64 {
+    let limit_ms = if current == 0 {
+        FIRST_BURST_MS
+    } else {
+        BURST_MS
+    };
+    match rule.goal {
+        Goal::DepthPerReplica(_) => limit_ms,
+        Goal::DrainWithin(within_ms) => limit_ms.min(within_ms / BURST_PART),
+    }
+}
+
+#[cfg(test)]
+mod tests;

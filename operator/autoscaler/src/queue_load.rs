@@ -1,0 +1,358 @@
+//! The load of one queue, and the pods that it needs.
+//!
+//! ```text
+//! load      arrivals / (rate of a pod · 0.8)                        keep up with new messages
+//! backlog   load + ready / remaining time / (rate of a pod · 0.8)   consume waiting messages within drainWithin
+//! ```
+
+use crate::absence::ConsumerAbsence;
+use crate::backlog::Backlog;
+use crate::need::{Need, ceil};
+use crate::rates::{Rates, SLOW_SECONDS};
+use crate::reason::Reason;
+use crate::statistics::Statistics;
+use crate::workload::Goal;
+
+/// Planned load of a pod. The rest covers random peaks and the start time of pods.
+const UTILISATION: f64 = 0.8;
+
+/// Smallest part of `drainWithin` that is planned for the backlog. With less, the number of pods
+/// would grow without limit.
+const REMAINING_PART_MIN: f64 = 0.5;
+
+/// Time over which arrivals are averaged without `drainWithin`, in seconds.
+const HORIZON_SECONDS: f64 = 30.0;
+
+/// Unfinished jobs multiply the busy pods by at most this factor. A single slow job among many short ones then costs one
+/// more pod, which soon shows the real rate.
+const LONG_JOBS_FACTOR: f64 = 2.0;
+
+/// Time for which the longest job and a consumer timeout are remembered.
+const WARNING_MS: u64 = 24 * 3_600_000;
+
+/// Time in which a pod that is not busy must take a waiting message. Otherwise it may hang, and another one starts.
+const SPARE_POD_MS: u64 = 60_000;
+
+/// Weight of the earlier first settlements beside a new one.
+const EARLIER_SETTLEMENTS: f64 = 0.75;
+
+/// A pod that completes this many messages per second of a backlog has short jobs, whenever it acknowledges them.
+const SHORT_JOBS_RATE: f64 = 10.0;
+
+/// Load of a queue over time.
+#[derive(Debug, Default)]
+pub(crate) struct QueueLoad {
+    /// The last statistics, in which a paused queue has no ready messages and no arrivals. `None`: the queue does not exist.
+    pub(crate) statistics: Option<Statistics>,
+    /// The last statistics as the broker has sent them.
+    reported: Option<Statistics>,
+    /// Time of the last report by the clock of the operator, or `None` before the first one.
+    pub(crate) reported_ms: Option<u64>,
+    pub(crate) rates: Rates,
+    /// Part of its busy pods' time that this queue gets, if they also hold messages of other queues.
+    pub(crate) share: Option<f64>,
+    /// True if messages wait and no pod consumes them.
+    pub(crate) lacks_consumers: bool,
+    absence: ConsumerAbsence,
+    backlog: Backlog,
+    /// Time for which messages have waited while connected consumers took none.
+    starved_ms: u64,
+    longest_job: Job,
+    /// Time of the last consumer timeout within [`WARNING_MS`].
+    timed_out_ms: Option<u64>,
+    /// Part of the recent first settlements that were immediate.
+    immediate_part: Option<f64>,
+}
+
+/// Duration of a job, and the time of its measurement.
+#[derive(Clone, Copy, Debug, Default)]
+struct Job {
+    seconds: f64,
+    at_ms: u64,
+}
+
+/// The circumstances of a report.
+#[derive(Clone, Copy)]
+pub(crate) struct Moment {
+    pub(crate) now_ms: u64,
+    /// False if statistics were missing before.
+    pub(crate) is_continuous: bool,
+    /// Pods that the target requests.
+    pub(crate) replicas: u32,
+}
+
+impl QueueLoad {
+    /// Records statistics, or that the queue does not exist. Returns whether the broker has restarted.
+    pub(crate) fn record(
+        &mut self,
+        reported: Option<Statistics>,
+        goal: Goal,
+        moment: Moment,
+    ) -> bool {
+        let Moment {
+            now_ms, replicas, ..
+        } = moment;
+        let before_ms = self.reported_ms.replace(now_ms).unwrap_or(now_ms);
+        let last = self.reported.take();
+        self.statistics = None;
+        let Some(reported) = reported else {
+            self.lacks_consumers = false;
+            return false;
+        };
+        let has_restarted = last
+            .as_ref()
+            .is_some_and(|last| last.since_ms != reported.since_ms);
+        let mut statistics = reported.clone();
+        if statistics.paused {
+            statistics.ready = 0;
+        }
+        let horizon = match goal {
+            Goal::DepthPerReplica(_) => HORIZON_SECONDS,
+            Goal::DrainWithin(within_ms) => within_ms as f64 / 1000.0,
+        };
+        self.rates
+            .record(&statistics, horizon, self.share.unwrap_or(1.0));
+        if statistics.paused {
+            statistics.published = 0;
+        }
+        let passed_ms = if moment.is_continuous && !has_restarted {
+            now_ms.saturating_sub(before_ms)
+        } else {
+            0
+        };
+        self.backlog
+            .record(&statistics, replicas, passed_ms, now_ms);
+        let is_starved = last
+            .as_ref()
+            .is_some_and(|last| is_starved(last, &statistics));
+        self.starved_ms = if is_starved {
+            self.starved_ms + passed_ms
+        } else {
+            0
+        };
+        self.lacks_consumers = self.absence.update(&statistics, replicas, now_ms);
+        self.record_job(now_ms);
+        // The counters of a restarted broker begin at zero.
+        let baseline = if has_restarted {
+            Statistics::default()
+        } else {
+            last.unwrap_or_default()
+        };
+        self.record_settlements(&baseline, &statistics);
+        self.record_timeouts(&baseline, &statistics, now_ms);
+        self.statistics = Some(statistics);
+        self.reported = Some(reported);
+        has_restarted
+    }
+
+    /// Records that the statistics are unchanged since the last report.
+    pub(crate) fn record_unchanged(&mut self, goal: Goal, moment: Moment) {
+        if let (Some(statistics), Some(reported_ms)) = (&self.reported, self.reported_ms) {
+            let passed_ms = moment.now_ms.saturating_sub(reported_ms);
+            let statistics = Statistics {
+                at_ms: statistics.at_ms.saturating_add(passed_ms),
+                ..statistics.clone()
+            };
+            self.record(Some(statistics), goal, moment);
+        }
+    }
+
+    fn record_job(&mut self, now_ms: u64) {
+        let seconds = self.rates.job_seconds_min();
+        let is_forgotten = now_ms.saturating_sub(self.longest_job.at_ms) > WARNING_MS;
+        if seconds > self.longest_job.seconds || is_forgotten {
+            self.longest_job = Job {
+                seconds,
+                at_ms: now_ms,
+            };
+        }
+    }
+
+    fn record_settlements(&mut self, last: &Statistics, now: &Statistics) {
+        let growth =
+            |counter: fn(&Statistics) -> u64| counter(now).saturating_sub(counter(last)) as f64;
+        let immediate = growth(|statistics| statistics.immediate_first_settlements);
+        let all = immediate + growth(|statistics| statistics.later_first_settlements);
+        if all > 0.0 {
+            let part = immediate / all;
+            let earlier = self.immediate_part.unwrap_or(part);
+            self.immediate_part = Some(part + (earlier - part) * EARLIER_SETTLEMENTS.powf(all));
+        }
+    }
+
+    fn record_timeouts(&mut self, last: &Statistics, now: &Statistics, now_ms: u64) {
+        if now.consumer_timeouts > last.consumer_timeouts {
+            self.timed_out_ms = Some(now_ms);
+        } else if self
+            .timed_out_ms
+            .is_some_and(|at| now_ms.saturating_sub(at) > WARNING_MS)
+        {
+            self.timed_out_ms = None;
+        }
+    }
+
+    /// Returns whether a client has exceeded the consumer timeout in the last day.
+    pub(crate) fn has_timed_out(&self) -> bool {
+        self.timed_out_ms.is_some()
+    }
+
+    /// The last statistics as the broker has sent them.
+    pub(crate) fn reported(&self) -> Option<&Statistics> {
+        self.reported.as_ref()
+    }
+
+    /// Seconds that a job of the last day has taken at least.
+    pub(crate) fn longest_job_seconds(&self) -> f64 {
+        self.longest_job.seconds
+    }
+
+    /// Returns whether consumers seem to acknowledge messages before their work, or `None` before the first acknowledgement.
+    /// Very short jobs look the same until a backlog shows their rate.
+    pub(crate) fn seems_to_acknowledge_early(&self) -> Option<bool> {
+        let has_short_jobs = self
+            .rates
+            .backlog_rate()
+            .is_some_and(|rate| rate >= SHORT_JOBS_RATE);
+        Some(self.immediate_part? >= 0.5 && !has_short_jobs)
+    }
+
+    /// The pods that the queue needs. `arrivals_part` of its steady arrivals count.
+    pub(crate) fn need(&self, goal: Goal, arrivals_part: f64) -> Need {
+        let Some(statistics) = &self.statistics else {
+            return Need::none(Reason::Idle);
+        };
+        if statistics.paused {
+            return match statistics.unacked {
+                0 => Need::none(Reason::Paused),
+                _ => Need::any_pod(Reason::Unacked),
+            };
+        }
+        let mut need = match goal {
+            Goal::DepthPerReplica(depth) => need_for_depth(statistics, depth),
+            Goal::DrainWithin(within_ms) => {
+                let arrivals = self.rates.steady_arrivals() * arrivals_part;
+                self.need_to_drain(statistics, within_ms, arrivals)
+            }
+        };
+        if statistics.single_active_consumer {
+            need.limit(1, Reason::SingleActiveConsumer);
+        }
+        if let Some(parallel) = statistics.parallel.and_then(|it| u32::try_from(it).ok()) {
+            need.limit(parallel, Reason::OrderingKeys);
+        }
+        need
+    }
+
+    /// Returns whether the running jobs outlast the time over which rates are averaged.
+    pub(crate) fn has_long_jobs(&self) -> bool {
+        self.rates.job_seconds_min() > SLOW_SECONDS
+    }
+
+    /// Returns whether a message waits only because no consumer has room for it.
+    pub(crate) fn awaits_free_pod(&self) -> bool {
+        self.statistics.as_ref().is_some_and(awaits_free_pod)
+    }
+
+    /// Pods that finish the last long jobs of this queue. Its rule no longer asks for them, but other queues cannot have them.
+    pub(crate) fn occupied_pods(&self) -> f64 {
+        match &self.statistics {
+            Some(statistics) if statistics.ready == 0 && self.has_long_jobs() => {
+                statistics.holders() as f64 * self.share.unwrap_or(1.0)
+            }
+            _ => 0.0,
+        }
+    }
+
+    /// Returns whether all of `replicas` pods consume the queue, and have taken no waiting message for more than `ms`.
+    pub(crate) fn is_starved_by_all(&self, replicas: u32, ms: u64) -> bool {
+        let peers = self.statistics.as_ref().map_or(0, |it| it.peers.len());
+        self.starved_ms > ms && peers >= replicas as usize
+    }
+
+    /// Pods that the queue needs beside the busy ones, if consumers have taken no waiting message for half of `drainWithin`.
+    /// Rates then say nothing, because the pods are busy with other jobs.
+    pub(crate) fn pods_against_starvation(&self, goal: Goal) -> u64 {
+        match goal {
+            Goal::DrainWithin(within_ms) if self.starved_ms > within_ms / 2 => {
+                let ready = self.statistics.as_ref().map_or(0, |it| it.ready);
+                1 + ready.min((self.starved_ms - within_ms / 2) / SPARE_POD_MS)
+            }
+            _ => 0,
+        }
+    }
+
+    fn need_to_drain(&self, statistics: &Statistics, within_ms: u64, arrivals: f64) -> Need {
+        let rate = self.rates.pod_rate();
+        let mut need = match (statistics.depth(), rate) {
+            (0, _) => Need::none(Reason::Idle),
+            (_, None) => Need::any_pod(Reason::Measuring),
+            (_, Some(_)) => Need::any_pod(Reason::Unacked),
+        };
+        if let Some(rate) = rate {
+            let mut pods = arrivals / (rate * UTILISATION);
+            // If a job outlasts the mean of the arrivals, one message looks like a load for many pods.
+            if 1.0 / rate > SLOW_SECONDS {
+                pods = pods.min(statistics.depth() as f64);
+            }
+            need.raise(pods, Reason::Load);
+        }
+        if statistics.ready == 0 {
+            return need;
+        }
+        let within = within_ms.max(1) as f64 / 1000.0;
+        let served = self.backlog.served_ms() as f64 / 1000.0;
+        let remaining = (within - served).max(within * REMAINING_PART_MIN);
+        let per_second = arrivals + statistics.ready as f64 / remaining;
+        // More pods than messages are of no use.
+        let pods_at =
+            |rate: f64| (per_second / (rate * UTILISATION)).min(statistics.depth() as f64);
+        if let Some(rate) = rate {
+            need.raise(pods_at(rate), Reason::Backlog);
+        }
+        if let Some(rate_max) = self.rates.pod_rate_max() {
+            let pods = pods_at(rate_max).min(statistics.busy_peers() as f64 * LONG_JOBS_FACTOR);
+            need.raise(pods * self.share.unwrap_or(1.0), Reason::Backlog);
+        }
+        need
+    }
+
+    /// Smallest number of pods that can hold the unacknowledged messages.
+    pub(crate) fn pods_with_messages(&self) -> u32 {
+        let Some(statistics) = &self.statistics else {
+            return 0;
+        };
+        let capacities = statistics
+            .peers
+            .iter()
+            .map(|peer| peer.unacked.max(peer.prefetch));
+        match capacities.max().unwrap_or(0) {
+            0 => u32::from(statistics.unacked > 0),
+            capacity => ceil(statistics.unacked as f64 / capacity as f64),
+        }
+    }
+}
+
+/// Returns whether a message that a free pod could take has waited between two reports without any delivery.
+fn is_starved(last: &Statistics, now: &Statistics) -> bool {
+    // `delivered` does not count the messages of `basic.get`.
+    let has_consumers = now.peers.iter().any(|peer| peer.consumers > 0);
+    awaits_free_pod(now) && has_consumers && last.ready > 0 && last.delivered == now.delivered
+}
+
+fn awaits_free_pod(statistics: &Statistics) -> bool {
+    let is_available = !statistics.single_active_consumer
+        && statistics
+            .parallel
+            .is_none_or(|keys| keys > statistics.unacked);
+    is_available && statistics.ready > 0 && !statistics.peers.is_empty()
+}
+
+fn need_for_depth(statistics: &Statistics, depth_per_replica: u64) -> Need {
+    if statistics.depth() == 0 {
+        return Need::none(Reason::Idle);
+    }
+    let mut need = Need::any_pod(Reason::Depth);
+    let pods = statistics.depth() as f64 / depth_per_replica.max(1) as f64;
+    need.raise(pods, Reason::Depth);
+    need
+}

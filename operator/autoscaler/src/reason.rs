@@ -1,0 +1,126 @@
+//! Reasons for the number of pods of a consumer, as in `status.consumers`.
+
+/// Reason for the number of pods.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reason {
+    /// The queue has no messages.
+    Idle,
+    /// The queue is paused, so its messages need no pods.
+    Paused,
+    /// Number of messages divided by `depthPerReplica`.
+    Depth,
+    /// Waiting messages must be consumed within `drainWithin`.
+    Backlog,
+    /// New messages arrive at this rate.
+    Load,
+    /// Pods hold unacknowledged messages.
+    Unacked,
+    /// Messages wait, and the rate of a pod is not known yet.
+    Measuring,
+    /// The load needs more pods than `maxReplicas`.
+    MaxReplicas,
+    /// The load needs fewer pods than `minReplicas`.
+    MinReplicas,
+    /// Additional pods did not increase the throughput.
+    DownstreamSaturated,
+    /// The queue delivers to one consumer at a time.
+    SingleActiveConsumer,
+    /// More pods would wait for messages with the same ordering key.
+    OrderingKeys,
+    /// A burst of messages arrives. The number of pods follows at its end.
+    Gathering,
+    /// Fewer pods have not been enough for long, or new pods have had no time to help.
+    Stabilizing,
+    /// Fewer pods are enough, and the pods to remove still process messages.
+    Draining,
+    /// Fewer pods are enough, but during a rollout it is unknown which pods the controller would
+    /// remove.
+    RollingOut,
+    /// The queue is empty, but not for `cooldown` yet.
+    CoolingDown,
+    /// The broker sends no statistics.
+    StatisticsMissing,
+    /// A queue does not exist, or a pattern selects none.
+    QueueMissing,
+    /// A pattern selects more queues than the broker reports.
+    TooManyQueues,
+    /// The queue is a stream. It keeps consumed messages, so it has no backlog.
+    StreamQueue,
+    /// The target does not exist.
+    TargetMissing,
+    /// The consumers of another MessageQueue, or of other Queues, scale the target.
+    TargetTaken,
+    /// Another client also changes the number of pods.
+    TargetContested,
+    /// Messages wait, pods are requested, and none of them consumes.
+    ConsumersMissing,
+    /// Requests for the scale fail repeatedly.
+    ScaleRefused,
+}
+
+impl Reason {
+    /// Problems that a user must solve. Each has a message.
+    pub const PROBLEMS: [Self; 9] = [
+        Self::StatisticsMissing,
+        Self::QueueMissing,
+        Self::TooManyQueues,
+        Self::StreamQueue,
+        Self::TargetMissing,
+        Self::TargetTaken,
+        Self::TargetContested,
+        Self::ConsumersMissing,
+        Self::ScaleRefused,
+    ];
+
+    /// Returns whether the reason is one of [`Self::PROBLEMS`].
+    pub fn is_problem(self) -> bool {
+        Self::PROBLEMS.contains(&self)
+    }
+
+    /// Returns whether the reason is a problem with the target. It is more severe than one with a queue.
+    pub fn is_about_target(self) -> bool {
+        matches!(
+            self,
+            Self::TargetMissing | Self::TargetTaken | Self::TargetContested | Self::ScaleRefused
+        )
+    }
+
+    /// The problem with this name in the status.
+    pub fn problem_named(name: &str) -> Option<Self> {
+        Self::PROBLEMS
+            .into_iter()
+            .find(|problem| problem.as_str() == name)
+    }
+
+    /// Name in the status.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Idle => "Idle",
+            Self::Paused => "Paused",
+            Self::Depth => "Depth",
+            Self::Backlog => "Backlog",
+            Self::Load => "Load",
+            Self::Unacked => "Unacked",
+            Self::Measuring => "Measuring",
+            Self::MaxReplicas => "MaxReplicas",
+            Self::MinReplicas => "MinReplicas",
+            Self::DownstreamSaturated => "DownstreamSaturated",
+            Self::SingleActiveConsumer => "SingleActiveConsumer",
+            Self::OrderingKeys => "OrderingKeys",
+            Self::Gathering => "Gathering",
+            Self::Stabilizing => "Stabilizing",
+            Self::Draining => "Draining",
+            Self::RollingOut => "RollingOut",
+            Self::CoolingDown => "CoolingDown",
+            Self::StatisticsMissing => "StatisticsMissing",
+            Self::QueueMissing => "QueueMissing",
+            Self::TooManyQueues => "TooManyQueues",
+            Self::StreamQueue => "StreamQueue",
+            Self::TargetMissing => "TargetMissing",
+            Self::TargetTaken => "TargetTaken",
+            Self::TargetContested => "TargetContested",
+            Self::ConsumersMissing => "ConsumersMissing",
+            Self::ScaleRefused => "ScaleRefused",
+        }
+    }
+}

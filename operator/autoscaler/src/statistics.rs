@@ -1,0 +1,161 @@
+//! Statistics of a queue at one moment, as the broker reports them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Deserialize;
+
+use crate::queue_selector::QueueSelector;
+
+/// A line in the stream of statistics.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Line {
+    /// The statistics of a queue changed.
+    Queue {
+        /// Virtual host of the queue.
+        vhost: String,
+        /// Name of the queue.
+        name: String,
+        /// Statistics of the queue, or `None` if it does not exist.
+        statistics: Option<Statistics>,
+    },
+    /// The queues of a pattern changed. The statistics of new ones have preceded this line.
+    Pattern {
+        /// The pattern.
+        selector: QueueSelector,
+        /// Names of its queues.
+        queues: Vec<String>,
+        /// True if the broker leaves out further queues.
+        is_truncated: bool,
+    },
+    /// The statistics of all queues are unchanged.
+    Alive,
+}
+
+impl Line {
+    /// Returns whether the line is about one of these queues, or about all queues.
+    pub fn concerns<'a>(&self, queues: impl IntoIterator<Item = &'a QueueSelector>) -> bool {
+        let mut queues = queues.into_iter();
+        match self {
+            Self::Alive => true,
+            Self::Queue { vhost, name, .. } => queues.any(|queue| queue.matches(vhost, name)),
+            Self::Pattern { selector, .. } => queues.any(|queue| queue == selector),
+        }
+    }
+}
+
+/// Statistics of a queue. The counters grow until the broker restarts or the queue is declared again.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+pub struct Statistics {
+    /// Time of the statistics by the clock of the broker, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// Start of the counters by the same clock. It changes when the broker restarts.
+    pub since_ms: u64,
+    /// Messages that wait for a consumer.
+    pub ready: u64,
+    /// Delivered messages that are not acknowledged.
+    pub unacked: u64,
+    /// Counter of messages that were routed to the queue.
+    pub published: u64,
+    /// Counter of deliveries.
+    pub delivered: u64,
+    /// Counter of repeated deliveries. `delivered` contains them.
+    pub redelivered: u64,
+    /// Counter of completed messages: acknowledged, rejected without requeueing, or delivered
+    /// without acknowledgement.
+    pub completed: u64,
+    /// Integral of `unacked` over time, in message-milliseconds.
+    pub unacked_message_ms: u64,
+    /// Messages that consumers can work on at the same time. `None`: all, because the queue has no ordering key.
+    pub parallel: Option<u64>,
+    /// True if the queue delivers to one consumer at a time.
+    pub single_active_consumer: bool,
+    /// True if the queue is a stream. `ready` then also counts consumed messages.
+    pub stream: bool,
+    /// True if deliveries are paused.
+    pub paused: bool,
+    /// Arrival of the oldest ready or unacknowledged message, by the clock of `at_ms`.
+    pub oldest_arrival_ms: Option<u64>,
+    /// Consumers that do not acknowledge messages.
+    pub no_ack_consumers: u64,
+    /// Counter of the times at which consumers held no message, got some, and settled the first within 50 ms.
+    pub immediate_first_settlements: u64,
+    /// Counter of the times at which they needed longer.
+    pub later_first_settlements: u64,
+    /// Counter of the times that a client has exceeded the consumer timeout.
+    pub consumer_timeouts: u64,
+    /// Consumers by their pod or IP address.
+    pub peers: Vec<Peer>,
+}
+
+/// Consumers of a queue from the same pod or IP address.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+pub struct Peer {
+    /// UID of the pod if the client has logged in with the pod's token, and the IP address
+    /// otherwise.
+    pub client: String,
+    /// Number of consumers.
+    pub consumers: u64,
+    /// Limit for unacknowledged messages. 0 means no limit.
+    pub prefetch: u64,
+    /// Unacknowledged messages, also those of `basic.get`.
+    pub unacked: u64,
+}
+
+impl Statistics {
+    /// The messages and consumers of several queues together. The peers of the result have no prefetch limits.
+    pub fn sum<'a>(queues: impl IntoIterator<Item = &'a Self>) -> Self {
+        let mut sum = Self::default();
+        let mut peers: BTreeMap<&str, Peer> = BTreeMap::new();
+        for queue in queues {
+            sum.ready = sum.ready.saturating_add(queue.ready);
+            sum.unacked = sum.unacked.saturating_add(queue.unacked);
+            sum.published = sum.published.saturating_add(queue.published);
+            sum.completed = sum.completed.saturating_add(queue.completed);
+            for peer in &queue.peers {
+                let all = peers.entry(&peer.client).or_insert_with(|| Peer {
+                    client: peer.client.clone(),
+                    ..Peer::default()
+                });
+                all.consumers = all.consumers.saturating_add(peer.consumers);
+                all.unacked = all.unacked.saturating_add(peer.unacked);
+            }
+        }
+        sum.peers = peers.into_values().collect();
+        sum
+    }
+
+    /// Returns the age of the oldest ready or unacknowledged message, in milliseconds.
+    pub fn oldest_age_ms(&self) -> Option<u64> {
+        Some(self.at_ms.saturating_sub(self.oldest_arrival_ms?))
+    }
+
+    /// The clients that have a consumer.
+    pub fn consuming_clients(&self) -> BTreeSet<String> {
+        self.peers
+            .iter()
+            .filter(|peer| peer.consumers > 0)
+            .map(|peer| peer.client.clone())
+            .collect()
+    }
+
+    /// Messages that are not completed.
+    pub fn depth(&self) -> u64 {
+        self.ready.saturating_add(self.unacked)
+    }
+
+    /// Number of clients with unacknowledged messages.
+    pub fn holders(&self) -> u64 {
+        self.peers.iter().filter(|peer| peer.unacked > 0).count() as u64
+    }
+
+    /// Number of clients with unacknowledged messages. Consumers without acknowledgements rarely
+    /// have any; they are treated as busy while messages wait.
+    pub fn busy_peers(&self) -> u64 {
+        let busy = self.holders();
+        if busy == 0 && self.ready > 0 {
+            self.peers.len() as u64
+        } else {
+            busy
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Warnings about risks for jobs, as in `status.consumers`. Their messages contain no measured numbers, because each
+//! change would cost a write.
+
+use std::time::Duration;
+
+use crate::desired_replicas::Demand;
+use crate::workload::Workload;
+use warren_crds::ConsumerWarning;
+
+/// Time that requested pods have to start before the status warns.
+const START_MS: u64 = 60_000;
+
+/// The kind of a risk.
+#[derive(Clone, Copy)]
+enum WarningReason {
+    EarlyAcknowledgements,
+    GracePeriodTooShort,
+    ConsumerTimedOut,
+    PodsNotConsuming,
+    DrainFailed,
+    ProtectionFailed,
+}
+
+impl WarningReason {
+    /// Name in the status.
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::EarlyAcknowledgements => "EarlyAcknowledgements",
+            Self::GracePeriodTooShort => "GracePeriodTooShort",
+            Self::ConsumerTimedOut => "ConsumerTimedOut",
+            Self::PodsNotConsuming => "PodsNotConsuming",
+            Self::DrainFailed => "DrainFailed",
+            Self::ProtectionFailed => "ProtectionFailed",
+        }
+    }
+}
+
+/// The state of a target's pods.
+#[derive(Default)]
+pub struct PodFacts {
+    /// The shortest `terminationGracePeriodSeconds`, if the target has had pods.
+    pub grace_period: Option<Duration>,
+    /// The reason why pods cannot be drained.
+    pub drain_error: Option<String>,
+    /// The reason why busy pods cannot be protected.
+    pub protection_error: Option<String>,
+    /// When fewer pods began to consume than the target requests.
+    pub(crate) incomplete_since_ms: Option<u64>,
+    /// True once that has lasted for a minute.
+    pub(crate) has_pods_without_consumers: bool,
+}
+
+impl PodFacts {
+    /// Returns whether some of the requested pods haven't consumed for a minute.
+    pub fn has_pods_without_consumers(&self) -> bool {
+        self.has_pods_without_consumers
+    }
+
+    /// Records that `consuming` pods have a consumer at `now_ms`, while the target requests `replicas`.
+    pub fn record_consuming(&mut self, consuming: usize, replicas: u32, now_ms: u64) {
+        if consuming < replicas as usize {
+            let since_ms = *self.incomplete_since_ms.get_or_insert(now_ms);
+            self.has_pods_without_consumers = now_ms.saturating_sub(since_ms) >= START_MS;
+        } else {
+            self.incomplete_since_ms = None;
+            self.has_pods_without_consumers = false;
+        }
+    }
+}
+
+/// Returns the warnings for a workload.
+pub fn warnings(demand: &Demand, workload: &Workload, pods: &PodFacts) -> Vec<ConsumerWarning> {
+    let mut warnings = Vec::new();
+    let Some(target) = &workload.target else {
+        return warnings;
+    };
+    let mut warn = |reason: WarningReason, message: String| {
+        warnings.push(ConsumerWarning {
+            reason: reason.as_str().to_owned(),
+            message,
+        });
+    };
+    if demand.acknowledges_early(workload) {
+        let message = format!(
+            "the consumers of {target} acknowledge messages as soon as they get them. Unless their jobs are that short, the operator cannot see a \
+             running job, and a scale-in can interrupt it. Acknowledge after the work; in Celery, set task_acks_late"
+        );
+        warn(WarningReason::EarlyAcknowledgements, message);
+    }
+    if let Some(grace_period) = pods.grace_period {
+        let mut queues = demand.queues.selected(&workload.selectors).into_iter();
+        let seconds = grace_period.as_secs();
+        if let Some((queue, _)) =
+            queues.find(|(_, load)| load.longest_job_seconds() > seconds as f64)
+        {
+            let message = format!(
+                "a message of queue {} was unacknowledged for longer than the terminationGracePeriodSeconds of {target}, which is {seconds}. \
+                 If its job runs that long, a rollout or an eviction interrupts it: raise terminationGracePeriodSeconds",
+                queue.text
+            );
+            warn(WarningReason::GracePeriodTooShort, message);
+        }
+    }
+    let queues = demand.queues.selected(&workload.selectors);
+    if let Some((queue, _)) = queues.iter().find(|(_, load)| load.has_timed_out()) {
+        let message = format!(
+            "a message of queue {} was unacknowledged for longer than the consumer timeout, so the broker has requeued it. \
+             Such a job runs again, and a scale-in can interrupt it: raise consumer-timeout in the policy of the queue",
+            queue.text
+        );
+        warn(WarningReason::ConsumerTimedOut, message);
+    }
+    if pods.has_pods_without_consumers() {
+        let message = format!(
+            "fewer pods of {target} consume than it requests, so messages can wait longer than their rule allows: check the events and logs of its pods. \
+             They may lack an image, a node or a quota, wait for a terminating pod, crash or hang"
+        );
+        warn(WarningReason::PodsNotConsuming, message);
+    }
+    if let Some(error) = &pods.drain_error {
+        warn(
+            WarningReason::DrainFailed,
+            format!("no pod of {target} is removed: {error}"),
+        );
+    }
+    if let Some(error) = &pods.protection_error
+        && workload.protects_busy_pods
+    {
+        warn(
+            WarningReason::ProtectionFailed,
+            format!("protectBusyPods has no effect on the pods of {target}: {error}"),
+        );
+    }
+    warnings
+}

@@ -1,0 +1,125 @@
+//! Subscriptions between tenants.
+//!
+//! The owner of an exchange has a policy with its subscribers. A subscriber has the exchange `<namespace>/<exchange>`, to which
+//! its queues are bound. Each tenant declares only objects of its own virtual host, and the broker needs both.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::json;
+
+use crate::declarations::object::{BrokerObject, SOURCE_VHOST, SUBSCRIBERS_POLICY};
+use crate::declarations::queues::{POLICY_PRIORITY, policy_pattern};
+use crate::tenants::Offer;
+use crate::tenants::status::{Reason, Verdict};
+use warren_crds::{Arguments, Exchange, ExchangeBinding, ForeignExchange, NamespaceQueue, Policy};
+
+/// The bindings of a Queue in terms of its own virtual host.
+pub(super) struct LocalBindings {
+    pub(super) bindings: Vec<ExchangeBinding>,
+    /// The subscription exchanges of these bindings.
+    pub(super) exchanges: Vec<Exchange>,
+    /// The subscription exchanges whose source is not declared. If they exist they stay with their bindings, so that no message
+    /// is missed when the source returns. The broker sends copies only while the policy of the owner permits it.
+    pub(super) kept: Vec<BrokerObject>,
+    /// The first subscription that gets no messages.
+    pub(super) problem: Option<Verdict>,
+}
+
+impl LocalBindings {
+    pub(super) fn of(
+        vhost: &str,
+        queue: &NamespaceQueue,
+        offered: &BTreeMap<ForeignExchange, Offer>,
+    ) -> Self {
+        let mut local = Self {
+            bindings: Vec::new(),
+            exchanges: Vec::new(),
+            kept: Vec::new(),
+            problem: None,
+        };
+        for binding in &queue.spec.settings.bindings {
+            let Some(source) = source(vhost, binding) else {
+                local.bind(binding.exchange.clone(), binding);
+                continue;
+            };
+            let ForeignExchange {
+                namespace,
+                exchange,
+            } = &source;
+            let name = format!("{namespace}/{exchange}");
+            local.bind(name.clone(), binding);
+            let message = match offered.get(&source) {
+                Some(offer) if offer.is_declared => {
+                    local.add_exchange(vhost, &name, namespace, offer);
+                    continue;
+                }
+                Some(_) => format!(
+                    "the Queue of namespace {namespace} that declares exchange {exchange} is not ready; an existing binding can still get messages"
+                ),
+                // The message is the same for an exchange that does not exist, so it reveals no names.
+                None => format!(
+                    "no Queue of namespace {namespace} has an exchange {exchange} with {vhost} in subscribers"
+                ),
+            };
+            local
+                .problem
+                .get_or_insert_with(|| Verdict::accepted(Reason::NotOpened, message));
+            local
+                .kept
+                .push(BrokerObject::Exchange(vhost.to_owned(), name));
+        }
+        local
+    }
+
+    fn bind(&mut self, exchange: String, binding: &ExchangeBinding) {
+        self.bindings.push(ExchangeBinding {
+            exchange,
+            namespace: None,
+            ..binding.clone()
+        });
+    }
+
+    /// Adds the subscription exchange `name` for an exchange of `namespace`.
+    fn add_exchange(&mut self, vhost: &str, name: &str, namespace: &str, offer: &Offer) {
+        if self.exchanges.iter().all(|known| known.name != name) {
+            self.exchanges.push(Exchange {
+                vhost: vhost.to_owned(),
+                name: name.to_owned(),
+                type_: offer.type_.clone(),
+                durable: true,
+                auto_delete: false,
+                // The applications of the subscriber cannot publish in the name of the owner.
+                internal: true,
+                arguments: Arguments::from([(SOURCE_VHOST.to_owned(), json!(namespace))]),
+            });
+        }
+    }
+}
+
+/// Returns the exchange of a binding if it belongs to another namespace than `vhost`.
+pub(super) fn source(vhost: &str, binding: &ExchangeBinding) -> Option<ForeignExchange> {
+    let namespace = binding
+        .namespace
+        .clone()
+        .filter(|namespace| namespace != vhost)?;
+    Some(ForeignExchange {
+        namespace,
+        exchange: binding.exchange.clone(),
+    })
+}
+
+/// The policy of an exchange with subscribers.
+pub(super) fn policy(vhost: &str, exchange: &str, subscribers: &BTreeSet<String>) -> Policy {
+    Policy {
+        vhost: vhost.to_owned(),
+        name: policy_name(exchange),
+        pattern: policy_pattern(exchange),
+        apply_to: "exchanges".into(),
+        priority: POLICY_PRIORITY,
+        definition: Arguments::from([("subscribers".to_owned(), json!(subscribers))]),
+    }
+}
+
+pub(super) fn policy_name(exchange: &str) -> String {
+    format!("{SUBSCRIBERS_POLICY}{exchange}")
+}
