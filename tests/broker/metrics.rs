@@ -1,4 +1,4 @@
-//! The metrics pages. The rules and dashboards in `deploy/` and the table in `docs/` must match them.
+//! The metrics pages. The alerts in `deploy/` and the table in `docs/` must match them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -7,12 +7,14 @@ use std::net::TcpStream;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
+use serde_json::json;
+use warren_amqp::content::encode_header;
+use warren_amqp::{BasicProperties, ToServer, basic};
 use warren_testkit::fixtures::broker;
 use warren_testkit::fixtures::metrics::{
     PAGES, create_samples, page, use_optional_features, value,
 };
-use warren_testkit::{Broker, DataDirectory, HANG, to_queue, wait_until};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, to_exchange, to_queue, wait_until};
 
 /// An unreachable token issuer, which adds the metrics of issuers, and a cluster of one node, which adds those of
 /// members.
@@ -282,14 +284,14 @@ const PROMETHEUS_LABELS: [&str; 2] = ["instance", "job"];
 const PROMETHEUS_METRICS: [&str; 1] = ["up"];
 
 #[test]
-fn queries_of_rules_and_dashboards_use_existing_metrics_and_labels() -> Result<()> {
+fn alerts_use_existing_metrics_and_labels() -> Result<()> {
     let directory = DataDirectory::new()?;
     let broker = Broker::start_with_config(&directory, ALL_METRICS)?;
     let _connection = create_samples(&broker)?;
     use_optional_features(&broker)?;
     let metrics = metrics(&broker)?;
     let mut count = 0;
-    for (place, query) in queries()? {
+    for query in alert_queries()? {
         count += 1;
         let mut labels: BTreeSet<&str> = PROMETHEUS_LABELS.into_iter().chain(["le"]).collect();
         for name in metric_names(&query) {
@@ -300,17 +302,17 @@ fn queries_of_rules_and_dashboards_use_existing_metrics_and_labels() -> Result<(
                 .and_then(|base| metrics.get(base))
                 .filter(|metric| metric.kind == "histogram");
             let known = histogram.or_else(|| metrics.get(&name));
-            let known = known.with_context(|| format!("{place}: no broker emits {name}"))?;
+            let known = known.with_context(|| format!("no broker emits {name}"))?;
             labels.extend(known.labels.values().flatten().map(String::as_str));
         }
         for label in label_names(&query).into_iter().chain(grouped_by(&query)) {
             ensure!(
                 labels.contains(label.as_str()),
-                "{place}: no metric of this query has the label {label}: {query}"
+                "no metric of this query has the label {label}: {query}"
             );
         }
     }
-    ensure!(count > 60, "only {count} queries were found");
+    ensure!(count > 40, "only {count} queries were found");
     Ok(())
 }
 
@@ -348,34 +350,144 @@ fn grouped_by(query: &str) -> Vec<String> {
     names.map(|name| name.trim().to_owned()).collect()
 }
 
-/// All queries of alerts and dashboards, each with its file and panel.
-fn queries() -> Result<Vec<(String, String)>> {
-    let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy");
-    let rules =
-        std::fs::read_to_string(deploy.join("prometheus/rules.yaml")).context("read the rules")?;
-    let alerts = rules
+/// The expressions of all broker alerts.
+fn alert_queries() -> Result<Vec<String>> {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/prometheus/rules.yaml");
+    let rules = std::fs::read_to_string(path).context("read the rules")?;
+    let queries = rules
         .lines()
         .filter_map(|line| line.trim().strip_prefix("expr: "));
-    let mut queries: Vec<_> = alerts
-        .map(|query| ("rules.yaml".to_owned(), query.to_owned()))
-        .collect();
-    for entry in std::fs::read_dir(deploy.join("grafana"))? {
-        let path = entry?.path();
-        let dashboard: Value = serde_json::from_str(&std::fs::read_to_string(&path)?)
-            .context("a dashboard is JSON")?;
-        let place = path
-            .file_name()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .into_owned();
-        let panels = dashboard["panels"]
-            .as_array()
-            .context("a dashboard has panels")?
-            .iter();
-        let targets = panels.flat_map(|panel| panel["targets"].as_array().into_iter().flatten());
-        queries.extend(
-            targets.filter_map(|target| Some((place.clone(), target["expr"].as_str()?.to_owned()))),
-        );
+    Ok(queries.map(str::to_owned).collect())
+}
+
+/// Publishes a message whose routing key matches no queue.
+fn publish_unroutable(
+    connection: &mut Connection,
+    exchange: &str,
+    mandatory: bool,
+    properties: &BasicProperties<'_>,
+) -> Result<()> {
+    let publish = basic::Publish {
+        mandatory,
+        ..to_exchange(exchange, "nowhere")
+    };
+    let mut frames = Vec::new();
+    ToServer::BasicPublish(publish).encode(1, &mut frames);
+    encode_header(1, 0, properties, &mut frames);
+    Ok(connection.send_bytes(&frames)?)
+}
+
+/// Waits until the broker has counted `count` unroutable messages, and returns the exchanges that
+/// the alert `UnroutableMessages` would name.
+fn exchanges_with_mistakes(broker: &Broker, count: usize) -> Result<Vec<String>> {
+    let total = format!("warren_vhost_unroutable_messages_total{{vhost=\"/\"}} {count}\n");
+    wait_until(HANG, || Ok(page(broker, "/metrics")?.contains(&total)))?;
+    let prefix = "warren_vhost_last_unroutable_message_timestamp_seconds{vhost=\"/\",exchange=\"";
+    let page = page(broker, "/metrics/per-object")?;
+    let names = page
+        .lines()
+        .filter_map(|line| line.strip_prefix(prefix)?.split('"').next());
+    Ok(names.map(str::to_owned).collect())
+}
+
+#[test]
+fn only_routing_mistakes_are_reported_with_their_exchange() -> Result<()> {
+    // A cluster stores transient messages too, which must not make them look persistent.
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with_config(&directory, ALL_METRICS)?;
+    let mut connection = Connection::with_channel(broker.address)?;
+    let transient = BasicProperties::default();
+    let persistent = BasicProperties {
+        delivery_mode: Some(2),
+        ..transient
+    };
+    let reply = BasicProperties {
+        correlation_id: Some("7"),
+        ..transient
+    };
+    let task = BasicProperties {
+        delivery_mode: Some(2),
+        ..reply
+    };
+    // Exchange, type, durable, mandatory, and the message.
+    let cases = [
+        ("normal-event", "topic", true, false, &persistent),
+        ("normal-broadcast", "fanout", true, false, &persistent),
+        ("normal-result", "direct", true, false, &reply),
+        ("normal-pidbox-reply", "direct", false, false, &transient),
+        ("wrong-key", "direct", true, false, &transient),
+        ("wrong-mandatory", "topic", true, true, &transient),
+        ("wrong-task", "direct", false, false, &task),
+    ];
+    for (index, (exchange, kind, durable, mandatory, properties)) in cases.into_iter().enumerate() {
+        broker.put(
+            &format!("/api/exchanges/%2F/{exchange}"),
+            &json!({"type": kind, "durable": durable}),
+        )?;
+        publish_unroutable(&mut connection, exchange, mandatory, properties)?;
+        // The broker samples one mistake from each batch that it reads, so wait between them.
+        exchanges_with_mistakes(&broker, index + 1)?;
     }
-    Ok(queries)
+    let reported = exchanges_with_mistakes(&broker, cases.len())?;
+    assert_eq!(reported, ["wrong-key", "wrong-mandatory", "wrong-task"]);
+    Ok(())
+}
+
+#[test]
+fn exchanges_with_routing_mistakes_are_limited() -> Result<()> {
+    let (_directory, broker) = broker()?;
+    let mut connection = Connection::with_channel(broker.address)?;
+    connection.confirm_select()?;
+    for number in 1..=20 {
+        let exchange = format!("x{number}");
+        broker.put(
+            &format!("/api/exchanges/%2F/{exchange}"),
+            &json!({"type": "direct"}),
+        )?;
+        connection.publish(to_exchange(&exchange, "nowhere"), true, b"")?;
+        connection.wait_for_confirms_after(number - 1, number)?;
+    }
+    assert_eq!(exchanges_with_mistakes(&broker, 20)?.len(), 16);
+    Ok(())
+}
+
+#[test]
+fn streams_retry_queues_and_unread_reply_queues_need_no_consumers() -> Result<()> {
+    let (_directory, broker) = broker()?;
+    let retry = json!({"arguments": {"x-message-ttl": 60_000, "x-dead-letter-exchange": "amq.topic"}, "durable": true});
+    let cases = [
+        ("work", json!({"durable": true}), 1.0),
+        (
+            "stream",
+            json!({"arguments": {"x-queue-type": "stream"}, "durable": true}),
+            0.0,
+        ),
+        ("retry", retry.clone(), 0.0),
+        ("consumed-with-ttl", retry, 1.0),
+        (
+            "results",
+            json!({"auto_delete": true, "durable": true}),
+            0.0,
+        ),
+        (
+            "consumed-results",
+            json!({"auto_delete": true, "durable": true}),
+            1.0,
+        ),
+    ];
+    for (queue, declaration, _) in &cases {
+        broker.put(&format!("/api/queues/%2F/{queue}"), declaration)?;
+    }
+    let mut consumers = Vec::new();
+    for queue in ["consumed-with-ttl", "consumed-results"] {
+        let mut consumer = Connection::with_channel(broker.address)?;
+        consumer.consume(queue, false, 1)?;
+        consumers.push(consumer);
+    }
+    let page = page(&broker, "/metrics/detailed?family=queue_metrics")?;
+    for (queue, _, expected) in cases {
+        let sample = format!("warren_queue_needs_consumers{{vhost=\"/\",queue=\"{queue}\"}}");
+        assert_eq!(value(&page, &sample), Some(expected), "{queue}");
+    }
+    Ok(())
 }

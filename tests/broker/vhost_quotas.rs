@@ -846,9 +846,10 @@ fn unroutable_publishes_are_counted_for_their_virtual_host() -> Result<()> {
         let sample =
             format!("warren_vhost_unroutable_messages_total{{vhost=\"{vhost}\"}} {count}\n");
         wait_until(HANG, || Ok(broker.http("/metrics")?.1.contains(&sample)))?;
-        let time =
-            format!("warren_vhost_last_unroutable_message_timestamp_seconds{{vhost=\"{vhost}\"}}");
-        ensure!(broker.metric(&time)? > 0.0);
+        let time = format!(
+            "warren_vhost_last_unroutable_message_timestamp_seconds{{vhost=\"{vhost}\",exchange=\"amq.default\"}}"
+        );
+        wait_until(HANG, || Ok(broker.http("/metrics")?.1.contains(&time)))?;
     }
     Ok(())
 }

@@ -181,6 +181,14 @@ pub struct QueueSettings {
 }
 
 impl QueueSettings {
+    /// Returns whether the queue looks like a retry queue, in which messages only wait to expire
+    /// into a dead-letter exchange. `has_expired_messages` reveals per-message TTLs, and
+    /// `has_had_consumers` covers both current and past consumers.
+    pub fn is_retry_queue(&self, has_expired_messages: bool, has_had_consumers: bool) -> bool {
+        let expires = self.message_ttl.is_some() || has_expired_messages;
+        expires && self.dead_lettering != DeadLettering::None && !has_had_consumers
+    }
+
     /// Settings of a transient classic queue without arguments.
     const DEFAULT: Self = Self {
         logged: false,

@@ -230,11 +230,10 @@ impl QueueFacts {
 
     /// Returns whether the queue only delays messages: for a delayed exchange, or as a retry queue with a TTL.
     fn needs_no_consumers(&self) -> bool {
-        let expires = self.settings.message_ttl.is_some() || self.has_expired_messages;
-        let is_retry_queue = expires
-            && self.settings.dead_lettering != DeadLettering::None
-            && self.consumers == 0
-            && !self.had_consumers;
+        let has_had_consumers = self.consumers > 0 || self.had_consumers;
+        let is_retry_queue = self
+            .settings
+            .is_retry_queue(self.has_expired_messages, has_had_consumers);
         is_retry_queue || self.settings.kind == QueueKind::Delayed
     }
 

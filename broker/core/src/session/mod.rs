@@ -34,6 +34,7 @@ mod deduplication_key;
 mod direct_reply;
 mod expiration;
 mod keep_addresses;
+mod misrouted;
 mod properties;
 mod publish;
 mod publish_once;
@@ -75,6 +76,7 @@ pub use credentials::AuthenticatedUser;
 pub use direct_reply::{DirectReply, ReplyAddress};
 pub(crate) use expiration::parse_expiration;
 pub use keep_addresses::{ALL_REDELIVERED, KEEP_ADDRESSES, REDELIVERED_HEADER};
+pub use misrouted::Misrouted;
 pub use output::{
     Counts, Login, LoginRequest, MESSAGE_SIZES, MetadataAnswer, MetadataRequest, Notice,
     SessionOutput,

@@ -8,6 +8,7 @@ use warren_amqp::{ReplyCode, ToClient};
 
 use super::ChannelCounters;
 use super::direct_reply::{DirectReply, ReplyAddress};
+use super::misrouted::Misrouted;
 use super::trace::TraceEvent;
 use crate::identity::{ConnectionId, ShardId};
 use crate::limits::{OUTPUT_BYTES, ROUTING_COST_OF_TURN};
@@ -150,6 +151,9 @@ pub struct SessionOutput {
     pub login: Option<LoginRequest>,
     /// Counters since they were last taken.
     pub counts: Counts,
+    /// The first routing mistake since this was last taken. One sample is enough for an alert, and
+    /// keeps a flood of such messages cheap.
+    pub misrouted: Option<Misrouted>,
     /// Events for the log.
     pub notices: Vec<Notice>,
     /// Names of the queues that the client purges, for the audit log.
@@ -236,6 +240,9 @@ impl SessionOutput {
     pub(super) fn absorb(&mut self, kept: Self) {
         self.frames.extend_from_slice(&kept.frames);
         self.counts.add(kept.counts);
+        if self.misrouted.is_none() {
+            self.misrouted = kept.misrouted;
+        }
         self.replies.extend(kept.replies);
         self.shards.absorb(kept.shards);
     }

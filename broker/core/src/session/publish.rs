@@ -11,6 +11,7 @@ use warren_amqp::{ReplyCode, WholePublish, basic};
 use super::channel::Channel;
 use super::confirm::{ConfirmWatch, Confirms};
 use super::direct_reply::send_replies;
+use super::misrouted::{Misrouted, is_mistake};
 use super::properties::{CheckedProperties, check_size, stored_header};
 use super::publish_once::repeatable_random;
 use super::route_cache::{PublishAddress, Publisher, RoutingProperties};
@@ -23,7 +24,7 @@ use crate::error::Exception;
 use crate::limits::{BODY_GROWTH, UNFINISHED_BYTES};
 use crate::queue::{BatchKind, Receipt};
 use crate::shard_inputs::{Parts, Payload};
-use crate::topology::{Identity, Route, Routes};
+use crate::topology::{Identity, Route, Routes, Topology};
 
 /// A message that is being received. A body in a single frame needs no buffer.
 #[derive(Debug, Default)]
@@ -583,6 +584,7 @@ impl Session {
             return Ok(());
         };
         let publish_context = PublishContext {
+            topology: context.topology,
             vhost: &self.vhost,
             frame_max: self.frame_max,
             counters: &mut channel.counters,
@@ -691,6 +693,7 @@ pub(super) struct PublishedMessage<'a> {
 /// State of the connection that a publish depends on.
 #[derive(Debug)]
 pub(super) struct PublishContext<'a> {
+    topology: &'a Topology,
     vhost: &'a Arc<str>,
     frame_max: u32,
     counters: &'a mut ChannelCounters,
@@ -727,6 +730,22 @@ impl<'a> PublishedMessage<'a> {
         (self.exchange.len() + self.routing_key.len() + self.header.len() + self.body.len()) as u64
     }
 
+    /// Returns the address of this unroutable message if it looks like a routing mistake.
+    #[cold]
+    fn misrouted(
+        &self,
+        content: &CheckedProperties<'_>,
+        topology: &Topology,
+        vhost: &str,
+    ) -> Option<Misrouted> {
+        let name = core::str::from_utf8(self.exchange).ok()?;
+        let exchange = topology.vhost(vhost)?.exchange(name)?;
+        is_mistake(exchange, content, self.mandatory).then(|| Misrouted {
+            exchange: Arc::clone(&exchange.name),
+            routing_key: String::from_utf8_lossy(self.routing_key).into_owned(),
+        })
+    }
+
     /// Sends the message to the shards of its queues and to consumers of direct replies. Without
     /// either, the message is returned or dropped. Returns the number of publish batches.
     #[inline]
@@ -739,6 +758,7 @@ impl<'a> PublishedMessage<'a> {
         out: &mut SessionOutput,
     ) -> u16 {
         let PublishContext {
+            topology,
             vhost,
             frame_max,
             counters,
@@ -778,6 +798,9 @@ impl<'a> PublishedMessage<'a> {
             0
         };
         if routes.is_unroutable() && replies == 0 {
+            if out.misrouted.is_none() {
+                out.misrouted = self.misrouted(content, topology, vhost);
+            }
             if mandatory {
                 counters.returned += 1;
                 return_to_publisher(channel, parts, frame_max, out);

@@ -118,7 +118,7 @@ pub const DEFAULT_VHOST: &str = "/";
 const FIRST_UNLOGGED_ID: u32 = 1 << 31;
 
 /// Delivery mode of persistent messages (AMQP 0-9-1, `basic.delivery-mode`).
-const PERSISTENT: u8 = 2;
+pub(crate) const PERSISTENT: u8 = 2;
 
 /// The topology of a node.
 #[derive(Debug, Clone)]

@@ -16,7 +16,8 @@ use warren_core::topology::{QueueRecord, Topology};
 use super::clients::{CHANNELS, CONNECTIONS};
 use super::node::{self, NODE, NodeView, RAFT, RAFT_SYSTEMS};
 use super::queues::{
-    COUNTERS, DELAYED, GAUGES, GLOBAL, HEAD_TIMESTAMP, KINDS, OLDEST_AGE, ORDERING, QueueFamily,
+    COUNTERS, DELAYED, GAUGES, GLOBAL, HEAD_TIMESTAMP, KINDS, NEEDS_CONSUMERS, OLDEST_AGE,
+    ORDERING, QueueFamily, needs_consumers,
 };
 use super::selection::Selection;
 use super::streamed_page::{self, ChunkSender, ReaderGone};
@@ -424,20 +425,26 @@ impl PageWriter {
                 text.sample(QUEUE_INFO.name, &labels, 1.0);
             })
             .await?;
-            self.write_oldest_ages(topology).await?;
+            self.write_backlog_health(topology).await?;
             self.write_ordering_keys(topology).await?;
             self.write_delayed(topology).await?;
         }
         Ok(())
     }
 
-    /// Writes the age of each queue's oldest message. RabbitMQ does not have it, so it has Warren's prefix.
-    async fn write_oldest_ages(&mut self, topology: &Topology) -> Result<(), ReaderGone> {
+    /// Writes what the alerts need to judge a backlog. RabbitMQ has no such metrics, hence Warren's prefix.
+    async fn write_backlog_health(&mut self, topology: &Topology) -> Result<(), ReaderGone> {
         let prefix = self.text.replace_prefix("warren_");
         self.text.family(&OLDEST_AGE);
         self.write_queue_samples(topology, QueueFilter::default(), |queue, text, labels| {
             let age_ms = queue.statistics.oldest.map_or(0, |oldest| oldest.age_ms);
             text.sample(OLDEST_AGE.name, labels, (age_ms / 1_000) as f64);
+        })
+        .await?;
+        self.text.family(&NEEDS_CONSUMERS);
+        self.write_queue_samples(topology, QueueFilter::default(), |queue, text, labels| {
+            let needs_consumers = needs_consumers(queue, &topology.settings(&queue.record));
+            text.sample(NEEDS_CONSUMERS.name, labels, f64::from(needs_consumers));
         })
         .await?;
         self.text.replace_prefix(prefix);

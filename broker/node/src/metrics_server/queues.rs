@@ -1,6 +1,8 @@
 //! Metrics of queues, for each queue and as totals.
 
-use warren_core::queue::{KeyStatistics, QueueCounters, QueueKind, QueueStatistics, ShardSummary};
+use warren_core::queue::{
+    KeyStatistics, QueueCounters, QueueKind, QueueSettings, QueueStatistics, ShardSummary,
+};
 
 use super::text::Family;
 use crate::statistics::QueueReport;
@@ -100,6 +102,24 @@ pub(super) const OLDEST_AGE: Family = Family::gauge(
     "queue_oldest_message_age_seconds",
     "Time since the oldest ready or unacknowledged message arrived in seconds, by queue; 0 without messages",
 );
+
+pub(super) const NEEDS_CONSUMERS: Family = Family::gauge(
+    "queue_needs_consumers",
+    "0 if a backlog is normal: in streams, retry queues, and auto-delete queues without consumers; otherwise 1",
+);
+
+/// Returns whether messages that pile up in this queue mean that consumers are missing or slow.
+pub(super) fn needs_consumers(queue: &QueueReport, settings: &QueueSettings) -> bool {
+    let statistics = &queue.statistics;
+    let has_consumers = statistics.consumer_count > 0;
+    let has_delivered = statistics.counters.delivered + statistics.counters.delivered_no_ack > 0;
+    let has_expired_messages = statistics.expired_at_ms.is_some();
+    let is_retry_queue =
+        settings.is_retry_queue(has_expired_messages, has_consumers || has_delivered);
+    // For example, Celery's result queue in a client that never asks for its results.
+    let is_unread_reply_queue = queue.record.auto_delete && !has_consumers;
+    settings.kind != QueueKind::Stream && !is_retry_queue && !is_unread_reply_queue
+}
 
 /// A metric of queues with an ordering key.
 type KeyFamily = (Family, fn(&KeyStatistics) -> u64);

@@ -49,7 +49,7 @@ const QUOTA_FAMILIES: [QuotaFamily; 5] = [
 /// A metric of virtual hosts. A virtual host without a value has no sample.
 type VhostFamily = (Family, fn(&Vhost, &MonitoringHandles) -> Option<u64>);
 
-const VHOST_FAMILIES: [VhostFamily; 13] = [
+const VHOST_FAMILIES: [VhostFamily; 12] = [
     (
         Family::gauge(
             "predeclared",
@@ -123,13 +123,6 @@ const VHOST_FAMILIES: [VhostFamily; 13] = [
         |vhost, handles| Some(unroutable(vhost, handles)?.count),
     ),
     (
-        Family::gauge(
-            "last_unroutable_message_timestamp_seconds",
-            "Time of the last unroutable message, or 0, by virtual host",
-        ),
-        |vhost, handles| unroutable(vhost, handles)?.last_at.try_into().ok(),
-    ),
-    (
         Family::gauge("queues", "Queues, by virtual host with a limit of queues"),
         |vhost, _| {
             let is_limited = vhost.record().limits.max_queues.is_some();
@@ -155,6 +148,11 @@ const VHOST_FAMILIES: [VhostFamily; 13] = [
         |vhost, _| vhost.record().limits.max_connections.map(u64::from),
     ),
 ];
+
+const LAST_UNROUTABLE: Family = Family::gauge(
+    "last_unroutable_message_timestamp_seconds",
+    "Time of the last unroutable message, by exchange; ignores broadcasts without subscribers and late replies",
+);
 
 fn dropped_copies(vhost: &Vhost, handles: &MonitoringHandles) -> Option<Drops> {
     exported(vhost, handles.quotas.dropped.of(vhost.name()).copies)
@@ -196,6 +194,15 @@ pub(super) fn write(text: &mut TextWriter, handles: &MonitoringHandles, selectio
                 && let Some(value) = of(vhost, handles)
             {
                 own.sample(family.name, &[("vhost", vhost.name())], value as f64);
+            }
+        }
+    }
+    own.family(&LAST_UNROUTABLE);
+    for vhost in topology.vhosts() {
+        if selection.takes_vhost(vhost.name()) {
+            for (exchange, at) in handles.quotas.dropped.of(vhost.name()).misrouted_at {
+                let labels = [("vhost", &**vhost.name()), ("exchange", &exchange)];
+                own.sample(LAST_UNROUTABLE.name, &labels, at as f64);
             }
         }
     }

@@ -16,6 +16,10 @@ pub const RECENT_DROP_MINUTES: i64 = 10;
 /// Maximum number of queues with dropped dead letters that the node remembers for each virtual host.
 const QUEUES_MAX: usize = 32;
 
+/// Maximum number of exchanges with misrouted messages that the node remembers for each virtual
+/// host. Each of them is a series in Prometheus.
+const EXCHANGES_MAX: usize = 16;
+
 /// The drops in all virtual hosts. Their numbers start at 0 when this node begins to lead.
 #[derive(Debug, Default)]
 pub struct DroppedMessages {
@@ -40,6 +44,9 @@ pub struct VhostDrops {
     pub copies: Drops,
     /// Messages of AMQP clients that matched no queue, including returned ones, and delayed messages that no queue has accepted.
     pub unroutable: Drops,
+    /// Time of the last unroutable message that looked like a mistake, in seconds since 1970, by
+    /// exchange.
+    pub misrouted_at: BTreeMap<String, i64>,
     /// Dead letters that were unroutable, that a queue has rejected, or that have exceeded the delivery limit of a queue
     /// without a dead-letter exchange.
     pub dead_letters: Drops,
@@ -107,6 +114,35 @@ impl DroppedMessages {
             .or_default()
             .unroutable
             .add(count);
+    }
+
+    /// Records that `exchange` had no queue for a message that was meant for one, and logs this
+    /// once a minute.
+    pub(crate) fn record_misrouted(
+        &self,
+        vhost: &Arc<str>,
+        exchange: &str,
+        routing_key: Option<&str>,
+    ) {
+        // The management API's name for the default exchange. Prometheus drops empty labels.
+        let exchange = if exchange.is_empty() {
+            "amq.default"
+        } else {
+            exchange
+        };
+        let now = unix_seconds();
+        let mut all = self.by_vhost.lock();
+        let times = &mut all.entry(Arc::clone(vhost)).or_default().misrouted_at;
+        if !times.contains_key(exchange) {
+            times.retain(|_, at| now - *at < RECENT_DROP_MINUTES * 60);
+            if times.len() >= EXCHANGES_MAX {
+                return;
+            }
+        }
+        let before = times.insert(exchange.to_owned(), now);
+        if before.is_none_or(|before| before / 60 != now / 60) {
+            warn!(%vhost, exchange, routing_key, "a message reached no queue; check its routing key and the exchange's bindings");
+        }
     }
 
     /// Counts dead letters of `queue` that did not reach a next queue.

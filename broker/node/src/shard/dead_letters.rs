@@ -221,8 +221,9 @@ impl DeadLetterTask {
                 continue;
             };
             let dropped = &self.handles.quotas.dropped;
-            if queue.delayed_exchange().is_some() {
+            if let Some(exchange) = queue.delayed_exchange() {
                 dropped.record_unroutable(&queue.vhost, count);
+                dropped.record_misrouted(&queue.vhost, exchange, None);
             } else {
                 dropped.record_dead_letters(queue, count);
             }

@@ -4,7 +4,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 use warren_amqp::ReplyCode;
 use warren_core::limits::ROUTING_COST_OF_TURN;
-use warren_core::session::{Notice, Session};
+use warren_core::session::{Misrouted, Notice, Session};
 use warren_platform::limits::{CLOSE_TIMEOUT, SEND_TIMEOUT};
 
 use super::Connection;
@@ -154,6 +154,13 @@ impl<S: ClientStream> Connection<S> {
         let unroutable = counts.unroutable_dropped + counts.unroutable_returned;
         if unroutable > 0 {
             let dropped = &self.server.quotas.dropped;
+            if let Some(Misrouted {
+                exchange,
+                routing_key,
+            }) = self.output.misrouted.take()
+            {
+                dropped.record_misrouted(self.session.vhost(), &exchange, Some(&routing_key));
+            }
             dropped.record_unroutable(self.session.vhost(), unroutable);
         }
         for notice in self.output.notices.drain(..) {
