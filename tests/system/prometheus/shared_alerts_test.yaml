@@ -1,4 +1,4 @@
-# Tests of the PrometheusRule that the operator makes of deploy/samples/messagequeue-all-fields.yaml.
+# Tests the PrometheusRule that the operator generates for deploy/samples/messagequeue-all-fields.yaml.
 rule_files: [rules.yaml]
 evaluation_interval: 1m
 tests:
@@ -16,15 +16,15 @@ tests:
         alertname: VirtualHostFull
         exp_alerts:
           - exp_labels: {severity: warning, namespace: billing, messagequeue: orders, service: orders-nodes, vhost: billing}
-            exp_annotations: {summary: "The virtual host billing has reached max-stored-bytes and refuses new messages."}
+            exp_annotations: {summary: "MessageQueue default/orders: Virtual host 'billing' has reached max-stored-bytes and rejects new messages. Consume or purge the backlog, or raise the limit."}
           - exp_labels: {severity: warning, namespace: default, messagequeue: orders, service: orders-nodes, vhost: own}
-            exp_annotations: {summary: "The virtual host own has reached max-stored-bytes and refuses new messages."}
+            exp_annotations: {summary: "MessageQueue default/orders: Virtual host 'own' has reached max-stored-bytes and rejects new messages. Consume or purge the backlog, or raise the limit."}
       - {eval_time: 10m, alertname: BrokerHasNoPod}
-      - eval_time: 15m
+      - eval_time: 23m
         alertname: BrokerHasNoPod
         exp_alerts:
           - exp_labels: {severity: critical, namespace: default, messagequeue: orders, service: orders-nodes}
-            exp_annotations: {summary: "Prometheus finds no pod of the broker. `kubectl describe messagequeue` shows the reason."}
+            exp_annotations: {summary: "MessageQueue default/orders: Prometheus has found no broker pod for 10 minutes. Run `kubectl describe messagequeue` to see why."}
   - interval: 1m
     input_series:
       - {series: 'up{namespace="default", service="orders-nodes", instance="a"}', values: "1x15 stale"}
@@ -39,20 +39,20 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, namespace: billing, messagequeue: orders, service: orders-nodes, vhost: billing}
             exp_annotations:
-              summary: "A Queue or QueueAccess in the namespace billing is not ready. `kubectl get wq,wqa -o wide` shows the reason."
+              summary: "MessageQueue default/orders: A Queue or QueueAccess in namespace billing isn't ready. Run `kubectl get wq,wqa -o wide -n billing` to see why."
       # The pod is gone by then.
       - eval_time: 18m
         alertname: SubscribedMessagesDropped
         exp_alerts:
           - exp_labels: {severity: critical, namespace: billing, messagequeue: orders, service: orders-nodes, vhost: billing}
             exp_annotations:
-              summary: "The virtual host billing loses messages of its subscriptions at a limit. `kubectl warren doctor` shows the remedy."
+              summary: "MessageQueue default/orders: Virtual host 'billing' is at a limit and is losing messages that it subscribes to. Run `kubectl warren doctor` to see which limit."
       - eval_time: 15m
         alertname: QueueHasNoConsumers
         exp_alerts:
           - exp_labels: {severity: warning, namespace: billing, messagequeue: orders, service: orders-nodes, vhost: billing, queue: jobs}
             exp_annotations:
-              summary: "The queue jobs in billing has messages and no consumers."
+              summary: "MessageQueue default/orders: Queue 'jobs' in virtual host 'billing' has had messages but no consumers for 10 minutes. Check that its workers are running and can connect."
   # The leader changes in minute 6, which has no metrics of queues. The queue is purged in minute 13.
   - interval: 1m
     input_series:
@@ -69,5 +69,16 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, namespace: default, messagequeue: orders, service: orders-nodes, vhost: own, queue: jobs.dead-letters}
             exp_annotations:
-              summary: "The queue jobs.dead-letters in own has dead letters. `kubectl warren peek` shows them, and `replay` returns them."
+              summary: "MessageQueue default/orders: Queue 'jobs.dead-letters' in virtual host 'own' contains dead letters. Inspect them with `kubectl warren peek`, and retry them with `kubectl warren replay`."
       - {eval_time: 13m, alertname: QueueHasDeadLetters}
+  # Both pages of one pod are down. That is one alert, which names the pod rather than its address.
+  - interval: 1m
+    input_series:
+      - {series: 'up{namespace="default", service="orders-nodes", job="warren-broker", instance="a", pod="orders-0"}', values: "0x5"}
+      - {series: 'up{namespace="default", service="orders-nodes", job="warren-broker", instance="a", pod="orders-0", page="detailed"}', values: "0x5"}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: BrokerDown
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: default, messagequeue: orders, service: orders-nodes, job: warren-broker, instance: a, pod: orders-0}
+            exp_annotations: {summary: "MessageQueue default/orders: Prometheus can't scrape broker orders-0. Check that the broker is running, and read its logs."}
