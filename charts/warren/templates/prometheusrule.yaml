@@ -10,10 +10,10 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  {{- /* Each release alerts for its own operator. */}}
+  {{- /* Add this release's Service to every selector, so that each release alerts for its own operator. */}}
   {{- $service := printf "%s-metrics" (include "warren.fullname" . | trunc 55 | trimSuffix "-") }}
-  {{- $leader := printf "warren_operator_leader{namespace=%q, service=%q}" .Release.Namespace $service }}
-  {{- $degraded := printf "warren_operator_message_queue_degraded{service=%q}" $service }}
-  {{- $teams := printf "warren_operator_teams_without_broker{namespace=%q, service=%q}" .Release.Namespace $service }}
-  {{- .Files.Get "alerts.yaml" | replace "warren_operator_leader" $leader | replace "warren_operator_message_queue_degraded" $degraded | replace "warren_operator_teams_without_broker" $teams | fromYaml | toYaml | nindent 2 }}
+  {{- $leader := printf "warren_operator_leader{namespace=%q}" .Release.Namespace }}
+  {{- $down := printf "No Warren operator is active in namespace %s" .Release.Namespace }}
+  {{- $alerts := .Files.Get "alerts.yaml" | replace "warren_operator_leader" $leader | replace "No Warren operator is active" $down }}
+  {{- regexReplaceAll `(warren_operator_\w+)(?:\{(.*?)\})?` $alerts (printf "${1}{service=%q,${2}}" $service) | fromYaml | toYaml | nindent 2 }}
 {{- end }}
