@@ -1,15 +1,14 @@
-//! The broker's metrics and alerting rules, checked by a real Prometheus and by promtool.
-
-mod programs;
+//! The broker's metrics, alerts and dashboards, checked by a real Prometheus and by promtool.
 
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use programs::Programs;
 use warren_testkit::command::output_of;
 use warren_testkit::fixtures::broker;
 use warren_testkit::fixtures::metrics::{PAGES, create_samples, page, use_optional_features};
 use warren_testkit::release::workspace;
+use warren_testkit::services::prometheus::{Programs, Target};
+use warren_testkit::{Broker, Connection, DataDirectory, to_queue};
 
 #[test]
 fn promtool_accepts_every_page() -> Result<()> {
@@ -29,13 +28,86 @@ fn prometheus_scrapes_the_broker_and_its_queues() -> Result<()> {
     let (_directory, broker) = broker()?;
     let programs = Programs::of_debian()?;
     let _connection = create_samples(&broker)?;
-    let server = programs.serve(&broker.metrics.to_string(), &PAGES)?;
+    let server = programs.serve(&PAGES.map(|path| Target {
+        address: broker.metrics,
+        path,
+        labels: &[],
+    }))?;
     for job in 0..PAGES.len() {
-        server.wait_for_value(&format!("up{{job=\"warren-{job}\"}}"), |up| up == 1.0)?;
+        server.wait_for_values(&format!("up{{job=\"warren-{job}\"}} == 1"))?;
     }
     let depth = "rabbitmq_detailed_queue_messages{queue=\"depth\"}";
-    ensure!(server.wait_for_value(depth, |_| true)? == 7.0);
-    ensure!(server.wait_for_value("rabbitmq_queue_messages{job=\"warren-0\"}", |_| true)? == 7.0);
+    assert_eq!(server.wait_for_values(depth)?, [7.0]);
+    assert_eq!(
+        server.wait_for_values("rabbitmq_queue_messages{job=\"warren-0\"}")?,
+        [7.0]
+    );
+    Ok(())
+}
+
+/// The autoscaling dashboard needs an operator, so `kubernetes/api_server` tests it.
+#[test]
+fn dashboards_show_data_for_one_broker_at_a_time() -> Result<()> {
+    // One broker is scraped three times: as two MessageQueues with the same name, and as a broker
+    // outside Kubernetes. A query that mixed them would report 14 or 21 messages instead of 7.
+    const IDENTITIES: [&[(&str, &str)]; 3] = [
+        &[
+            ("namespace", "shop"),
+            ("messagequeue", "orders"),
+            ("pod", "orders-0"),
+        ],
+        &[
+            ("namespace", "staging"),
+            ("messagequeue", "orders"),
+            ("pod", "orders-0"),
+        ],
+        &[],
+    ];
+    const QUEUES: &str = "/metrics/detailed?family=queue_coarse_metrics&family=queue_metrics\
+        &family=queue_consumer_count&family=queue_delivery_metrics";
+    let directory = DataDirectory::new()?;
+    let backup = tempfile::tempdir()?;
+    let config = format!(
+        "[cluster]\nlisten = \"127.0.0.1:0\"\nbootstrap = true\n[backup]\ndestination = \"file://{}\"\n",
+        backup.path().display()
+    );
+    let broker = Broker::start_with_config(&directory, &config)?;
+    let _connection = create_samples(&broker)?;
+    let mut targets = Vec::new();
+    for labels in IDENTITIES {
+        for path in ["/metrics", QUEUES] {
+            targets.push(Target {
+                address: broker.metrics,
+                path,
+                labels,
+            });
+        }
+    }
+    let server = Programs::of_debian()?.serve(&targets)?;
+    server.wait_for_values(
+        "sum(rabbitmq_queue_messages) + sum(rabbitmq_detailed_queue_messages) == 42",
+    )?;
+
+    // Latencies are only defined once a message is confirmed between two scrapes.
+    let mut publisher = Connection::with_channel(broker.address)?;
+    publisher.declare_queue("latency", true, false)?;
+    let mut consumer = Connection::with_channel(broker.address)?;
+    consumer.consume("latency", true, 0)?;
+    publisher.confirm_select()?;
+    publisher.publish(to_queue("latency"), true, b"")?;
+    publisher.wait_for_confirms(1)?;
+    server.wait_for_values("sum(rabbitmq_detailed_queue_messages_delivered_total) == 3")?;
+    server.wait_for_values("sum(rabbitmq_global_messages_delivered_total) == 3")?;
+
+    for (namespace, name) in [("shop", "orders"), ("", "")] {
+        let overview = server.run_dashboard("overview.json", namespace, name)?;
+        assert_eq!(overview["Waiting"], [7.0]);
+        let queues = server.run_dashboard("queues.json", namespace, name)?;
+        assert_eq!(queues["Waiting"], [7.0]);
+        assert_eq!(queues["Unattended queues"], [1.0]);
+        let log = server.run_dashboard("log.json", namespace, name)?;
+        assert_eq!(log["Nodes with a leader"], [1.0]);
+    }
     Ok(())
 }
 

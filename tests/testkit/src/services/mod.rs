@@ -1,7 +1,8 @@
-//! Other software beside a broker: RabbitMQ, an S3 server, an OAuth identity provider, a browser and a TCP proxy.
+//! Other software beside a broker: RabbitMQ, Prometheus, an S3 server, an OAuth identity provider, a browser and a TCP proxy.
 
 mod browser;
 mod identity_provider;
+pub mod prometheus;
 pub mod rabbitmq;
 mod rabbitmq_cluster;
 mod s3;
