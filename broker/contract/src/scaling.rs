@@ -4,7 +4,7 @@
 pub fn explanation(reason: &str) -> Option<&'static str> {
     Some(match reason {
         "Idle" => "the queue is empty",
-        "Paused" => "the queue is paused, so its messages start no pods",
+        "Paused" => "the consumer or its queue is paused, so messages start no pods",
         "CoolingDown" => "the queue is empty, and the cooldown has not passed yet",
         "Depth" => "the number follows from the length of the queue and depthPerReplica",
         "Backlog" => {
@@ -19,6 +19,7 @@ pub fn explanation(reason: &str) -> Option<&'static str> {
             "more pods did not complete more messages, so another system is the limit"
         }
         "SingleActiveConsumer" => "the queue serves one consumer at a time",
+        "OrderingKeys" => "more pods would wait for messages with the same ordering key",
         "Gathering" => "a burst is arriving, whose size is not known yet",
         "Stabilizing" => "the load or the number of pods has just changed, so the next step waits",
         "Draining" => "fewer pods are sufficient, but the others still work on messages",

@@ -156,6 +156,18 @@ impl ApiRequest {
         }
     }
 
+    /// Checks whether an administrative change would be accepted, without making it.
+    pub(super) fn check(&self, vhost: &str, asked: Administration) -> Result<(), ApiError> {
+        let request = Request {
+            connection: ConnectionId::NODE,
+            identity: self.caller.identity.clone(),
+            vhost: Arc::from(vhost),
+            action: Action::Administer(asked),
+        };
+        self.topology.prepare(&request)?;
+        Ok(())
+    }
+
     /// Asks for an administrative change. See [`Self::change`].
     pub(super) async fn administer(
         &self,

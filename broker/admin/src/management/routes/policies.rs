@@ -177,9 +177,12 @@ async fn make(request: ApiRequest, operator: Operator) -> ApiResult {
     let declaration = body
         .declaration(request.parameter("policy").to_owned(), operator)
         .map_err(ApiError::bad_request)?;
-    request
-        .administer(vhost.name(), Administration::PutPolicy(declaration))
-        .await?;
+    let change = Administration::PutPolicy(declaration);
+    if request.query.get("dry-run") == Some("true") {
+        request.check(vhost.name(), change)?;
+        return Ok(ApiResponse::Done);
+    }
+    request.administer(vhost.name(), change).await?;
     Ok(ApiResponse::put(is_new))
 }
 

@@ -92,6 +92,8 @@ struct Statistics {
     delivered: u64,
     /// Delivered messages that had been delivered before.
     redelivered: u64,
+    /// How often the oldest redelivered message has been redelivered.
+    oldest_redeliveries: u32,
     /// Messages that were acknowledged, rejected without requeueing, or delivered without acknowledgement.
     completed: u64,
     /// The time that consumers held messages, summed over all messages, in milliseconds. This is the integral of
@@ -408,6 +410,7 @@ impl StatisticsWriter {
             published: counters.published,
             delivered: counters.delivered + counters.delivered_no_ack,
             redelivered: counters.redelivered,
+            oldest_redeliveries: statistics.redeliveries.map_or(0, |it| it.count),
             completed: counters.completed(),
             unacked_message_ms: statistics.unacked_message_ms,
             parallel: statistics
