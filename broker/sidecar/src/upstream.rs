@@ -27,6 +27,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time for each further attempt beside a slow one.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The operator puts this file next to the CA file if the broker's certificate has only a public name.
+const SERVER_NAME_FILE: &str = "server-name";
+
 /// Limits threads that read the CA file.
 static CA_READS: Semaphore = Semaphore::const_new(4);
 
@@ -117,10 +120,11 @@ impl Upstream {
             .trim_start_matches('[')
             .trim_end_matches(']')
             .to_owned();
-        let name = ServerName::try_from(host)
-            .map_err(|_| format!("{address} is not a host name with a port"))?;
         let token = self.token.read().await?;
-        let config = self.tls_config().await?;
+        let (config, server_name) = self.tls_config().await?;
+        let name = server_name.unwrap_or(host);
+        let name = ServerName::try_from(name.clone())
+            .map_err(|_| format!("cannot verify {address}, because '{name}' is not a host name"))?;
         let stream = TcpStream::connect(&**address)
             .await
             .map_err(|error| format!("cannot connect to {address}: {error}"))?;
@@ -142,11 +146,16 @@ impl Upstream {
         })
     }
 
-    async fn tls_config(&self) -> Result<Arc<ClientConfig>, String> {
+    /// Returns the TLS settings, and the name to verify if that is not the broker's host.
+    async fn tls_config(&self) -> Result<(Arc<ClientConfig>, Option<String>), String> {
         let ca = self.ca.clone();
         let tls = Arc::clone(&self.tls);
         let permit = CA_READS.acquire().await;
-        blocking::run_with_permit(permit, move || current_config(ca, &tls))
+        let read = move || {
+            let name = std::fs::read_to_string(ca.with_file_name(SERVER_NAME_FILE)).ok();
+            current_config(ca, &tls).map(|config| (config, name))
+        };
+        blocking::run_with_permit(permit, read)
             .await
             .map_err(|error| error.to_string())?
             .map_err(|error| format!("{error}; does the MessageQueue exist?"))

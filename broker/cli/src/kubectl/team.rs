@@ -114,18 +114,20 @@ impl<'a> SharedBroker<'a> {
             && found["metadata"]["deletionTimestamp"].is_null();
         if !is_usable {
             let config_map = self.get(&[&format!("configmap/{qualified}-ca")])?;
-            let image = text(&config_map["metadata"]["annotations"][IMAGE_ANNOTATION]);
             stderr::print_line(&format!(
                 "starting {pod}, which ends after ten idle minutes"
             ));
             self.output(&["delete", &pod, "--ignore-not-found"])?;
-            self.create(&self.relay_pod(image, access))?;
+            self.create(&self.relay_pod(&config_map, access))?;
         }
         self.output(&["wait", "--for=condition=Ready", "--timeout=120s", &pod])?;
         Ok(pod)
     }
 
-    fn relay_pod(&self, image: &str, access: &Value) -> Value {
+    fn relay_pod(&self, config_map: &Value, access: &Value) -> Value {
+        let image = text(&config_map["metadata"]["annotations"][IMAGE_ANNOTATION]);
+        let server_name = config_map["data"]["server-name"].as_str();
+        let server_name = server_name.map_or_else(|| self.host(), str::to_owned);
         let qualified = self.qualified_name();
         // The Service for clients has no port for the management API.
         let nodes = format!("{}-nodes.{}.svc", self.name, self.namespace);
@@ -152,7 +154,7 @@ impl<'a> SharedBroker<'a> {
                 "containers": [{
                     "name": "relay",
                     "image": image,
-                    "command": ["/warren", "relay", "--address", nodes, "--host", self.host(), "--ca", "/run/warren/ca.crt"],
+                    "command": ["/warren", "relay", "--address", nodes, "--host", server_name, "--ca", "/run/warren/ca.crt"],
                     "resources": {"requests": resources, "limits": resources},
                     "volumeMounts": [{"name": "ca", "mountPath": "/run/warren", "readOnly": true}],
                     "securityContext": {
