@@ -68,10 +68,19 @@ fn ownership_advice(directory: &Path) -> String {
     let mut existing = directory.ancestors().map(|path| (path, fs::metadata(path)));
     let owner = existing.find_map(|(path, metadata)| Some((path, metadata.ok()?.uid())));
     let (path, owner) = owner.unwrap_or((directory, 0));
+    let fix = if std::env::var_os("KUBERNETES_SERVICE_HOST").is_some() {
+        format!(
+            "The volume ignores fsGroup, as hostPath and many NFS volumes do. Run `chown -R {user} DIRECTORY` on its host, \
+             or set securityContext.runAsUser to an owner other than root"
+        )
+    } else {
+        format!(
+            "For a directory of the host, run `chown -R {user} DIRECTORY`. \
+             For a named volume, run `docker run --rm -v VOLUME:/data busybox chown -R {user} /data`"
+        )
+    };
     format!(
-        "the broker runs as user {user} and cannot write to the data directory {}, because {} belongs to user {owner}. \
-         For a directory of the host, run `chown -R {user} DIRECTORY`. \
-         For a named volume, run `docker run --rm -v VOLUME:/data busybox chown -R {user} /data`",
+        "the broker runs as user {user} and cannot write to the data directory {}, because {} belongs to user {owner}. {fix}",
         directory.display(),
         path.display(),
     )
