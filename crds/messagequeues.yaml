@@ -35,6 +35,14 @@ spec:
       jsonPath: .status.conditions[?(@.type=="Degraded")].reason
       name: Health
       type: string
+    - description: Ready and unacknowledged messages in the queues of spec.consumers
+      jsonPath: .status.consumerTotals.messages
+      name: Messages
+      type: integer
+    - description: Worker pods of spec.consumers
+      jsonPath: .status.consumerTotals.workers
+      name: Workers
+      type: integer
     - description: Host and port for clients in the cluster
       jsonPath: .status.address
       name: Address
@@ -948,6 +956,22 @@ spec:
                   passwordOverlap: 1h
                 description: Users of the broker and their permissions.
                 properties:
+                  defaultUserSecretRef:
+                    description: |-
+                      Secret in the same namespace with the default user's `username` and `password`, such as one
+                      that External Secrets fills. The operator copies them to `<name>-default-user`. A new password
+                      takes effect without a restart, and a new username restarts the brokers. Default: the
+                      operator generates both.
+                    nullable: true
+                    properties:
+                      name:
+                        description: Name of the Secret.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - name
+                    type: object
                   oauth:
                     description: |-
                       Token issuers (OAuth 2, OpenID Connect), such as Keycloak or Entra ID. Clients log in with a
@@ -1971,6 +1995,12 @@ spec:
                       maxLength: 63
                       minLength: 1
                       type: string
+                    paused:
+                      description: |-
+                        Stops the workers, for example during maintenance. They get no new messages, and the target
+                        scales to zero as running jobs finish, even below `minReplicas`. The queue keeps accepting
+                        messages. Entries that share a target pause together. Default: false.
+                      type: boolean
                     protectBusyPods:
                       description: |-
                         True to protect pods with unacknowledged messages from Karpenter and the Cluster Autoscaler.
@@ -2243,7 +2273,7 @@ spec:
                     type: integer
                   messageQueue:
                     description: |-
-                      MessageQueue in the same namespace from which teams move, instead of managementSecretRef. vhosts names their
+                      MessageQueue in the same namespace from which tenants move, instead of managementSecretRef. vhosts names their
                       namespaces. The switch waits until their Queues, QueueAccesses and pods name this MessageQueue.
                     maxLength: 52
                     nullable: true
@@ -2274,9 +2304,11 @@ spec:
                 x-kubernetes-validations:
                 - message: >-
                     migrateFrom needs either managementSecretRef, or messageQueue for a move of
-                    teams
+                    tenants
                   rule: has(self.managementSecretRef) != has(self.messageQueue)
-                - message: migrateFrom.messageQueue needs the namespaces of the teams in migrateFrom.vhosts
+                - message: >-
+                    migrateFrom.messageQueue needs the namespaces of the tenants in
+                    migrateFrom.vhosts
                   rule: "!has(self.messageQueue) || has(self.vhosts) && self.vhosts.size() > 0"
               monitoring:
                 default:
@@ -3372,6 +3404,27 @@ spec:
                       type: object
                     maxItems: 256
                     type: array
+                  definitionsConfigMapRef:
+                    description: |-
+                      ConfigMap with a definitions file in RabbitMQ's JSON format. The operator imports it when the
+                      broker is ready, and again whenever the ConfigMap changes. An import never deletes anything,
+                      and the lists here take precedence.
+                    nullable: true
+                    properties:
+                      key:
+                        default: definitions.json
+                        description: "Entry of the ConfigMap. Default: definitions.json."
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                      name:
+                        description: Name of a ConfigMap in the namespace of the MessageQueue.
+                        maxLength: 253
+                        pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                        type: string
+                    required:
+                    - name
+                    type: object
                   deletionPolicy:
                     default: Retain
                     description: |-
@@ -4064,6 +4117,24 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              consumerTotals:
+                description: Queue depth and worker pods, summed over `spec.consumers`.
+                nullable: true
+                properties:
+                  messages:
+                    description: >-
+                      Ready and unacknowledged messages in the consumed queues. Absent while the
+                      broker sends no statistics.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  workers:
+                    description: Worker pods that the targets request.
+                    format: int32
+                    type: integer
+                required:
+                - workers
+                type: object
               consumers:
                 description: State of the entries of `spec.consumers`.
                 items:
@@ -4077,18 +4148,22 @@ spec:
                       description: Number of messages that consumers complete per second.
                       nullable: true
                       type: string
+                    completionsPerSecondPerPod:
+                      description: |-
+                        Number of messages that one pod completes per second, as measured. The operator reads the
+                        value after a restart. Absent for an entry with several queues or a pattern.
+                      nullable: true
+                      type: string
                     currentReplicas:
                       description: Number of pods that the target requests. Without a target, the desired number.
                       format: int32
                       type: integer
+                    desiredReplicas:
+                      description: Desired number of pods.
+                      format: int32
+                      type: integer
                     message:
                       description: Problem with the consumer, and its solution.
-                      nullable: true
-                      type: string
-                    messagesPerSecondAndPod:
-                      description: |-
-                        Number of messages that one pod completes per second, as measured. The operator reads the
-                        value after a restart. Absent for an entry with several queues or a pattern.
                       nullable: true
                       type: string
                     messagesReady:
@@ -4118,12 +4193,8 @@ spec:
                         Reason for the desired number: Idle, Paused, Depth, Backlog, Load, Unacked, Measuring, MinReplicas,
                         MaxReplicas, DownstreamSaturated, SingleActiveConsumer, OrderingKeys, Gathering, Stabilizing,
                         Draining, RollingOut or CoolingDown. Problems have a message: StatisticsMissing, QueueMissing, TooManyQueues,
-                        StreamQueue, TargetMissing, TargetTaken, TargetContested, ConsumersMissing or ScaleRefused.
+                        StreamQueue, TargetMissing, TargetTaken, TargetContested, RolloutFailed, ConsumersMissing or ScaleRefused.
                       type: string
-                    wantedReplicas:
-                      description: Desired number of pods.
-                      format: int32
-                      type: integer
                     warnings:
                       description: Risks for jobs. They do not prevent scaling.
                       items:
@@ -4133,7 +4204,7 @@ spec:
                             description: The risk, and its solution.
                             type: string
                           reason:
-                            description: "Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort, ConsumerTimedOut, PodsNotConsuming, DrainFailed or ProtectionFailed."
+                            description: "Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort, ConsumerTimedOut, PrefetchHidesBacklog, PodsNotConsuming, DrainFailed or ProtectionFailed."
                             type: string
                         required:
                         - message
@@ -4142,9 +4213,9 @@ spec:
                       type: array
                   required:
                   - currentReplicas
+                  - desiredReplicas
                   - name
                   - reason
-                  - wantedReplicas
                   type: object
                 type: array
                 x-kubernetes-list-map-keys:
@@ -4246,15 +4317,15 @@ spec:
                       - vhost
                       type: object
                     type: array
-                  teams:
-                    description: Teams that move, with `spec.migrateFrom.messageQueue`.
+                  tenants:
+                    description: Tenants that move, with `spec.migrateFrom.messageQueue`.
                     nullable: true
                     properties:
                       from:
                         description: Name of the MessageQueue that is the source.
                         type: string
                       namespaces:
-                        description: Namespaces of the teams.
+                        description: Namespaces of the tenants.
                         items:
                           type: string
                         type: array
@@ -4357,6 +4428,10 @@ spec:
             quantity(string(self.spec.storage.size)).compareTo(quantity(self.status.volumeSize)) >= 0
         - message: "spec.storage.storageClassName cannot be changed: an existing volume keeps its StorageClass"
           rule: "!has(self.status) || !has(self.status.volumeSize) || (has(self.spec.storage.storageClassName) ? has(oldSelf.spec.storage.storageClassName) && self.spec.storage.storageClassName == oldSelf.spec.storage.storageClassName : !has(oldSelf.spec.storage.storageClassName))"
+        - message: >-
+            spec.auth.defaultUserSecretRef cannot be <name>-default-user, because the
+            operator writes that Secret. Give yours another name
+          rule: "!has(self.spec.auth) || !has(self.spec.auth.defaultUserSecretRef) || self.spec.auth.defaultUserSecretRef.name != self.metadata.name + '-default-user'"
         - message: spec.restore and spec.standbyOf exclude each other
           rule: "!has(self.spec.restore) || !has(self.spec.standbyOf)"
         - message: "spec.restore and spec.standbyOf never replace messages: create a new MessageQueue with them"

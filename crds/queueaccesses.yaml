@@ -40,7 +40,7 @@ spec:
       type: date
     - description: Problem and its solution
       jsonPath: .status.conditions[?(@.type=="Ready")].message
-      name: Message
+      name: Detail
       priority: 1
       type: string
     name: v1alpha1
@@ -249,6 +249,13 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              retainedQueues:
+                description: |-
+                  Queues that remain in the namespace's virtual host after their Queue was deleted, because
+                  they still have messages or consumers. Lists at most 32.
+                items:
+                  type: string
+                type: array
               virtualHost:
                 description: >-
                   Virtual host of the namespace. Absent until the MessageQueue has accepted this

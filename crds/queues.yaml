@@ -31,16 +31,20 @@ spec:
       jsonPath: .status.conditions[?(@.type=="Ready")].reason
       name: Reason
       type: string
-    - description: Reason for the number of consumer pods
-      jsonPath: .status.consumers.reason
-      name: Consumers
-      type: string
+    - description: Ready and unacknowledged messages
+      jsonPath: .status.messages
+      name: Messages
+      type: integer
+    - description: Worker pods of spec.consumers
+      jsonPath: .status.workers
+      name: Workers
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
     - description: Problem and its solution
       jsonPath: .status.conditions[?(@.type=="Ready")].message
-      name: Message
+      name: Detail
       priority: 1
       type: string
     name: v1alpha1
@@ -107,100 +111,118 @@ spec:
                 maxItems: 32
                 type: array
               consumers:
-                description: >-
-                  Workload that consumes the queue. The operator scales it by the load of the
-                  queue.
-                nullable: true
-                properties:
-                  cooldown:
-                    description: "Time that the queue must be idle before the last pods are removed. Default: 60s."
-                    maxLength: 32
-                    type: string
-                    x-kubernetes-validations:
-                    - message: "consumers: cooldown must be a time of at most 24h, for example 60s"
-                      rule: self.matches('^([0-9]+(h|m|s))+$') && duration(self) <= duration('24h')
-                  depthPerReplica:
-                    description: |-
-                      Number of messages for each pod, including unacknowledged messages. Cannot be combined with
-                      `drainWithin`.
-                    format: int64
-                    maximum: 1000000000.0
-                    minimum: 1.0
-                    nullable: true
-                    type: integer
-                  drainWithin:
-                    description: |-
-                      Time within which waiting messages must be consumed, for example 30s. The operator measures
-                      the arrival rate and the throughput of a pod, and computes the number of pods from them.
-                      Cannot be combined with `depthPerReplica`.
-                    maxLength: 32
-                    nullable: true
-                    type: string
-                    x-kubernetes-validations:
-                    - message: "consumers: drainWithin must be a time from 1s to 24h, for example 30s"
-                      rule: >-
-                        self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1s') &&
-                        duration(self) <= duration('24h')
-                  maxReplicas:
-                    description: Maximum number of pods.
-                    format: int32
-                    maximum: 10000.0
-                    minimum: 1.0
-                    type: integer
-                  minReplicas:
-                    description: "Minimum number of pods. With 0, no pod runs while the queue is empty. Default: 0."
-                    format: int32
-                    maximum: 10000.0
-                    minimum: 0.0
-                    type: integer
-                  protectBusyPods:
-                    description: |-
-                      True to protect pods with unacknowledged messages from Karpenter and the Cluster Autoscaler.
-                      The operator sets `karpenter.sh/do-not-disrupt` and
-                      `cluster-autoscaler.kubernetes.io/safe-to-evict` on these pods. Default: false.
-                    type: boolean
-                  target:
-                    description: |-
-                      Object that the operator scales, in this namespace. It must have a scale subresource.
-                      Several Queues can name the same target, and their needs add up.
-                    properties:
-                      apiVersion:
-                        description: "API version of the object. Default: apps/v1."
-                        maxLength: 317
-                        minLength: 1
-                        type: string
-                        x-kubernetes-validations:
-                        - message: "consumers: target.apiVersion must be a version, or a group and a version, for example apps/v1"
-                          rule: self.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?v[0-9][a-z0-9]*$')
-                      kind:
-                        description: Kind of the object, such as Deployment or StatefulSet.
-                        maxLength: 63
-                        minLength: 1
-                        type: string
-                        x-kubernetes-validations:
-                        - message: "consumers: target.kind must be the name of a kind, for example Deployment"
-                          rule: self.matches('^[A-Za-z][A-Za-z0-9]*$')
-                      name:
-                        description: Name of the object.
-                        maxLength: 253
-                        minLength: 1
-                        type: string
-                        x-kubernetes-validations:
-                        - message: "consumers: target.name must be the name of an object: lower-case letters, digits, - and ."
-                          rule: self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$')
-                    required:
-                    - kind
-                    - name
-                    type: object
-                required:
-                - maxReplicas
-                - target
-                type: object
-                x-kubernetes-validations:
-                - message: "consumers: set either depthPerReplica or drainWithin"
-                  rule: has(self.depthPerReplica) != has(self.drainWithin)
-                - message: "consumers: minReplicas must not be greater than maxReplicas"
-                  rule: "!has(self.minReplicas) || self.minReplicas <= self.maxReplicas"
+                description: |-
+                  Workloads to scale with this queue's load. The entries are the same as in a MessageQueue,
+                  without `queue` and `vhost`.
+                items:
+                  description: A workload that consumes the queue.
+                  properties:
+                    cooldown:
+                      description: "Time that the queue must be idle before the last pods are removed. Default: 60s."
+                      maxLength: 32
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "consumers: cooldown must be a time of at most 24h, for example 60s"
+                        rule: self.matches('^([0-9]+(h|m|s))+$') && duration(self) <= duration('24h')
+                    depthPerReplica:
+                      description: |-
+                        Number of messages for each pod, including unacknowledged messages. Cannot be combined with
+                        `drainWithin`.
+                      format: int64
+                      maximum: 1000000000.0
+                      minimum: 1.0
+                      nullable: true
+                      type: integer
+                    drainWithin:
+                      description: |-
+                        Time within which waiting messages must be consumed, for example 30s. The operator measures
+                        the arrival rate and the throughput of a pod, and computes the number of pods from them.
+                        Cannot be combined with `depthPerReplica`.
+                      maxLength: 32
+                      nullable: true
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "consumers: drainWithin must be a time from 1s to 24h, for example 30s"
+                        rule: >-
+                          self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1s') &&
+                          duration(self) <= duration('24h')
+                    maxReplicas:
+                      description: Maximum number of pods.
+                      format: int32
+                      maximum: 10000.0
+                      minimum: 1.0
+                      type: integer
+                    minReplicas:
+                      description: "Minimum number of pods. With 0, no pod runs while the queue is empty. Default: 0."
+                      format: int32
+                      maximum: 10000.0
+                      minimum: 0.0
+                      type: integer
+                    name:
+                      description: Name of the entry. It must be unique in the Queue.
+                      maxLength: 63
+                      minLength: 1
+                      type: string
+                    paused:
+                      description: |-
+                        Stops the workers, for example during maintenance. They get no new messages, and the target
+                        scales to zero as running jobs finish, even below `minReplicas`. The queue keeps accepting
+                        messages. Entries that share a target pause together. Default: false.
+                      type: boolean
+                    protectBusyPods:
+                      description: |-
+                        True to protect pods with unacknowledged messages from Karpenter and the Cluster Autoscaler.
+                        The operator sets `karpenter.sh/do-not-disrupt` and
+                        `cluster-autoscaler.kubernetes.io/safe-to-evict` on these pods. Default: false.
+                      type: boolean
+                    target:
+                      description: |-
+                        Object that the operator scales, in this namespace. It must have a scale subresource.
+                        Several Queues can name the same target, and their needs add up.
+                      properties:
+                        apiVersion:
+                          description: "API version of the object. Default: apps/v1."
+                          maxLength: 317
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "consumers: target.apiVersion must be a version, or a group and a version, for example apps/v1"
+                            rule: self.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?v[0-9][a-z0-9]*$')
+                        kind:
+                          description: Kind of the object, such as Deployment or StatefulSet.
+                          maxLength: 63
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "consumers: target.kind must be the name of a kind, for example Deployment"
+                            rule: self.matches('^[A-Za-z][A-Za-z0-9]*$')
+                        name:
+                          description: Name of the object.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "consumers: target.name must be the name of an object: lower-case letters, digits, - and ."
+                            rule: self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$')
+                      required:
+                      - kind
+                      - name
+                      type: object
+                  required:
+                  - maxReplicas
+                  - name
+                  - target
+                  type: object
+                  x-kubernetes-validations:
+                  - message: "consumers: set either depthPerReplica or drainWithin"
+                    rule: has(self.depthPerReplica) != has(self.drainWithin)
+                  - message: "consumers: minReplicas must not be greater than maxReplicas"
+                    rule: "!has(self.minReplicas) || self.minReplicas <= self.maxReplicas"
+                maxItems: 4
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
               deadLetters:
                 description: |-
                   Moves rejected and expired messages to the queue `<name>.dead-letters`, which the operator
@@ -219,9 +241,9 @@ spec:
                 type: object
               deletionPolicy:
                 description: |-
-                  Treatment of messages when this object is deleted. With Retain, the queue stays until it has
-                  neither messages nor consumers. Delete deletes it with its messages, dead letters and
-                  delayed exchanges. Default: Retain.
+                  What happens to the messages when you delete this object. Retain keeps the queue until it has
+                  neither messages nor consumers. Delete removes it with its messages, dead letters and delayed
+                  exchanges, and a finalizer holds the object until the broker has done so. Default: Retain.
                 enum:
                 - Retain
                 - Delete
@@ -407,9 +429,7 @@ spec:
           status:
             default:
               observedGeneration: -1
-            description: >-
-              State of a Queue. It contains no numbers of messages, because each change would
-              cost a write.
+            description: Observed state of a Queue.
             nullable: true
             properties:
               conditions:
@@ -467,48 +487,91 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               consumers:
-                description: Pods of `spec.consumers`.
-                nullable: true
-                properties:
-                  currentReplicas:
-                    description: Number of pods that the target requests.
-                    format: int32
-                    type: integer
-                  oldestMessageAgeSeconds:
-                    description: |-
-                      Age of the oldest ready or unacknowledged message in seconds, updated once a minute. Absent
-                      without messages. After a restart or failover of the broker, it begins at 0.
-                    format: int64
-                    nullable: true
-                    type: integer
-                  reason:
-                    description: Reason for the desired number, as in `status.consumers` of a MessageQueue.
-                    type: string
-                  wantedReplicas:
-                    description: Desired number of pods.
-                    format: int32
-                    type: integer
-                  warnings:
-                    description: Risks for jobs. They do not prevent scaling.
-                    items:
-                      description: A risk for the running jobs of a consumer.
-                      properties:
-                        message:
-                          description: The risk, and its solution.
-                          type: string
-                        reason:
-                          description: "Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort, ConsumerTimedOut, PodsNotConsuming, DrainFailed or ProtectionFailed."
-                          type: string
-                      required:
-                      - message
-                      - reason
-                      type: object
-                    type: array
-                required:
-                - currentReplicas
-                - reason
-                - wantedReplicas
-                type: object
+                description: State of the entries of `spec.consumers`.
+                items:
+                  description: State of a consumer.
+                  properties:
+                    arrivalsPerSecond:
+                      description: Number of messages that arrive per second.
+                      nullable: true
+                      type: string
+                    completionsPerSecond:
+                      description: Number of messages that consumers complete per second.
+                      nullable: true
+                      type: string
+                    completionsPerSecondPerPod:
+                      description: |-
+                        Number of messages that one pod completes per second, as measured. The operator reads the
+                        value after a restart. Absent for an entry with several queues or a pattern.
+                      nullable: true
+                      type: string
+                    currentReplicas:
+                      description: Number of pods that the target requests. Without a target, the desired number.
+                      format: int32
+                      type: integer
+                    desiredReplicas:
+                      description: Desired number of pods.
+                      format: int32
+                      type: integer
+                    message:
+                      description: Problem with the consumer, and its solution.
+                      nullable: true
+                      type: string
+                    messagesReady:
+                      description: |-
+                        Number of messages that wait for a consumer. While the queue has messages, the value is at
+                        most a minute old.
+                      format: int64
+                      nullable: true
+                      type: integer
+                    messagesUnacked:
+                      description: Number of unacknowledged messages at the same time.
+                      format: int64
+                      nullable: true
+                      type: integer
+                    name:
+                      description: Name of the entry in `spec.consumers`.
+                      type: string
+                    oldestMessageAgeSeconds:
+                      description: |-
+                        Age of the oldest ready or unacknowledged message at the same time, in seconds. Absent without
+                        messages. After a restart or failover of the broker, it begins at 0.
+                      format: int64
+                      nullable: true
+                      type: integer
+                    reason:
+                      description: |-
+                        Reason for the desired number: Idle, Paused, Depth, Backlog, Load, Unacked, Measuring, MinReplicas,
+                        MaxReplicas, DownstreamSaturated, SingleActiveConsumer, OrderingKeys, Gathering, Stabilizing,
+                        Draining, RollingOut or CoolingDown. Problems have a message: StatisticsMissing, QueueMissing, TooManyQueues,
+                        StreamQueue, TargetMissing, TargetTaken, TargetContested, RolloutFailed, ConsumersMissing or ScaleRefused.
+                      type: string
+                    warnings:
+                      description: Risks for jobs. They do not prevent scaling.
+                      items:
+                        description: A risk for the running jobs of a consumer.
+                        properties:
+                          message:
+                            description: The risk, and its solution.
+                            type: string
+                          reason:
+                            description: "Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort, ConsumerTimedOut, PrefetchHidesBacklog, PodsNotConsuming, DrainFailed or ProtectionFailed."
+                            type: string
+                        required:
+                        - message
+                        - reason
+                        type: object
+                      type: array
+                  required:
+                  - currentReplicas
+                  - desiredReplicas
+                  - name
+                  - reason
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
               messageQueue:
                 description: >-
                   MessageQueue that has accepted this object. It changes when a migration is
@@ -529,6 +592,11 @@ spec:
                 - name
                 - namespace
                 type: object
+              messages:
+                description: Ready and unacknowledged messages in the queue, at most a minute ago.
+                format: int64
+                nullable: true
+                type: integer
               movingTo:
                 description: Destination of the unfinished migration that moves this object.
                 nullable: true
@@ -560,6 +628,11 @@ spec:
                   object.
                 nullable: true
                 type: string
+              workers:
+                description: Worker pods that the targets of `spec.consumers` request.
+                format: int32
+                nullable: true
+                type: integer
             type: object
         required:
         - spec

@@ -48,3 +48,30 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: make image-alpine
+
+  # The path of a new user: the images from deploy/Dockerfile, and the demo on kind with default API server flags.
+  kind:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+      - uses: helm/kind-action@v1
+        with:
+          install_only: true
+      - name: Build the images with Docker
+        run: |
+          version=$(sed -n 's/^appVersion: "\?\([^"]*\)"\?$/\1/p' charts/warren/Chart.yaml)
+          for target in broker operator; do
+            docker build --file deploy/Dockerfile --target "$target" --tag "warrenmq/$target:$version" .
+            echo "warrenmq/$target:$version" >> "$RUNNER_TEMP/images"
+          done
+      - name: Install them, and start a broker and a pod with the sidecar
+        run: |
+          kind create cluster --config deploy/kind.yaml --wait 5m
+          xargs kind load docker-image --name warren < "$RUNNER_TEMP/images"
+          helm install warren charts/warren --namespace warren --create-namespace --wait
+          kubectl apply --filename deploy/samples/messagequeue.yaml
+          kubectl wait --for=condition=Ready mq/hello --timeout=5m
+          kubectl run app --image=busybox --labels=warrenmq.dev/connect=hello --dry-run=server --output=yaml | grep /warren-sidecar
+          kind delete cluster --name warren
+      - run: make demo

@@ -91,7 +91,7 @@ config-maps:
   validations:
     - expression: |-
         object.?data.orValue({}).all(file, file in variables.before ||
-          object.metadata.name.endsWith('-ca') && file == 'ca.crt' ||
+          object.metadata.name.endsWith('-ca') && file in ['ca.crt', 'server-name'] ||
           object.metadata.name.endsWith('-config') && (file.matches('^authorities-[0-9a-f]+[.]crt$') ||
             file.startsWith(variables.queue + '-') && file.matches('-[0-9][.]toml$'))) &&
         (object.?binaryData.orValue({}).size() == 0 || oldObject != null && object.?binaryData == oldObject.?binaryData)
@@ -352,3 +352,35 @@ certificates:
         !object.spec.?isCA.orValue(false) &&
         object.spec.?usages.orValue(['']).all(usage, usage in ['digital signature', 'server auth'])
       message: the Warren operator may request only certificates for brokers
+
+# The operator patches a Queue only to add or remove its own finalizer.
+queues:
+  resources:
+    - {apiGroups: [warrenmq.dev], resources: [queues]}
+  operations: [UPDATE]
+  validations:
+    - expression: |-
+        object.spec == oldObject.spec &&
+        object.metadata.?labels == oldObject.metadata.?labels &&
+        object.metadata.?annotations == oldObject.metadata.?annotations &&
+        object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
+        object.metadata.?finalizers.orValue([]).filter(name, name != 'warrenmq.dev/delete-messages') ==
+          oldObject.metadata.?finalizers.orValue([]).filter(name, name != 'warrenmq.dev/delete-messages')
+      message: the Warren operator may change only its own finalizer on a Queue
+
+# With other rules or another address, the sidecar's webhook could change any object in the cluster.
+sidecar-webhook:
+  resources:
+    - {apiGroups: [admissionregistration.k8s.io], resources: [mutatingwebhookconfigurations]}
+  operations: [UPDATE]
+  variables:
+    - name: after
+      expression: dyn(object.webhooks[0])
+    - name: before
+      expression: dyn(oldObject.webhooks[0])
+  validations:
+    - expression: |-
+        object.webhooks.size() == 1 && variables.after.size() == variables.before.size() &&
+        variables.after.all(field, field == 'clientConfig' || variables.after[field] == variables.before[field]) &&
+        variables.after.clientConfig.?service == variables.before.clientConfig.?service
+      message: the Warren operator may change only the caBundle of its webhook

@@ -35,7 +35,8 @@ consumers:
   scaleTargets: []
 
 sidecar:
-  # Add the AMQP sidecar to new pods with the label `warrenmq.dev/connect`. Needs Kubernetes 1.36. The image is brokerImage.
+  # Add the AMQP sidecar to new pods with the label `warrenmq.dev/connect`. The image is brokerImage.
+  # The chart uses a mutating admission policy where the cluster has them, and otherwise a webhook in the operator.
   enabled: true
   # Resource requests and limits of the sidecar.
   resources:
@@ -112,7 +113,7 @@ dashboards:
   annotations: {}
 
 networkPolicy:
-  # Create a NetworkPolicy that allows connections only to metrics and health checks of the operator.
+  # Create a NetworkPolicy that allows connections only to the operator's metrics, health checks and webhook.
   enabled: false
   # NetworkPolicy peers that can scrape metrics. Default: all. Health checks of the kubelet are always allowed.
   metricsFrom: []

@@ -54,6 +54,7 @@ spec:
       maxReplicas: 10
       depthPerReplica: 4
       protectBusyPods: true    # from Karpenter and the Cluster Autoscaler
+      # paused: true           # scales the target to zero, after its running jobs
   config:                      # settings of docs/configuration.md; a change restarts the broker
     maxMessageBytes: 33554432
     maxHeaderBytes: 65536
@@ -99,6 +100,7 @@ spec:
     alerts: true
   auth:
     passwordOverlap: 1h        # a replaced password stays valid for this time
+    # defaultUserSecretRef: {name: admin}  # your own username and password, instead of generated ones
     users:                     # the operator deletes users that you remove from this list
       - name: app
         passwordSecretRef: {name: app-password, key: password}
@@ -131,6 +133,7 @@ spec:
         resourceServerType: rabbitmq                             # reads the claim authorization_details
   topology:
     deletionPolicy: Retain     # Delete deletes objects that you remove from these lists, but never a queue with messages
+    # definitionsConfigMapRef: {name: exported, key: definitions.json}  # RabbitMQ's export format
     vhosts:
       - {name: shop, description: what customers buy, defaultQueueType: classic, limits: {queues: 1000}}
     exchanges:

@@ -21,12 +21,14 @@ spec:
     - {exchange: orders, routingKey: order.paid}
   deadLetters: {after: 5}        # declares the queue invoices.dead-letters
   consumers:
-    target: {apiVersion: apps/v1, kind: Deployment, name: invoices}
-    minReplicas: 0
-    maxReplicas: 20
-    drainWithin: 30s             # or depthPerReplica: 100
-    cooldown: 60s
-    # protectBusyPods: true      # from Karpenter and the Cluster Autoscaler
+    - name: worker
+      target: {apiVersion: apps/v1, kind: Deployment, name: invoices}
+      minReplicas: 0
+      maxReplicas: 20
+      drainWithin: 30s           # or depthPerReplica: 100
+      cooldown: 60s
+      # protectBusyPods: true    # from Karpenter and the Cluster Autoscaler
+      # paused: true             # scales this workload to zero
   # paused: true                 # stops deliveries to all consumers
   deletionPolicy: Retain         # Delete deletes the messages with this object
 ---

@@ -14,7 +14,7 @@
 //! | modules | contain |
 //! | --- | --- |
 //! | [`run`] | the process: flags, health endpoints, and starting the controllers |
-//! | `tenants` | the controller for Queues and QueueAccesses |
+//! | `tenants`, [`webhook`] | the controller for Queues and QueueAccesses; sidecar injection for older clusters |
 //! | [`message_queue`] | the controller for MessageQueues: observe, validate, build, apply, report |
 //! | [`metrics`] | the Prometheus metrics of both controllers |
 //! | [`declarations`], [`scaling`] | tasks that talk to a running broker: users and topology; worker pods |
@@ -27,3 +27,4 @@ pub mod platform;
 pub mod run;
 pub mod scaling;
 mod tenants;
+pub mod webhook;

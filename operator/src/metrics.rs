@@ -5,6 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use prometheus::core::Collector;
+use prometheus::proto::Metric;
 use prometheus::{
     Encoder, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
     Registry, TextEncoder,
@@ -17,8 +18,7 @@ use warren_crds::names::QueueRef;
 /// Result of a reconcile whose MessageQueue does not exist.
 pub(crate) const GONE: &str = "gone";
 
-/// All metrics of the operator. Only the labels of consumers and of degraded MessageQueues contain names of objects; the other
-/// labels have fixed values.
+/// All metrics of the operator.
 pub struct Metrics {
     registry: Registry,
     /// Metrics of consumers that are scaled.
@@ -36,8 +36,8 @@ pub struct Metrics {
     pub(crate) watch_errors: IntCounter,
     /// 1 while this operator is the leader, otherwise 0.
     pub(crate) leader: IntGauge,
-    /// Tenants that cannot use their broker, by the `reason` of their objects. Further labels would reveal their names.
-    pub(crate) tenants_without_broker: IntGaugeVec,
+    /// 1 for each tenant that cannot use its broker, with the reason.
+    pub(crate) tenant_without_broker: IntGaugeVec,
     /// MessageQueues, by the `result` of their last reconcile.
     queues: IntGaugeVec,
     /// Result of the last reconcile of each MessageQueue.
@@ -77,9 +77,9 @@ impl Metrics {
             "warren_operator_leader",
             "1 while this operator is the leader, otherwise 0.",
         );
-        let tenants_without_broker = Opts::new(
-            "warren_operator_tenants_without_broker",
-            "Namespaces whose Queues or QueueAccesses cannot use a MessageQueue, once for each MessageQueue, by reason.",
+        let tenant_without_broker = Opts::new(
+            "warren_operator_tenant_without_broker",
+            "1 while the Queues or QueueAccesses of a namespace cannot use their MessageQueue, by reason.",
         );
         let queues = Opts::new(
             "warren_operator_message_queues",
@@ -105,9 +105,12 @@ impl Metrics {
             writes: register(&registry, IntCounterVec::new(writes, &["kind"])?)?,
             watch_errors: register(&registry, IntCounter::with_opts(watch_errors)?)?,
             leader: register(&registry, IntGauge::with_opts(leader)?)?,
-            tenants_without_broker: register(
+            tenant_without_broker: register(
                 &registry,
-                IntGaugeVec::new(tenants_without_broker, &["reason"])?,
+                IntGaugeVec::new(
+                    tenant_without_broker,
+                    &["namespace", "messagequeue", "reason"],
+                )?,
             )?,
             queues: register(&registry, IntGaugeVec::new(queues, &["result"])?)?,
             registry,
@@ -194,25 +197,39 @@ impl Metrics {
     /// Records that another operator is the leader. Its metrics contain the MessageQueues.
     pub(crate) fn set_standby(&self) {
         self.leader.set(0);
-        self.tenants_without_broker.reset();
+        self.tenant_without_broker.reset();
         self.results().clear();
         self.queues.reset();
         self.retain_degradations(|_| false);
     }
 
-    /// All metrics in Prometheus' text format 0.0.4.
+    /// Renders the metrics in Prometheus' text format. Every pod can reach the endpoint, so the series that name a tenant
+    /// are left out unless `with_tenants` is set.
     ///
     /// # Errors
     /// A metric cannot be encoded. The tests rule that out.
-    pub fn encode(&self) -> Result<Vec<u8>, prometheus::Error> {
+    pub fn encode(&self, with_tenants: bool) -> Result<Vec<u8>, prometheus::Error> {
+        let mut families = self.registry.gather();
+        if !with_tenants {
+            for family in &mut families {
+                family.mut_metric().retain(|series| !names_tenant(series));
+            }
+            families.retain(|family| !family.get_metric().is_empty());
+        }
         let mut text = Vec::new();
-        TextEncoder::new().encode(&self.registry.gather(), &mut text)?;
+        TextEncoder::new().encode(&families, &mut text)?;
         Ok(text)
     }
 
     fn results(&self) -> MutexGuard<'_, HashMap<QueueRef, &'static str>> {
         self.results.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns whether a series is about a tenant. Only tenants name their MessageQueue with its namespace, after a dot.
+fn names_tenant(series: &Metric) -> bool {
+    let mut labels = series.get_label().iter();
+    labels.any(|label| label.name() == "messagequeue" && label.value().contains('.'))
 }
 
 fn register<C>(registry: &Registry, collector: C) -> Result<C, prometheus::Error>
@@ -233,7 +250,7 @@ mod tests {
         let metrics = Metrics::new().unwrap();
         let queue = QueueRef::new("shop", "orders");
         let series = || {
-            let page = String::from_utf8(metrics.encode().unwrap()).unwrap();
+            let page = String::from_utf8(metrics.encode(true).unwrap()).unwrap();
             let lines = page
                 .lines()
                 .filter_map(|line| line.strip_prefix("warren_operator_message_queue_degraded"));
@@ -260,11 +277,13 @@ mod tests {
         metrics.writes.with_label_values(&["Service"]).inc();
         metrics.watch_errors.inc();
         metrics
-            .tenants_without_broker
-            .with_label_values(&["NotAllowed"])
+            .tenant_without_broker
+            .with_label_values(&["shop", "shared.platform", "NotAllowed"])
             .set(1);
+        let public = String::from_utf8(metrics.encode(false).unwrap()).unwrap();
+        assert!(!public.contains("shared.platform"), "{public}");
         metrics.reconcile_duration.observe(0.1);
-        let text = String::from_utf8(metrics.encode().unwrap()).unwrap();
+        let text = String::from_utf8(metrics.encode(true).unwrap()).unwrap();
         let names: Vec<_> = text
             .lines()
             .filter_map(|line| line.strip_prefix("# TYPE "))
@@ -277,7 +296,7 @@ mod tests {
                 "warren_operator_reconcile_duration_seconds histogram",
                 "warren_operator_reconcile_errors_total counter",
                 "warren_operator_reconciles_total counter",
-                "warren_operator_tenants_without_broker gauge",
+                "warren_operator_tenant_without_broker gauge",
                 "warren_operator_watch_errors_total counter",
                 "warren_operator_writes_total counter",
             ]

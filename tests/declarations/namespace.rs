@@ -18,9 +18,9 @@ impl ManagedBroker {
         Ok(sync.into_report())
     }
 
-    pub(super) async fn release(&mut self, protected: &BTreeSet<MessageStore>) -> Result<bool> {
+    pub(super) async fn release(&mut self, deleted: &BTreeSet<MessageStore>) -> Result<bool> {
         let mut sync = NamespaceSync::new(&self.api, &self.uid, "shop", &mut self.cache);
-        Ok(sync.release(protected).await?)
+        Ok(sync.release(deleted).await?)
     }
 }
 
@@ -168,7 +168,8 @@ async fn policies_apply_to_quorum_queues_and_streams() -> Result<()> {
 }
 
 #[tokio::test]
-async fn disposable_queue_and_delayed_exchange_are_deleted_unless_protected() -> Result<()> {
+async fn disposable_queue_and_delayed_exchange_are_deleted_only_with_their_queue_object()
+-> Result<()> {
     let exchange = json!({"vhost": "shop", "name": "x", "type": "x-delayed-message", "arguments": {"x-delayed-type": "direct"}});
     let mut desired = namespace(
         &[],
@@ -190,13 +191,14 @@ async fn disposable_queue_and_delayed_exchange_are_deleted_unless_protected() ->
             message,
         )
         .await?;
-    for protected in [&desired.disposable, &BTreeSet::new()] {
-        assert!(!managed.release(protected).await?);
+    // The Queue has disappeared without its finalizer, so a later one with the same name can't delete these messages either.
+    for deleted in [&BTreeSet::new(), &desired.disposable] {
+        assert!(!managed.release(deleted).await?);
         assert!(managed.exists("/api/queues/shop/q").await?);
         assert!(managed.exists("/api/exchanges/shop/x").await?);
     }
     managed.declare(&desired).await?;
-    assert!(managed.release(&BTreeSet::new()).await?);
+    assert!(managed.release(&desired.disposable).await?);
     assert!(!managed.exists("/api/vhosts/shop").await?);
     Ok(())
 }
@@ -246,7 +248,7 @@ async fn queue_that_an_application_has_declared_differently_stays_untouched() ->
         .request_by_user(Method::GET, path, Value::Null)
         .await?;
     assert_ne!(queue["state"], "paused");
-    managed.declare(&nothing).await?;
+    managed.release(&desired.disposable).await?;
     assert!(managed.exists(path).await?);
     Ok(())
 }
@@ -589,23 +591,36 @@ async fn queue_for_dead_letters_stays_while_the_next_policy_is_refused() -> Resu
 }
 
 #[tokio::test]
-async fn new_queue_has_its_dead_letters_although_its_policy_is_refused() -> Result<()> {
+async fn queue_with_a_refused_policy_is_not_applied_in_part() -> Result<()> {
     let mut managed = ManagedBroker::new()?;
-    let queue = json!({"vhost": "shop", "name": "q", "type": "quorum", "deadLetters": {}, "policy": {"max-lenght": 3}});
-    let desired = namespace(&[], json!({"queues": [queue]}))?;
-    for _ in 0..2 {
-        assert_eq!(
-            reasons(&managed.declare(&desired).await?.topology),
-            [("policy q in shop", ObjectReason::Refused)]
-        );
-    }
-    let queue = managed
-        .request_by_user(Method::GET, "/api/queues/shop/q", Value::Null)
-        .await?;
+    let with = |policy: Value, key: &str| {
+        let bindings = json!([{"exchange": "amq.direct", "routingKey": key}]);
+        let queue = json!({"vhost": "shop", "name": "q", "policy": policy, "bindings": bindings});
+        namespace(&[], json!({"queues": [queue]}))
+    };
+    let misspelt = with(json!({"mesage-ttl": 1_000}), "new")?;
+    let refused = [("policy q in shop", ObjectReason::Refused)];
     assert_eq!(
-        queue["effective_policy_definition"]["dead-letter-routing-key"],
-        "q.dead-letters"
+        reasons(&managed.declare(&misspelt).await?.topology),
+        refused
     );
+    assert!(!managed.exists("/api/queues/shop/q").await?);
+
+    let valid = with(json!({"message-ttl": 1_000}), "old")?;
+    assert_eq!(managed.declare(&valid).await?.topology, []);
+    assert_eq!(
+        reasons(&managed.declare(&misspelt).await?.topology),
+        refused
+    );
+    let get = async |path| {
+        managed
+            .request_by_user(Method::GET, path, Value::Null)
+            .await
+    };
+    let bindings = get("/api/bindings/shop/e/amq.direct/q/q?columns=routing_key").await?;
+    assert_eq!(bindings, json!([{"routing_key": "old"}]));
+    let policy = get("/api/policies/shop/q").await?;
+    assert_eq!(policy["definition"]["message-ttl"], 1_000);
     Ok(())
 }
 

@@ -38,6 +38,7 @@ fn mount(directory: &DataDirectory, auth: Value, issuer_config_maps: ConfigMaps)
             rotated_for: None,
             metrics_token: None,
         },
+        lacks_default_user: false,
         broker_names: Vec::new(),
         tls: ObservedTls::Disabled,
         issuer_config_maps,

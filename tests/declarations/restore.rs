@@ -98,7 +98,11 @@ async fn queues_are_adopted_one_by_one_and_only_adopted_ones_are_deleted() -> Re
 
     // The tenant deletes its objects while no operator runs.
     managed.cache = SyncCache::default();
-    assert!(!managed.release(&BTreeSet::new()).await?);
+    assert!(
+        !managed
+            .release(&tenant(&["a", "b", "c"])?.disposable)
+            .await?
+    );
     for path in ["queues/shop/a", "queues/shop/b", "users/a"] {
         assert!(!managed.exists(&format!("/api/{path}")).await?, "{path}");
     }
@@ -132,9 +136,9 @@ async fn second_restore_inherits_adopted_and_inherited_objects() -> Result<()> {
 async fn earlier_deletion_policy_does_not_apply_to_an_adopted_queue() -> Result<()> {
     let mut managed = restored(&["a"]).await?;
     let mut retaining = tenant(&["a"])?;
-    retaining.disposable.clear();
+    let deleted = std::mem::take(&mut retaining.disposable);
     managed.declare(&retaining).await?;
-    assert!(!managed.release(&BTreeSet::new()).await?);
+    assert!(!managed.release(&deleted).await?);
     assert!(managed.exists("/api/queues/shop/a").await?);
     Ok(())
 }
@@ -159,7 +163,7 @@ async fn adopted_delayed_exchange_stays_for_an_inherited_queue() -> Result<()> {
     ]
     .into();
     managed.declare(&desired).await?;
-    managed.release(&BTreeSet::new()).await?;
+    managed.release(&desired.disposable).await?;
     assert!(!managed.exists("/api/queues/shop/new").await?);
     assert!(managed.exists("/api/exchanges/shop/x").await?);
     Ok(())

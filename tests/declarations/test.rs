@@ -120,6 +120,7 @@ fn endpoint(broker: &Broker) -> Endpoint {
     };
     Endpoint {
         address: broker.management.to_string(),
+        server_name: None,
         ca_certificates: None,
         credentials,
     }

@@ -25,21 +25,14 @@ check_toolchain() {
       "Install build-essential on Debian or Ubuntu, or gcc and glibc-static on Fedora."
 }
 
-# The sidecar is injected by a mutating admission policy, which needs Kubernetes 1.34 and the settings in deploy/kind.yaml.
 check_kind() {
-  local without="To see the failover without Kubernetes, run: make demo LOCAL=1" version apis
+  local without="To see the failover without Kubernetes, run: make demo LOCAL=1" version
   installed kubectl || fail "The demo needs kubectl: https://kubernetes.io/docs/tasks/tools" "$without"
   installed helm || fail "The demo needs Helm: https://helm.sh/docs/intro/install" "$without"
   version=$(kind version)
-  if [[ $version =~ ^kind\ v0\.([0-9]+) ]] && ((BASH_REMATCH[1] < 30)); then
-    fail "Your kind (${BASH_REMATCH[0]#kind }) starts a Kubernetes that can't inject Warren's sidecar. Upgrade to kind 0.30 or newer." \
+  if [[ $version =~ ^kind\ v0\.([0-9]+) ]] && ((BASH_REMATCH[1] < 28)); then
+    fail "Your kind (${BASH_REMATCH[0]#kind }) starts a Kubernetes older than 1.33. Upgrade to kind 0.28 or newer." \
       "$without"
-  fi
-  # The demo reuses a running cluster of this name. The command fails if there is none.
-  if apis=$(docker exec warren-control-plane kubectl --kubeconfig /etc/kubernetes/admin.conf api-resources 2>/dev/null) &&
-    [[ $apis != *mutatingadmissionpolicies* ]]; then
-    fail "The existing kind cluster 'warren' can't inject Warren's sidecar." \
-      "Remove it with 'kind delete cluster --name warren', and the demo will create a new one." "$without"
   fi
 }
 

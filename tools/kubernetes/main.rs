@@ -74,6 +74,7 @@ fn main() -> Result<ExitCode> {
             nodes,
             provider,
             source,
+            ..Options::default()
         })?,
         Action::Down => Kubernetes::down(&name)?,
         Action::Status => print(

@@ -67,7 +67,7 @@ These rules allow kinds and verbs. admission-policies.yaml limits the contents o
   resources: [messagequeues, queues, queueaccesses]
   verbs: [get, list, watch]
 - apiGroups: [warrenmq.dev]
-  resources: [messagequeues/status, queues/status, queueaccesses/status]
+  resources: [queues, messagequeues/status, queues/status, queueaccesses/status]
   verbs: [patch]
 - apiGroups: [""]
   resources: [namespaces]
@@ -78,6 +78,9 @@ These rules allow kinds and verbs. admission-policies.yaml limits the contents o
 - apiGroups: [apps]
   resources: [replicasets]
   verbs: [list]
+- apiGroups: [apps]
+  resources: [deployments]
+  verbs: [get]
 - apiGroups: [apps]
   resources: [deployments/scale, statefulsets/scale]
   verbs: [get, patch]
@@ -145,4 +148,44 @@ resourceRules:
 {{- $_ := set $amounts $resource (toString $amount) -}}
 {{- end -}}
 {{- toJson $amounts -}}
+{{- end -}}
+
+{{/* The API version of mutating admission policies, or nothing. Before Kubernetes 1.36, an administrator must enable them. */}}
+{{- define "warren.mutatingPolicyApi" -}}
+{{- if .Capabilities.APIVersions.Has "admissionregistration.k8s.io/v1/MutatingAdmissionPolicy" -}}
+admissionregistration.k8s.io/v1
+{{- else if .Capabilities.APIVersions.Has "admissionregistration.k8s.io/v1beta1/MutatingAdmissionPolicy" -}}
+admissionregistration.k8s.io/v1beta1
+{{- end -}}
+{{- end -}}
+
+{{/* The name of the sidecar's webhook and its Service, or nothing if the cluster doesn't need one. */}}
+{{- define "warren.webhook" -}}
+{{- if and .Values.sidecar.enabled (not (include "warren.mutatingPolicyApi" .)) -}}
+{{ include "warren.fullname" . | trunc 55 | trimSuffix "-" }}-sidecar
+{{- end -}}
+{{- end -}}
+
+{{/* The name of the metrics Service, and of the Secret with the token for the metrics of tenants. */}}
+{{- define "warren.metrics" -}}
+{{ include "warren.fullname" . | trunc 55 | trimSuffix "-" }}-metrics
+{{- end -}}
+
+{{/* CEL for the MessageQueue in a pod's labels: NAME in its own namespace, or NAME.NAMESPACE for a shared one. */}}
+{{- define "warren.labelledQueue" -}}
+object.metadata.labels['warrenmq.dev/connect'] + object.metadata.labels[?'warrenmq.dev/connect-namespace'].optMap(home, '.' + home).orValue('')
+{{- end -}}
+
+{{- define "warren.queuePattern" -}}
+'^[a-z]([-a-z0-9]{0,50}[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)?$'
+{{- end -}}
+
+{{/* The labelled pods that can have a sidecar. A ValidatingAdmissionPolicy refuses the others, and explains why. */}}
+{{- define "warren.sidecarConditions" -}}
+matchConditions:
+  - name: names-a-queue
+    expression: |-
+      ({{ include "warren.labelledQueue" . }}).matches({{ include "warren.queuePattern" . }})
+  - name: has-its-own-network
+    expression: "!object.spec.?hostNetwork.orValue(false)"
 {{- end -}}

@@ -25,7 +25,7 @@ spec:
     resourceRules:
       {{- range $policy.resources }}
       - apiGroups: {{ toJson .apiGroups }}
-        apiVersions: [v1]
+        apiVersions: ["*"]
         resources: {{ toJson .resources }}
         operations: {{ toJson $policy.operations }}
       {{- end }}

@@ -36,6 +36,14 @@ spec:
       jsonPath: .status.conditions[?(@.type=="Degraded")].reason
       name: Health
       type: string
+    - description: Ready and unacknowledged messages in the queues of spec.consumers
+      jsonPath: .status.consumerTotals.messages
+      name: Messages
+      type: integer
+    - description: Worker pods of spec.consumers
+      jsonPath: .status.consumerTotals.workers
+      name: Workers
+      type: integer
     - description: Host and port for clients in the cluster
       jsonPath: .status.address
       name: Address
@@ -949,6 +957,22 @@ spec:
                   passwordOverlap: 1h
                 description: Users of the broker and their permissions.
                 properties:
+                  defaultUserSecretRef:
+                    description: |-
+                      Secret in the same namespace with the default user's `username` and `password`, such as one
+                      that External Secrets fills. The operator copies them to `<name>-default-user`. A new password
+                      takes effect without a restart, and a new username restarts the brokers. Default: the
+                      operator generates both.
+                    nullable: true
+                    properties:
+                      name:
+                        description: Name of the Secret.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - name
+                    type: object
                   oauth:
                     description: |-
                       Token issuers (OAuth 2, OpenID Connect), such as Keycloak or Entra ID. Clients log in with a
@@ -1972,6 +1996,12 @@ spec:
                       maxLength: 63
                       minLength: 1
                       type: string
+                    paused:
+                      description: |-
+                        Stops the workers, for example during maintenance. They get no new messages, and the target
+                        scales to zero as running jobs finish, even below `minReplicas`. The queue keeps accepting
+                        messages. Entries that share a target pause together. Default: false.
+                      type: boolean
                     protectBusyPods:
                       description: |-
                         True to protect pods with unacknowledged messages from Karpenter and the Cluster Autoscaler.
@@ -2244,7 +2274,7 @@ spec:
                     type: integer
                   messageQueue:
                     description: |-
-                      MessageQueue in the same namespace from which teams move, instead of managementSecretRef. vhosts names their
+                      MessageQueue in the same namespace from which tenants move, instead of managementSecretRef. vhosts names their
                       namespaces. The switch waits until their Queues, QueueAccesses and pods name this MessageQueue.
                     maxLength: 52
                     nullable: true
@@ -2275,9 +2305,11 @@ spec:
                 x-kubernetes-validations:
                 - message: >-
                     migrateFrom needs either managementSecretRef, or messageQueue for a move of
-                    teams
+                    tenants
                   rule: has(self.managementSecretRef) != has(self.messageQueue)
-                - message: migrateFrom.messageQueue needs the namespaces of the teams in migrateFrom.vhosts
+                - message: >-
+                    migrateFrom.messageQueue needs the namespaces of the tenants in
+                    migrateFrom.vhosts
                   rule: "!has(self.messageQueue) || has(self.vhosts) && self.vhosts.size() > 0"
               monitoring:
                 default:
@@ -3373,6 +3405,27 @@ spec:
                       type: object
                     maxItems: 256
                     type: array
+                  definitionsConfigMapRef:
+                    description: |-
+                      ConfigMap with a definitions file in RabbitMQ's JSON format. The operator imports it when the
+                      broker is ready, and again whenever the ConfigMap changes. An import never deletes anything,
+                      and the lists here take precedence.
+                    nullable: true
+                    properties:
+                      key:
+                        default: definitions.json
+                        description: "Entry of the ConfigMap. Default: definitions.json."
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                      name:
+                        description: Name of a ConfigMap in the namespace of the MessageQueue.
+                        maxLength: 253
+                        pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                        type: string
+                    required:
+                    - name
+                    type: object
                   deletionPolicy:
                     default: Retain
                     description: |-
@@ -4065,6 +4118,24 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              consumerTotals:
+                description: Queue depth and worker pods, summed over `spec.consumers`.
+                nullable: true
+                properties:
+                  messages:
+                    description: >-
+                      Ready and unacknowledged messages in the consumed queues. Absent while the
+                      broker sends no statistics.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  workers:
+                    description: Worker pods that the targets request.
+                    format: int32
+                    type: integer
+                required:
+                - workers
+                type: object
               consumers:
                 description: State of the entries of `spec.consumers`.
                 items:
@@ -4078,18 +4149,22 @@ spec:
                       description: Number of messages that consumers complete per second.
                       nullable: true
                       type: string
+                    completionsPerSecondPerPod:
+                      description: |-
+                        Number of messages that one pod completes per second, as measured. The operator reads the
+                        value after a restart. Absent for an entry with several queues or a pattern.
+                      nullable: true
+                      type: string
                     currentReplicas:
                       description: Number of pods that the target requests. Without a target, the desired number.
                       format: int32
                       type: integer
+                    desiredReplicas:
+                      description: Desired number of pods.
+                      format: int32
+                      type: integer
                     message:
                       description: Problem with the consumer, and its solution.
-                      nullable: true
-                      type: string
-                    messagesPerSecondAndPod:
-                      description: |-
-                        Number of messages that one pod completes per second, as measured. The operator reads the
-                        value after a restart. Absent for an entry with several queues or a pattern.
                       nullable: true
                       type: string
                     messagesReady:
@@ -4119,12 +4194,8 @@ spec:
                         Reason for the desired number: Idle, Paused, Depth, Backlog, Load, Unacked, Measuring, MinReplicas,
                         MaxReplicas, DownstreamSaturated, SingleActiveConsumer, OrderingKeys, Gathering, Stabilizing,
                         Draining, RollingOut or CoolingDown. Problems have a message: StatisticsMissing, QueueMissing, TooManyQueues,
-                        StreamQueue, TargetMissing, TargetTaken, TargetContested, ConsumersMissing or ScaleRefused.
+                        StreamQueue, TargetMissing, TargetTaken, TargetContested, RolloutFailed, ConsumersMissing or ScaleRefused.
                       type: string
-                    wantedReplicas:
-                      description: Desired number of pods.
-                      format: int32
-                      type: integer
                     warnings:
                       description: Risks for jobs. They do not prevent scaling.
                       items:
@@ -4134,7 +4205,7 @@ spec:
                             description: The risk, and its solution.
                             type: string
                           reason:
-                            description: "Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort, ConsumerTimedOut, PodsNotConsuming, DrainFailed or ProtectionFailed."
+                            description: "Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort, ConsumerTimedOut, PrefetchHidesBacklog, PodsNotConsuming, DrainFailed or ProtectionFailed."
                             type: string
                         required:
                         - message
@@ -4143,9 +4214,9 @@ spec:
                       type: array
                   required:
                   - currentReplicas
+                  - desiredReplicas
                   - name
                   - reason
-                  - wantedReplicas
                   type: object
                 type: array
                 x-kubernetes-list-map-keys:
@@ -4247,15 +4318,15 @@ spec:
                       - vhost
                       type: object
                     type: array
-                  teams:
-                    description: Teams that move, with `spec.migrateFrom.messageQueue`.
+                  tenants:
+                    description: Tenants that move, with `spec.migrateFrom.messageQueue`.
                     nullable: true
                     properties:
                       from:
                         description: Name of the MessageQueue that is the source.
                         type: string
                       namespaces:
-                        description: Namespaces of the teams.
+                        description: Namespaces of the tenants.
                         items:
                           type: string
                         type: array
@@ -4358,6 +4429,10 @@ spec:
             quantity(string(self.spec.storage.size)).compareTo(quantity(self.status.volumeSize)) >= 0
         - message: "spec.storage.storageClassName cannot be changed: an existing volume keeps its StorageClass"
           rule: "!has(self.status) || !has(self.status.volumeSize) || (has(self.spec.storage.storageClassName) ? has(oldSelf.spec.storage.storageClassName) && self.spec.storage.storageClassName == oldSelf.spec.storage.storageClassName : !has(oldSelf.spec.storage.storageClassName))"
+        - message: >-
+            spec.auth.defaultUserSecretRef cannot be <name>-default-user, because the
+            operator writes that Secret. Give yours another name
+          rule: "!has(self.spec.auth) || !has(self.spec.auth.defaultUserSecretRef) || self.spec.auth.defaultUserSecretRef.name != self.metadata.name + '-default-user'"
         - message: spec.restore and spec.standbyOf exclude each other
           rule: "!has(self.spec.restore) || !has(self.spec.standbyOf)"
         - message: "spec.restore and spec.standbyOf never replace messages: create a new MessageQueue with them"
@@ -4407,16 +4482,20 @@ spec:
       jsonPath: .status.conditions[?(@.type=="Ready")].reason
       name: Reason
       type: string
-    - description: Reason for the number of consumer pods
-      jsonPath: .status.consumers.reason
-      name: Consumers
-      type: string
+    - description: Ready and unacknowledged messages
+      jsonPath: .status.messages
+      name: Messages
+      type: integer
+    - description: Worker pods of spec.consumers
+      jsonPath: .status.workers
+      name: Workers
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
     - description: Problem and its solution
       jsonPath: .status.conditions[?(@.type=="Ready")].message
-      name: Message
+      name: Detail
       priority: 1
       type: string
     name: v1alpha1
@@ -4483,100 +4562,118 @@ spec:
                 maxItems: 32
                 type: array
               consumers:
-                description: >-
-                  Workload that consumes the queue. The operator scales it by the load of the
-                  queue.
-                nullable: true
-                properties:
-                  cooldown:
-                    description: "Time that the queue must be idle before the last pods are removed. Default: 60s."
-                    maxLength: 32
-                    type: string
-                    x-kubernetes-validations:
-                    - message: "consumers: cooldown must be a time of at most 24h, for example 60s"
-                      rule: self.matches('^([0-9]+(h|m|s))+$') && duration(self) <= duration('24h')
-                  depthPerReplica:
-                    description: |-
-                      Number of messages for each pod, including unacknowledged messages. Cannot be combined with
-                      `drainWithin`.
-                    format: int64
-                    maximum: 1000000000.0
-                    minimum: 1.0
-                    nullable: true
-                    type: integer
-                  drainWithin:
-                    description: |-
-                      Time within which waiting messages must be consumed, for example 30s. The operator measures
-                      the arrival rate and the throughput of a pod, and computes the number of pods from them.
-                      Cannot be combined with `depthPerReplica`.
-                    maxLength: 32
-                    nullable: true
-                    type: string
-                    x-kubernetes-validations:
-                    - message: "consumers: drainWithin must be a time from 1s to 24h, for example 30s"
-                      rule: >-
-                        self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1s') &&
-                        duration(self) <= duration('24h')
-                  maxReplicas:
-                    description: Maximum number of pods.
-                    format: int32
-                    maximum: 10000.0
-                    minimum: 1.0
-                    type: integer
-                  minReplicas:
-                    description: "Minimum number of pods. With 0, no pod runs while the queue is empty. Default: 0."
-                    format: int32
-                    maximum: 10000.0
-                    minimum: 0.0
-                    type: integer
-                  protectBusyPods:
-                    description: |-
-                      True to protect pods with unacknowledged messages from Karpenter and the Cluster Autoscaler.
-                      The operator sets `karpenter.sh/do-not-disrupt` and
-                      `cluster-autoscaler.kubernetes.io/safe-to-evict` on these pods. Default: false.
-                    type: boolean
-                  target:
-                    description: |-
-                      Object that the operator scales, in this namespace. It must have a scale subresource.
-                      Several Queues can name the same target, and their needs add up.
-                    properties:
-                      apiVersion:
-                        description: "API version of the object. Default: apps/v1."
-                        maxLength: 317
-                        minLength: 1
-                        type: string
-                        x-kubernetes-validations:
-                        - message: "consumers: target.apiVersion must be a version, or a group and a version, for example apps/v1"
-                          rule: self.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?v[0-9][a-z0-9]*$')
-                      kind:
-                        description: Kind of the object, such as Deployment or StatefulSet.
-                        maxLength: 63
-                        minLength: 1
-                        type: string
-                        x-kubernetes-validations:
-                        - message: "consumers: target.kind must be the name of a kind, for example Deployment"
-                          rule: self.matches('^[A-Za-z][A-Za-z0-9]*$')
-                      name:
-                        description: Name of the object.
-                        maxLength: 253
-                        minLength: 1
-                        type: string
-                        x-kubernetes-validations:
-                        - message: "consumers: target.name must be the name of an object: lower-case letters, digits, - and ."
-                          rule: self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$')
-                    required:
-                    - kind
-                    - name
-                    type: object
-                required:
-                - maxReplicas
-                - target
-                type: object
-                x-kubernetes-validations:
-                - message: "consumers: set either depthPerReplica or drainWithin"
-                  rule: has(self.depthPerReplica) != has(self.drainWithin)
-                - message: "consumers: minReplicas must not be greater than maxReplicas"
-                  rule: "!has(self.minReplicas) || self.minReplicas <= self.maxReplicas"
+                description: |-
+                  Workloads to scale with this queue's load. The entries are the same as in a MessageQueue,
+                  without `queue` and `vhost`.
+                items:
+                  description: A workload that consumes the queue.
+                  properties:
+                    cooldown:
+                      description: "Time that the queue must be idle before the last pods are removed. Default: 60s."
+                      maxLength: 32
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "consumers: cooldown must be a time of at most 24h, for example 60s"
+                        rule: self.matches('^([0-9]+(h|m|s))+$') && duration(self) <= duration('24h')
+                    depthPerReplica:
+                      description: |-
+                        Number of messages for each pod, including unacknowledged messages. Cannot be combined with
+                        `drainWithin`.
+                      format: int64
+                      maximum: 1000000000.0
+                      minimum: 1.0
+                      nullable: true
+                      type: integer
+                    drainWithin:
+                      description: |-
+                        Time within which waiting messages must be consumed, for example 30s. The operator measures
+                        the arrival rate and the throughput of a pod, and computes the number of pods from them.
+                        Cannot be combined with `depthPerReplica`.
+                      maxLength: 32
+                      nullable: true
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "consumers: drainWithin must be a time from 1s to 24h, for example 30s"
+                        rule: >-
+                          self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1s') &&
+                          duration(self) <= duration('24h')
+                    maxReplicas:
+                      description: Maximum number of pods.
+                      format: int32
+                      maximum: 10000.0
+                      minimum: 1.0
+                      type: integer
+                    minReplicas:
+                      description: "Minimum number of pods. With 0, no pod runs while the queue is empty. Default: 0."
+                      format: int32
+                      maximum: 10000.0
+                      minimum: 0.0
+                      type: integer
+                    name:
+                      description: Name of the entry. It must be unique in the Queue.
+                      maxLength: 63
+                      minLength: 1
+                      type: string
+                    paused:
+                      description: |-
+                        Stops the workers, for example during maintenance. They get no new messages, and the target
+                        scales to zero as running jobs finish, even below `minReplicas`. The queue keeps accepting
+                        messages. Entries that share a target pause together. Default: false.
+                      type: boolean
+                    protectBusyPods:
+                      description: |-
+                        True to protect pods with unacknowledged messages from Karpenter and the Cluster Autoscaler.
+                        The operator sets `karpenter.sh/do-not-disrupt` and
+                        `cluster-autoscaler.kubernetes.io/safe-to-evict` on these pods. Default: false.
+                      type: boolean
+                    target:
+                      description: |-
+                        Object that the operator scales, in this namespace. It must have a scale subresource.
+                        Several Queues can name the same target, and their needs add up.
+                      properties:
+                        apiVersion:
+                          description: "API version of the object. Default: apps/v1."
+                          maxLength: 317
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "consumers: target.apiVersion must be a version, or a group and a version, for example apps/v1"
+                            rule: self.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?v[0-9][a-z0-9]*$')
+                        kind:
+                          description: Kind of the object, such as Deployment or StatefulSet.
+                          maxLength: 63
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "consumers: target.kind must be the name of a kind, for example Deployment"
+                            rule: self.matches('^[A-Za-z][A-Za-z0-9]*$')
+                        name:
+                          description: Name of the object.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "consumers: target.name must be the name of an object: lower-case letters, digits, - and ."
+                            rule: self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$')
+                      required:
+                      - kind
+                      - name
+                      type: object
+                  required:
+                  - maxReplicas
+                  - name
+                  - target
+                  type: object
+                  x-kubernetes-validations:
+                  - message: "consumers: set either depthPerReplica or drainWithin"
+                    rule: has(self.depthPerReplica) != has(self.drainWithin)
+                  - message: "consumers: minReplicas must not be greater than maxReplicas"
+                    rule: "!has(self.minReplicas) || self.minReplicas <= self.maxReplicas"
+                maxItems: 4
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
               deadLetters:
                 description: |-
                   Moves rejected and expired messages to the queue `<name>.dead-letters`, which the operator
@@ -4595,9 +4692,9 @@ spec:
                 type: object
               deletionPolicy:
                 description: |-
-                  Treatment of messages when this object is deleted. With Retain, the queue stays until it has
-                  neither messages nor consumers. Delete deletes it with its messages, dead letters and
-                  delayed exchanges. Default: Retain.
+                  What happens to the messages when you delete this object. Retain keeps the queue until it has
+                  neither messages nor consumers. Delete removes it with its messages, dead letters and delayed
+                  exchanges, and a finalizer holds the object until the broker has done so. Default: Retain.
                 enum:
                 - Retain
                 - Delete
@@ -4783,9 +4880,7 @@ spec:
           status:
             default:
               observedGeneration: -1
-            description: >-
-              State of a Queue. It contains no numbers of messages, because each change would
-              cost a write.
+            description: Observed state of a Queue.
             nullable: true
             properties:
               conditions:
@@ -4843,48 +4938,91 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               consumers:
-                description: Pods of `spec.consumers`.
-                nullable: true
-                properties:
-                  currentReplicas:
-                    description: Number of pods that the target requests.
-                    format: int32
-                    type: integer
-                  oldestMessageAgeSeconds:
-                    description: |-
-                      Age of the oldest ready or unacknowledged message in seconds, updated once a minute. Absent
-                      without messages. After a restart or failover of the broker, it begins at 0.
-                    format: int64
-                    nullable: true
-                    type: integer
-                  reason:
-                    description: Reason for the desired number, as in `status.consumers` of a MessageQueue.
-                    type: string
-                  wantedReplicas:
-                    description: Desired number of pods.
-                    format: int32
-                    type: integer
-                  warnings:
-                    description: Risks for jobs. They do not prevent scaling.
-                    items:
-                      description: A risk for the running jobs of a consumer.
-                      properties:
-                        message:
-                          description: The risk, and its solution.
-                          type: string
-                        reason:
-                          description: "Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort, ConsumerTimedOut, PodsNotConsuming, DrainFailed or ProtectionFailed."
-                          type: string
-                      required:
-                      - message
-                      - reason
-                      type: object
-                    type: array
-                required:
-                - currentReplicas
-                - reason
-                - wantedReplicas
-                type: object
+                description: State of the entries of `spec.consumers`.
+                items:
+                  description: State of a consumer.
+                  properties:
+                    arrivalsPerSecond:
+                      description: Number of messages that arrive per second.
+                      nullable: true
+                      type: string
+                    completionsPerSecond:
+                      description: Number of messages that consumers complete per second.
+                      nullable: true
+                      type: string
+                    completionsPerSecondPerPod:
+                      description: |-
+                        Number of messages that one pod completes per second, as measured. The operator reads the
+                        value after a restart. Absent for an entry with several queues or a pattern.
+                      nullable: true
+                      type: string
+                    currentReplicas:
+                      description: Number of pods that the target requests. Without a target, the desired number.
+                      format: int32
+                      type: integer
+                    desiredReplicas:
+                      description: Desired number of pods.
+                      format: int32
+                      type: integer
+                    message:
+                      description: Problem with the consumer, and its solution.
+                      nullable: true
+                      type: string
+                    messagesReady:
+                      description: |-
+                        Number of messages that wait for a consumer. While the queue has messages, the value is at
+                        most a minute old.
+                      format: int64
+                      nullable: true
+                      type: integer
+                    messagesUnacked:
+                      description: Number of unacknowledged messages at the same time.
+                      format: int64
+                      nullable: true
+                      type: integer
+                    name:
+                      description: Name of the entry in `spec.consumers`.
+                      type: string
+                    oldestMessageAgeSeconds:
+                      description: |-
+                        Age of the oldest ready or unacknowledged message at the same time, in seconds. Absent without
+                        messages. After a restart or failover of the broker, it begins at 0.
+                      format: int64
+                      nullable: true
+                      type: integer
+                    reason:
+                      description: |-
+                        Reason for the desired number: Idle, Paused, Depth, Backlog, Load, Unacked, Measuring, MinReplicas,
+                        MaxReplicas, DownstreamSaturated, SingleActiveConsumer, OrderingKeys, Gathering, Stabilizing,
+                        Draining, RollingOut or CoolingDown. Problems have a message: StatisticsMissing, QueueMissing, TooManyQueues,
+                        StreamQueue, TargetMissing, TargetTaken, TargetContested, RolloutFailed, ConsumersMissing or ScaleRefused.
+                      type: string
+                    warnings:
+                      description: Risks for jobs. They do not prevent scaling.
+                      items:
+                        description: A risk for the running jobs of a consumer.
+                        properties:
+                          message:
+                            description: The risk, and its solution.
+                            type: string
+                          reason:
+                            description: "Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort, ConsumerTimedOut, PrefetchHidesBacklog, PodsNotConsuming, DrainFailed or ProtectionFailed."
+                            type: string
+                        required:
+                        - message
+                        - reason
+                        type: object
+                      type: array
+                  required:
+                  - currentReplicas
+                  - desiredReplicas
+                  - name
+                  - reason
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
               messageQueue:
                 description: >-
                   MessageQueue that has accepted this object. It changes when a migration is
@@ -4905,6 +5043,11 @@ spec:
                 - name
                 - namespace
                 type: object
+              messages:
+                description: Ready and unacknowledged messages in the queue, at most a minute ago.
+                format: int64
+                nullable: true
+                type: integer
               movingTo:
                 description: Destination of the unfinished migration that moves this object.
                 nullable: true
@@ -4936,6 +5079,11 @@ spec:
                   object.
                 nullable: true
                 type: string
+              workers:
+                description: Worker pods that the targets of `spec.consumers` request.
+                format: int32
+                nullable: true
+                type: integer
             type: object
         required:
         - spec
@@ -4999,7 +5147,7 @@ spec:
       type: date
     - description: Problem and its solution
       jsonPath: .status.conditions[?(@.type=="Ready")].message
-      name: Message
+      name: Detail
       priority: 1
       type: string
     name: v1alpha1
@@ -5208,6 +5356,13 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              retainedQueues:
+                description: |-
+                  Queues that remain in the namespace's virtual host after their Queue was deleted, because
+                  they still have messages or consumers. Lists at most 32.
+                items:
+                  type: string
+                type: array
               virtualHost:
                 description: >-
                   Virtual host of the namespace. Absent until the MessageQueue has accepted this

@@ -71,10 +71,20 @@ spec:
             {{- if gt (int .Values.replicas) 1 }}
             - name: WARREN_LEASE
               value: {{ printf "%s/%s" .Release.Namespace (include "warren.fullname" .) | quote }}
+            {{- end }}
             - name: WARREN_IDENTITY
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            {{- with include "warren.webhook" . }}
+            - name: WARREN_WEBHOOK
+              value: {{ . }}
+            - name: WARREN_SIDECAR_RESOURCES
+              value: {{ printf `{"requests":%s,"limits":%s}` (include "warren.amounts" $.Values.sidecar.resources.requests) (include "warren.amounts" $.Values.sidecar.resources.limits) | quote }}
+            {{- end }}
+            {{- if .Values.metrics.service.enabled }}
+            - name: WARREN_METRICS_TOKEN_FILE
+              value: /run/metrics/token
             {{- end }}
             {{- if include "warren.tokenReviews" . }}
             - name: WARREN_TOKEN_REVIEW_BINDING
@@ -94,6 +104,15 @@ spec:
           ports:
             - name: http
               containerPort: 8080
+          {{- if include "warren.webhook" . }}
+            - name: webhook
+              containerPort: 10250
+          # The API server may call this pod until it has left the Service.
+          lifecycle:
+            preStop:
+              sleep:
+                seconds: 3
+          {{- end }}
           livenessProbe:
             httpGet:
               path: /livez
@@ -112,6 +131,17 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
+      {{- if .Values.metrics.service.enabled }}
+          volumeMounts:
+            - name: metrics-token
+              mountPath: /run/metrics
+              readOnly: true
+      volumes:
+        - name: metrics-token
+          secret:
+            secretName: {{ include "warren.metrics" . }}
+            optional: true
+      {{- end }}
       {{- with .Values.nodeSelector }}
       nodeSelector:
         {{- toYaml . | nindent 8 }}

@@ -18,4 +18,9 @@ spec:
       from:
         {{- toYaml . | nindent 8 }}
       {{- end }}
+    {{- if include "warren.webhook" . }}
+    # No selector matches the API server on every cluster.
+    - ports:
+        - port: webhook
+    {{- end }}
 {{- end }}

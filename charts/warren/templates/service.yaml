@@ -2,7 +2,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "warren.fullname" . | trunc 55 | trimSuffix "-" }}-metrics
+  name: {{ include "warren.metrics" . }}
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "warren.labels" . | nindent 4 }}
@@ -17,4 +17,26 @@ spec:
     - name: metrics
       port: 8080
       targetPort: http
+---
+# The operator shows the names of tenants only to a scraper with this token. Kubernetes generates it, because a random value
+# from Helm would change at each render. The ServiceAccount has no permissions.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ include "warren.metrics" . }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "warren.labels" . | nindent 4 }}
+automountServiceAccountToken: false
+---
+apiVersion: v1
+kind: Secret
+type: kubernetes.io/service-account-token
+metadata:
+  name: {{ include "warren.metrics" . }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "warren.labels" . | nindent 4 }}
+  annotations:
+    kubernetes.io/service-account.name: {{ include "warren.metrics" . }}
 {{- end }}

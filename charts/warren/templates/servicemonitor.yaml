@@ -18,5 +18,9 @@ spec:
       path: /metrics
       # The label namespace of a series is that of its MessageQueue, so that alerts reach its owners.
       honorLabels: true
+      authorization:
+        credentials:
+          name: {{ include "warren.metrics" . }}
+          key: token
       interval: {{ .Values.metrics.serviceMonitor.interval }}
 {{- end }}

@@ -1,17 +1,10 @@
 {{- if .Values.sidecar.enabled }}
 {{- $name := printf "%s-sidecar" (include "warren.fullname" .) }}
-{{- /* The API of mutating policies. Kubernetes 1.34 and 1.35 have the beta version if an administrator enables it. */}}
-{{- $mutatingApi := "" }}
-{{- range list "admissionregistration.k8s.io/v1beta1" "admissionregistration.k8s.io/v1" }}
-{{- if $.Capabilities.APIVersions.Has (printf "%s/MutatingAdmissionPolicy" .) }}
-{{- $mutatingApi = . }}
-{{- end }}
-{{- end }}
-{{- /* A pod names a MessageQueue of its own namespace as <name>, and a shared one as <name>.<namespace>, or with two labels. */}}
-{{- $queue := "object.metadata.labels['warrenmq.dev/connect'] + object.metadata.labels[?'warrenmq.dev/connect-namespace'].optMap(home, '.' + home).orValue('')" }}
-{{- $pattern := "'^[a-z]([-a-z0-9]{0,50}[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)?$'" }}
+{{- $mutatingApi := include "warren.mutatingPolicyApi" . }}
+{{- $queue := include "warren.labelledQueue" . }}
+{{- $pattern := include "warren.queuePattern" . }}
 {{- if $mutatingApi }}
-# Adds the sidecar to new pods that name a MessageQueue by label. docs/kubernetes/sidecar.md has the same container and volume.
+# Adds the sidecar to new pods that name a MessageQueue by label. On clusters without this API, the webhook in webhook.yaml does the same.
 apiVersion: {{ $mutatingApi }}
 kind: MutatingAdmissionPolicy
 metadata:
@@ -24,13 +17,7 @@ spec:
   reinvocationPolicy: IfNeeded
   matchConstraints:
     {{- include "warren.sidecarPods" . | nindent 4 }}
-  # The ValidatingAdmissionPolicy below refuses the other pods.
-  matchConditions:
-    - name: names-a-queue
-      expression: |-
-        ({{ $queue }}).matches({{ $pattern }})
-    - name: has-its-own-network
-      expression: "!object.spec.?hostNetwork.orValue(false)"
+  {{- include "warren.sidecarConditions" . | nindent 2 }}
   variables:
     - name: queue
       expression: |-
@@ -158,11 +145,7 @@ spec:
           container.name == 'warren' && container.?restartPolicy.orValue('') == 'Always')
       messageExpression: |-
         "the pod has no init container 'warren' with restartPolicy: Always, which is the Warren sidecar; " +
-        {{- if $mutatingApi }}
         "a mutating webhook has probably removed it: exclude the pod from that webhook"
-        {{- else }}
-        "Kubernetes before 1.36 does not add it: copy it from the page docs/kubernetes/sidecar.md of Warren into the pod template"
-        {{- end }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::duration::seconds;
 use super::issuer::Issuer;
+use super::migration::SecretRef;
 use super::without_defaults;
 
 /// Users of the broker and their permissions. The default user always exists and has all
@@ -27,6 +28,13 @@ pub struct Auth {
         "auth.passwordOverlap must be a time of at most 24h, for example 1h"
     ))]
     pub password_overlap: String,
+
+    /// Secret in the same namespace with the default user's `username` and `password`, such as one
+    /// that External Secrets fills. The operator copies them to `<name>-default-user`. A new password
+    /// takes effect without a restart, and a new username restarts the brokers. Default: the
+    /// operator generates both.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_user_secret_ref: Option<SecretRef>,
 
     /// Users with a password. The operator reverts changes that are made in the broker. If a user
     /// is removed from this list, the operator deletes it in the broker, and its connections are
@@ -64,6 +72,7 @@ impl Default for Auth {
         let oauth = Vec::new();
         Self {
             password_overlap: default_password_overlap(),
+            default_user_secret_ref: None,
             users,
             service_accounts,
             oauth,

@@ -5,6 +5,7 @@
     reason = "the derive KubeSchema copies each struct into a function, where pub has no effect"
 )]
 
+use std::collections::HashSet;
 use std::fmt;
 
 use kube::KubeSchema;
@@ -102,6 +103,12 @@ pub struct Scaling {
     /// `cluster-autoscaler.kubernetes.io/safe-to-evict` on these pods. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub protect_busy_pods: bool,
+
+    /// Stops the workers, for example during maintenance. They get no new messages, and the target
+    /// scales to zero as running jobs finish, even below `minReplicas`. The queue keeps accepting
+    /// messages. Entries that share a target pause together. Default: false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
 }
 
 /// An object with a scale subresource.
@@ -172,12 +179,12 @@ pub struct ConsumerStatus {
     pub current_replicas: i32,
 
     /// Desired number of pods.
-    pub wanted_replicas: i32,
+    pub desired_replicas: i32,
 
     /// Reason for the desired number: Idle, Paused, Depth, Backlog, Load, Unacked, Measuring, MinReplicas,
     /// MaxReplicas, DownstreamSaturated, SingleActiveConsumer, OrderingKeys, Gathering, Stabilizing,
     /// Draining, RollingOut or CoolingDown. Problems have a message: StatisticsMissing, QueueMissing, TooManyQueues,
-    /// StreamQueue, TargetMissing, TargetTaken, TargetContested, ConsumersMissing or ScaleRefused.
+    /// StreamQueue, TargetMissing, TargetTaken, TargetContested, RolloutFailed, ConsumersMissing or ScaleRefused.
     pub reason: String,
 
     /// Problem with the consumer, and its solution.
@@ -213,13 +220,48 @@ pub struct ConsumerStatus {
     /// Number of messages that one pod completes per second, as measured. The operator reads the
     /// value after a restart. Absent for an entry with several queues or a pattern.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub messages_per_second_and_pod: Option<String>,
+    pub completions_per_second_per_pod: Option<String>,
+}
+
+/// Totals over all `consumers` entries, as `kubectl get` shows them.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ConsumerTotals {
+    /// Ready and unacknowledged messages in the consumed queues. Absent while the broker sends no statistics.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub messages: Option<i64>,
+
+    /// Worker pods that the targets request.
+    pub workers: i32,
+}
+
+impl ConsumerTotals {
+    /// Adds up `statuses`, counting a target once even if several `consumers` share it. Returns `None` without statuses.
+    pub fn new(consumers: &[Consumer], statuses: &[ConsumerStatus]) -> Option<Self> {
+        if statuses.is_empty() {
+            return None;
+        }
+        let mut totals = Self::default();
+        let mut targets = HashSet::new();
+        for status in statuses {
+            if let (Some(ready), Some(unacked)) = (status.messages_ready, status.messages_unacked) {
+                let messages = totals.messages.unwrap_or(0);
+                totals.messages = Some(messages.saturating_add(ready).saturating_add(unacked));
+            }
+            let consumer = consumers.iter().find(|it| it.name == status.name);
+            if let Some(target) = consumer.and_then(|it| it.target.as_ref())
+                && targets.insert(target)
+            {
+                totals.workers = totals.workers.saturating_add(status.current_replicas);
+            }
+        }
+        Some(totals)
+    }
 }
 
 /// A risk for the running jobs of a consumer.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerWarning {
-    /// Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort, ConsumerTimedOut, PodsNotConsuming, DrainFailed or ProtectionFailed.
+    /// Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort, ConsumerTimedOut, PrefetchHidesBacklog, PodsNotConsuming, DrainFailed or ProtectionFailed.
     pub reason: String,
 
     /// The risk, and its solution.
@@ -241,6 +283,26 @@ fn default_api_version() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn totals_count_a_shared_target_once() {
+        let entry = |name: &str, target: &str| {
+            let target = serde_json::json!({"kind": "Deployment", "name": target});
+            let entry = serde_json::json!({"name": name, "maxReplicas": 9, "target": target});
+            let status = ConsumerStatus {
+                name: name.into(),
+                current_replicas: 3,
+                messages_ready: Some(10),
+                messages_unacked: Some(1),
+                ..ConsumerStatus::default()
+            };
+            (serde_json::from_value::<Consumer>(entry).unwrap(), status)
+        };
+        let entries = [entry("a", "web"), entry("b", "web"), entry("c", "mail")];
+        let (consumers, statuses): (Vec<_>, Vec<_>) = entries.into_iter().unzip();
+        let totals = ConsumerTotals::new(&consumers, &statuses).unwrap();
+        assert_eq!((totals.messages, totals.workers), (Some(33), 6));
+    }
 
     #[test]
     fn a_target_is_an_object_of_its_own_namespace() {

@@ -31,7 +31,7 @@ mod vhost_limits;
 pub use auth::{Auth, Permission, Rights, SecretKey, ServiceAccount, TopicPermission, User};
 pub use backup::{Backup, BackupStatus, IfExists, Restore, RestoreStatus, StandbyOf, Takeover};
 pub use config::BrokerConfig;
-pub use consumers::{Consumer, ConsumerStatus, ConsumerWarning, Scaling, Target};
+pub use consumers::{Consumer, ConsumerStatus, ConsumerTotals, ConsumerWarning, Scaling, Target};
 pub use issuer::{ConfigMapKey, Issuer, RightsFrom, SignatureAlgorithm};
 pub use management::ManagementRoute;
 pub use message_queue::PAUSED_ANNOTATION;
@@ -49,14 +49,15 @@ pub use monitoring::Monitoring;
 pub use network_policy::NetworkAccess;
 pub use object_problem::{ObjectProblem, ObjectReason};
 pub use pod_additions::{BrokerAccount, DisruptionBudget, ExtraVolume, Variable};
-pub use queue::{ConsumerPods, MessageQueueRef, NamespaceExchange, NamespaceQueue, QueueStatus};
+pub use queue::{MessageQueueRef, NamespaceExchange, NamespaceQueue, QueueStatus};
 pub use queue_access::{ForeignExchange, QueueAccess, QueueAccessSpec, QueueAccessStatus};
 pub use queue_settings::DEAD_LETTERS_SUFFIX;
 pub use queue_settings::{ExchangeBinding, QueueSettings, QueueType};
 pub use tenant_object::{Location, TenantObject};
 pub use tls::{IssuerRef, Lifetimes, Tls, TlsMode};
 pub use topology::{
-    Arguments, Binding as QueueBinding, DestinationType, Exchange, Policy, Queue, Topology, Vhost,
+    Arguments, Binding as QueueBinding, DefinitionsRef, DestinationType, Exchange, Policy, Queue,
+    Topology, Vhost,
 };
 pub use vhost_limits::VhostLimits;
 

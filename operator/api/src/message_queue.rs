@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::auth::Auth;
 use super::backup::{Backup, BackupStatus, Restore, RestoreStatus, StandbyOf};
 use super::config::BrokerConfig;
-use super::consumers::{Consumer, ConsumerStatus};
+use super::consumers::{Consumer, ConsumerStatus, ConsumerTotals};
 use super::management::{Management, ManagementRoute};
 use super::migration::{MigrateFrom, MigrationStatus};
 use super::monitoring::Monitoring;
@@ -75,6 +75,18 @@ use super::without_defaults;
         description = "Problem that a user must solve, or AsExpected"
     ),
     printcolumn(
+        name = "Messages",
+        type_ = "integer",
+        json_path = ".status.consumerTotals.messages",
+        description = "Ready and unacknowledged messages in the queues of spec.consumers"
+    ),
+    printcolumn(
+        name = "Workers",
+        type_ = "integer",
+        json_path = ".status.consumerTotals.workers",
+        description = "Worker pods of spec.consumers"
+    ),
+    printcolumn(
         name = "Address",
         type_ = "string",
         json_path = ".status.address",
@@ -93,6 +105,9 @@ use super::without_defaults;
     validation = Rule::new(
         "!has(self.status) || !has(self.status.volumeSize) || (has(self.spec.storage.storageClassName) ? has(oldSelf.spec.storage.storageClassName) && self.spec.storage.storageClassName == oldSelf.spec.storage.storageClassName : !has(oldSelf.spec.storage.storageClassName))"
     ).message("spec.storage.storageClassName cannot be changed: an existing volume keeps its StorageClass"),
+    validation = Rule::new(
+        "!has(self.spec.auth) || !has(self.spec.auth.defaultUserSecretRef) || self.spec.auth.defaultUserSecretRef.name != self.metadata.name + '-default-user'"
+    ).message("spec.auth.defaultUserSecretRef cannot be <name>-default-user, because the operator writes that Secret. Give yours another name"),
     validation = Rule::new("!has(self.spec.restore) || !has(self.spec.standbyOf)").message(
         "spec.restore and spec.standbyOf exclude each other"
     ),
@@ -742,6 +757,10 @@ pub struct MessageQueueStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub consumers: Vec<ConsumerStatus>,
+
+    /// Queue depth and worker pods, summed over `spec.consumers`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consumer_totals: Option<ConsumerTotals>,
 
     /// Objects in the broker that differ from `spec.topology`. At most 32.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -42,6 +42,8 @@ pub enum ObjectReason {
     SecretMissing,
     /// The Secret with the password of a user cannot be read.
     SecretUnreadable,
+    /// The ConfigMap with the definitions, or its entry, does not exist.
+    ConfigMapMissing,
     /// The ServiceAccount of a user does not exist.
     ServiceAccountMissing,
     /// A permission names a virtual host that does not exist.

@@ -14,7 +14,7 @@ use kube::{CustomResource, KubeSchema, ResourceExt};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::consumers::{ConsumerWarning, Scaling, Target};
+use super::consumers::{Consumer, ConsumerStatus, Scaling, Target};
 use super::message_queue::DeletionPolicy;
 use super::queue_settings::{DEAD_LETTERS_SUFFIX, QueueSettings, flat_arguments};
 use super::topology::Arguments;
@@ -54,14 +54,20 @@ use super::topology::Arguments;
         description = "Reason of the Ready condition"
     ),
     printcolumn(
-        name = "Consumers",
-        type_ = "string",
-        json_path = ".status.consumers.reason",
-        description = "Reason for the number of consumer pods"
+        name = "Messages",
+        type_ = "integer",
+        json_path = ".status.messages",
+        description = "Ready and unacknowledged messages"
+    ),
+    printcolumn(
+        name = "Workers",
+        type_ = "integer",
+        json_path = ".status.workers",
+        description = "Worker pods of spec.consumers"
     ),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
     printcolumn(
-        name = "Message",
+        name = "Detail",
         type_ = "string",
         priority = 1,
         json_path = ".status.conditions[?(@.type==\"Ready\")].message",
@@ -140,18 +146,21 @@ pub struct QueueSpec {
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub exchanges: Vec<NamespaceExchange>,
 
-    /// Workload that consumes the queue. The operator scales it by the load of the queue.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub consumers: Option<QueueConsumers>,
+    /// Workloads to scale with this queue's load. The entries are the same as in a MessageQueue,
+    /// without `queue` and `vhost`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 4))]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
+    pub consumers: Vec<QueueConsumer>,
 
     /// True to pause deliveries to all consumers of the queue. Running jobs continue, and the queue still
     /// accepts messages. They start no pods. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
 
-    /// Treatment of messages when this object is deleted. With Retain, the queue stays until it has
-    /// neither messages nor consumers. Delete deletes it with its messages, dead letters and
-    /// delayed exchanges. Default: Retain.
+    /// What happens to the messages when you delete this object. Retain keeps the queue until it has
+    /// neither messages nor consumers. Delete removes it with its messages, dead letters and delayed
+    /// exchanges, and a finalizer holds the object until the broker has done so. Default: Retain.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
 }
@@ -160,6 +169,19 @@ impl NamespaceQueue {
     /// Name of the queue in the broker.
     pub fn queue_name(&self) -> String {
         self.spec.name.clone().unwrap_or_else(|| self.name_any())
+    }
+
+    /// Returns `spec.consumers` as a MessageQueue would list them. Each is named `QUEUE/NAME`, which is unique in the namespace.
+    pub fn consumers(&self) -> Vec<Consumer> {
+        let consumer = |entry: &QueueConsumer| Consumer {
+            name: format!("{}/{}", self.name_any(), entry.name),
+            vhost: self.namespace().unwrap_or_default(),
+            queue: Some(self.queue_name()),
+            queues: Vec::new(),
+            target: Some(entry.target.clone()),
+            scaling: entry.scaling.clone(),
+        };
+        self.spec.consumers.iter().map(consumer).collect()
     }
 
     /// Name of the queue for its dead letters.
@@ -231,7 +253,11 @@ pub struct NamespaceExchange {
 /// A workload that consumes the queue.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
-pub struct QueueConsumers {
+pub struct QueueConsumer {
+    /// Name of the entry. It must be unique in the Queue.
+    #[schemars(length(min = 1, max = 63))]
+    pub name: String,
+
     /// Object that the operator scales, in this namespace. It must have a scale subresource.
     /// Several Queues can name the same target, and their needs add up.
     pub target: Target,
@@ -241,7 +267,7 @@ pub struct QueueConsumers {
     pub scaling: Scaling,
 }
 
-/// State of a Queue. It contains no numbers of messages, because each change would cost a write.
+/// Observed state of a Queue.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct QueueStatus {
@@ -261,9 +287,18 @@ pub struct QueueStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving_to: Option<MessageQueueRef>,
 
-    /// Pods of `spec.consumers`.
+    /// Ready and unacknowledged messages in the queue, at most a minute ago.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub consumers: Option<ConsumerPods>,
+    pub messages: Option<i64>,
+
+    /// Worker pods that the targets of `spec.consumers` request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workers: Option<i32>,
+
+    /// State of the entries of `spec.consumers`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
+    pub consumers: Vec<ConsumerStatus>,
 
     /// Conditions of the object. Ready: the broker matches the specification. Reconciling: the
     /// operator waits for the broker or for another object. Stalled: a user must solve a problem.
@@ -271,29 +306,6 @@ pub struct QueueStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
-}
-
-/// Number of pods that consume a queue.
-#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-#[serde(rename_all = "camelCase")]
-pub struct ConsumerPods {
-    /// Number of pods that the target requests.
-    pub current_replicas: i32,
-
-    /// Desired number of pods.
-    pub wanted_replicas: i32,
-
-    /// Reason for the desired number, as in `status.consumers` of a MessageQueue.
-    pub reason: String,
-
-    /// Age of the oldest ready or unacknowledged message in seconds, updated once a minute. Absent
-    /// without messages. After a restart or failover of the broker, it begins at 0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub oldest_message_age_seconds: Option<i64>,
-
-    /// Risks for jobs. They do not prevent scaling.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<ConsumerWarning>,
 }
 
 fn default_exchange_type() -> String {

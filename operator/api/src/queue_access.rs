@@ -61,7 +61,7 @@ use super::queue::{MessageQueueRef, QueueStatus};
         json_path = ".metadata.creationTimestamp"
     ),
     printcolumn(
-        name = "Message",
+        name = "Detail",
         type_ = "string",
         priority = 1,
         json_path = ".status.conditions[?(@.type==\"Ready\")].message",
@@ -146,6 +146,11 @@ pub struct QueueAccessStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving_to: Option<MessageQueueRef>,
 
+    /// Queues that remain in the namespace's virtual host after their Queue was deleted, because
+    /// they still have messages or consumers. Lists at most 32.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub retained_queues: Vec<String>,
+
     /// Conditions of the object. Ready: the broker matches the specification. Reconciling: the
     /// operator waits for the broker or for another object. Stalled: a user must solve a problem.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -153,8 +158,7 @@ pub struct QueueAccessStatus {
     pub conditions: Vec<Condition>,
 }
 
-/// The operator computes the statuses of both kinds in the same way. Without consumers, they have
-/// the same JSON.
+// The operator computes the fields that both kinds share as a `QueueStatus`.
 impl From<QueueAccessStatus> for QueueStatus {
     fn from(status: QueueAccessStatus) -> Self {
         Self {
@@ -162,7 +166,20 @@ impl From<QueueAccessStatus> for QueueStatus {
             virtual_host: status.virtual_host,
             message_queue: status.message_queue,
             moving_to: status.moving_to,
-            consumers: None,
+            conditions: status.conditions,
+            ..Self::default()
+        }
+    }
+}
+
+impl From<QueueStatus> for QueueAccessStatus {
+    fn from(status: QueueStatus) -> Self {
+        Self {
+            observed_generation: status.observed_generation,
+            virtual_host: status.virtual_host,
+            message_queue: status.message_queue,
+            moving_to: status.moving_to,
+            retained_queues: Vec::new(),
             conditions: status.conditions,
         }
     }

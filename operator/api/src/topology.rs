@@ -32,6 +32,12 @@ pub struct Topology {
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
 
+    /// ConfigMap with a definitions file in RabbitMQ's JSON format. The operator imports it when the
+    /// broker is ready, and again whenever the ConfigMap changes. An import never deletes anything,
+    /// and the lists here take precedence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub definitions_config_map_ref: Option<DefinitionsRef>,
+
     /// Virtual hosts. The virtual host / always exists.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
@@ -68,6 +74,23 @@ pub struct Topology {
     ))]
     #[schemars(transform = without_defaults)]
     pub policies: Vec<Policy>,
+}
+
+/// An entry of a ConfigMap with definitions.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct DefinitionsRef {
+    /// Name of a ConfigMap in the namespace of the MessageQueue.
+    #[schemars(length(max = 253), pattern("^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$"))]
+    pub name: String,
+
+    /// Entry of the ConfigMap. Default: definitions.json.
+    #[serde(default = "default_definitions_key")]
+    #[schemars(length(min = 1, max = 253))]
+    pub key: String,
+}
+
+fn default_definitions_key() -> String {
+    "definitions.json".into()
 }
 
 /// A virtual host.

@@ -21,7 +21,7 @@
 //! | `queues` | the queues that a workload's names and patterns select |
 //! | `queue_load` | the pods that one queue needs |
 //! | `rates`, `need` | measured arrival and service rates; a fractional pod count with its reason |
-//! | `absence`, `backlog`, `history`, `saturation` | detectors for missing consumers, bursts, idle time and a saturated downstream |
+//! | `absence`, `backlog`, `history`, `postponed`, `saturation` | detectors for missing consumers, bursts, idle time, postponed jobs and a saturated downstream |
 //! | `workload`, `statistics` | the inputs from the user and from the broker |
 //! | `queue_selector`, `reason` | queue names and patterns; the reasons shown in the status |
 
@@ -30,6 +30,7 @@ mod backlog;
 mod desired_replicas;
 mod history;
 mod need;
+mod postponed;
 mod queue_load;
 mod queue_selector;
 mod queues;

@@ -8,6 +8,7 @@
 use crate::absence::ConsumerAbsence;
 use crate::backlog::Backlog;
 use crate::need::{Need, ceil};
+use crate::postponed::PostponedJobs;
 use crate::rates::{Rates, SLOW_SECONDS};
 use crate::reason::Reason;
 use crate::statistics::Statistics;
@@ -39,6 +40,9 @@ const EARLIER_SETTLEMENTS: f64 = 0.75;
 /// A pod that completes this many messages per second of a backlog has short jobs, whenever it acknowledges them.
 const SHORT_JOBS_RATE: f64 = 10.0;
 
+/// A pod that holds this many messages probably isn't working on all of them. Celery prefetches four for each process.
+const BUFFERED_MIN: u64 = 4;
+
 /// Load of a queue over time.
 #[derive(Debug, Default)]
 pub(crate) struct QueueLoad {
@@ -58,6 +62,7 @@ pub(crate) struct QueueLoad {
     /// Time for which messages have waited while connected consumers took none.
     starved_ms: u64,
     longest_job: Job,
+    postponed: PostponedJobs,
     /// Time of the last consumer timeout within [`WARNING_MS`].
     timed_out_ms: Option<u64>,
     /// Part of the recent first settlements that were immediate.
@@ -131,7 +136,12 @@ impl QueueLoad {
             0
         };
         self.lacks_consumers = self.absence.update(&statistics, replicas, now_ms);
-        self.record_job(now_ms);
+        if self.postponed.record(&statistics) {
+            self.longest_job = Job::default();
+        }
+        if !self.postponed.are_held() {
+            self.record_job(now_ms);
+        }
         // The counters of a restarted broker begin at zero.
         let baseline = if has_restarted {
             Statistics::default()
@@ -214,6 +224,18 @@ impl QueueLoad {
             .backlog_rate()
             .is_some_and(|rate| rate >= SHORT_JOBS_RATE);
         Some(self.immediate_part? >= 0.5 && !has_short_jobs)
+    }
+
+    /// Returns the prefetch count of a pod that has taken all waiting messages and let one get older than `within_ms`.
+    /// 0 means unlimited.
+    pub(crate) fn hiding_prefetch(&self, within_ms: u64) -> Option<u64> {
+        let statistics = self.reported.as_ref()?;
+        let is_late = statistics.oldest_age_ms()? > within_ms;
+        if statistics.ready > 0 || !is_late || self.postponed.are_held() {
+            return None;
+        }
+        let fullest = statistics.peers.iter().max_by_key(|peer| peer.unacked)?;
+        (fullest.unacked >= BUFFERED_MIN).then_some(fullest.prefetch)
     }
 
     /// The pods that the queue needs. `arrivals_part` of its steady arrivals count.

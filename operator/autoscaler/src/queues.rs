@@ -37,6 +37,16 @@ pub struct QueueProblem {
     pub queue: QueueSelector,
 }
 
+impl QueueProblem {
+    /// Returns whether the queue may have messages that the statistics don't show.
+    pub(crate) fn hides_messages(&self) -> bool {
+        matches!(
+            self.reason,
+            Reason::StatisticsMissing | Reason::TooManyQueues
+        )
+    }
+}
+
 impl Queues {
     /// Sets the service rate of a pod for a queue, for example from a status.
     pub(crate) fn set_pod_rate(&mut self, queue: &QueueSelector, pod_rate: Option<f64>) {

@@ -186,7 +186,8 @@ impl Rates {
             .saturating_sub(last.unacked_message_ms);
         self.completions
             .add(completed / seconds, seconds, FAST_SECONDS);
-        let is_poisoned = redelivered - completed > POISONED_PART * delivered;
+        let is_poisoned =
+            redelivered - completed > POISONED_PART * delivered && !has_other_jobs(last, now);
         // A repeated report has no held time, although jobs are running.
         let is_idle = completed == 0.0 && held_ms == 0 && now.unacked == 0;
         if is_poisoned || is_idle {
@@ -244,6 +245,16 @@ impl Rates {
             self.pod_rate.add(rate, work.seconds, FAST_SECONDS);
         }
     }
+}
+
+/// Returns whether consumers hold more messages than are in a redelivery loop.
+fn has_other_jobs(last: &Statistics, now: &Statistics) -> bool {
+    let redelivered = now.redelivered.saturating_sub(last.redelivered);
+    // Looping messages take turns, so each comes back about as often as the oldest.
+    let rounds = now
+        .oldest_redeliveries
+        .saturating_sub(last.oldest_redeliveries);
+    rounds > 0 && last.unacked.min(now.unacked) > redelivered.div_ceil(rounds)
 }
 
 #[cfg(test)]

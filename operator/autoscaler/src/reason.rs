@@ -5,7 +5,7 @@
 pub enum Reason {
     /// The queue has no messages.
     Idle,
-    /// The queue is paused, so its messages need no pods.
+    /// The consumer or its queue is paused, so messages start no pods.
     Paused,
     /// Number of messages divided by `depthPerReplica`.
     Depth,
@@ -52,6 +52,8 @@ pub enum Reason {
     TargetTaken,
     /// Another client also changes the number of pods.
     TargetContested,
+    /// The target's rollout has exceeded its progress deadline.
+    RolloutFailed,
     /// Messages wait, pods are requested, and none of them consumes.
     ConsumersMissing,
     /// Requests for the scale fail repeatedly.
@@ -60,7 +62,7 @@ pub enum Reason {
 
 impl Reason {
     /// Problems that a user must solve. Each has a message.
-    pub const PROBLEMS: [Self; 9] = [
+    pub const PROBLEMS: [Self; 10] = [
         Self::StatisticsMissing,
         Self::QueueMissing,
         Self::TooManyQueues,
@@ -68,6 +70,7 @@ impl Reason {
         Self::TargetMissing,
         Self::TargetTaken,
         Self::TargetContested,
+        Self::RolloutFailed,
         Self::ConsumersMissing,
         Self::ScaleRefused,
     ];
@@ -81,7 +84,11 @@ impl Reason {
     pub fn is_about_target(self) -> bool {
         matches!(
             self,
-            Self::TargetMissing | Self::TargetTaken | Self::TargetContested | Self::ScaleRefused
+            Self::TargetMissing
+                | Self::TargetTaken
+                | Self::TargetContested
+                | Self::RolloutFailed
+                | Self::ScaleRefused
         )
     }
 
@@ -119,6 +126,7 @@ impl Reason {
             Self::TargetMissing => "TargetMissing",
             Self::TargetTaken => "TargetTaken",
             Self::TargetContested => "TargetContested",
+            Self::RolloutFailed => "RolloutFailed",
             Self::ConsumersMissing => "ConsumersMissing",
             Self::ScaleRefused => "ScaleRefused",
         }

@@ -60,6 +60,8 @@ pub struct Statistics {
     pub delivered: u64,
     /// Counter of repeated deliveries. `delivered` contains them.
     pub redelivered: u64,
+    /// How often the oldest redelivered message has been redelivered.
+    pub oldest_redeliveries: u64,
     /// Counter of completed messages: acknowledged, rejected without requeueing, or delivered
     /// without acknowledgement.
     pub completed: u64,

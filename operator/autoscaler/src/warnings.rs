@@ -10,29 +10,16 @@ use warren_crds::ConsumerWarning;
 /// Time that requested pods have to start before the status warns.
 const START_MS: u64 = 60_000;
 
-/// The kind of a risk.
-#[derive(Clone, Copy)]
+/// The kind of a risk. The status shows the variant's name.
+#[derive(Clone, Copy, Debug)]
 enum WarningReason {
     EarlyAcknowledgements,
     GracePeriodTooShort,
     ConsumerTimedOut,
+    PrefetchHidesBacklog,
     PodsNotConsuming,
     DrainFailed,
     ProtectionFailed,
-}
-
-impl WarningReason {
-    /// Name in the status.
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::EarlyAcknowledgements => "EarlyAcknowledgements",
-            Self::GracePeriodTooShort => "GracePeriodTooShort",
-            Self::ConsumerTimedOut => "ConsumerTimedOut",
-            Self::PodsNotConsuming => "PodsNotConsuming",
-            Self::DrainFailed => "DrainFailed",
-            Self::ProtectionFailed => "ProtectionFailed",
-        }
-    }
 }
 
 /// The state of a target's pods.
@@ -76,7 +63,7 @@ pub fn warnings(demand: &Demand, workload: &Workload, pods: &PodFacts) -> Vec<Co
     };
     let mut warn = |reason: WarningReason, message: String| {
         warnings.push(ConsumerWarning {
-            reason: reason.as_str().to_owned(),
+            reason: format!("{reason:?}"),
             message,
         });
     };
@@ -109,6 +96,19 @@ pub fn warnings(demand: &Demand, workload: &Workload, pods: &PodFacts) -> Vec<Co
             queue.text
         );
         warn(WarningReason::ConsumerTimedOut, message);
+    }
+    if let Some((queue, prefetch)) = demand.hidden_backlog(workload) {
+        let count = match prefetch {
+            0 => "no prefetch limit".to_owned(),
+            count => format!("a prefetch count of {count}"),
+        };
+        let message = format!(
+            "The pods of {target} have {count} and hold all messages of queue '{}' for longer than drainWithin, so more pods \
+             would get no work. Lower the prefetch count to the number of jobs that a pod runs at once. In Celery, set \
+             worker_prefetch_multiplier to 1.",
+            queue.text
+        );
+        warn(WarningReason::PrefetchHidesBacklog, message);
     }
     if pods.has_pods_without_consumers() {
         let message = format!(

@@ -17,6 +17,8 @@ pub struct Workload {
     pub declared: Vec<QueueSelector>,
     /// True if an entry has `protectBusyPods`.
     pub protects_busy_pods: bool,
+    /// True if an entry is paused, which stops all pods.
+    pub is_paused: bool,
 }
 
 /// An entry of `consumers`.
@@ -65,6 +67,7 @@ impl Workload {
             }
         }
         self.protects_busy_pods |= consumer.scaling.protect_busy_pods;
+        self.is_paused |= consumer.scaling.paused;
         self.entries.push(entry);
     }
 

@@ -7,6 +7,7 @@ pub mod credentials;
 mod pacer;
 
 use std::collections::BTreeSet;
+use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,6 +68,8 @@ pub struct Endpoint {
     /// CA certificates that verify the broker, in PEM. `None` disables TLS. An empty text makes
     /// every connection fail.
     pub ca_certificates: Option<String>,
+    /// Name to verify in the broker's certificate, if that is not the host in `address`.
+    pub server_name: Option<String>,
     /// User for the calls.
     pub credentials: Credentials,
 }
@@ -85,7 +88,7 @@ impl Endpoint {
 #[derive(Debug, thiserror::Error)]
 pub enum BrokerError {
     /// The broker cannot be reached, or rejects the connection.
-    #[error("{0}")]
+    #[error("{}", error_chain(.0))]
     Connection(#[source] Box<kube::Error>),
     /// The address or a CA certificate is invalid.
     #[error("the address or a CA certificate of the broker is invalid: {0}")]
@@ -142,6 +145,21 @@ impl BrokerError {
     }
 }
 
+/// Formats an error with all its causes. HTTP clients put the real one, such as a certificate for another name, at the end.
+pub fn error_chain(error: &dyn Error) -> String {
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        // Many errors repeat their source in their own message.
+        let message = cause.to_string();
+        if !text.contains(&message) {
+            text = format!("{text}: {message}");
+        }
+        source = cause.source();
+    }
+    text
+}
+
 /// A resource that runs short in a broker, so that its publishers wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Alarm {
@@ -179,6 +197,12 @@ pub struct Answer {
 }
 
 impl Answer {
+    /// Returns whether the failure says nothing about the request, as when the broker is overloaded or stopping.
+    pub fn is_temporary_failure(&self) -> bool {
+        self.status.is_server_error()
+            || [StatusCode::TOO_MANY_REQUESTS, StatusCode::REQUEST_TIMEOUT].contains(&self.status)
+    }
+
     /// Reason of an error, limited to `REASON_LENGTH_MAX` characters.
     pub fn reason(&self) -> String {
         match self.body["reason"].as_str() {
@@ -212,6 +236,7 @@ impl BrokerApi {
         // The callers try again at their own pace.
         config.default_retry = false;
         config.proxy_url = None;
+        config.tls_server_name.clone_from(&endpoint.server_name);
         // Without a list, the client fails also for plain HTTP, because the operator's image has no CAs.
         let certificates = endpoint.ca_certificates.as_deref().map(der);
         config.root_cert = Some(certificates.transpose()?.unwrap_or_default());
@@ -232,6 +257,7 @@ impl BrokerApi {
     pub fn of_metrics_port(host: &str) -> Result<Self, BrokerError> {
         Self::new(&Endpoint {
             address: format!("{host}:{METRICS_PORT}"),
+            server_name: None,
             ca_certificates: None,
             credentials: Credentials {
                 username: String::new(),
@@ -619,7 +645,7 @@ mod tests {
     #[test]
     fn lines_are_read_as_the_broker_writes_them() {
         let queue = r#"{"kind":"queue","vhost":"/","name":"q","at_ms":7,"since_ms":5,"ready":1,"unacked":2,"published":3,
-            "delivered":4,"redelivered":0,"completed":1,"unacked_message_ms":9,"single_active_consumer":false,"stream":false,
+            "delivered":4,"redelivered":0,"oldest_redeliveries":0,"completed":1,"unacked_message_ms":9,"single_active_consumer":false,"stream":false,
             "paused":false,"no_ack_consumers":0,"immediate_first_settlements":0,"later_first_settlements":0,"consumer_timeouts":0,
             "peers":[{"client":"10.0.0.7","consumers":1,"prefetch":20,"unacked":2}]}"#;
         let peer = Peer {
@@ -686,6 +712,7 @@ mod tests {
         };
         let broker = BrokerApi::new(&Endpoint {
             address,
+            server_name: None,
             ca_certificates: None,
             credentials,
         })
@@ -703,6 +730,21 @@ mod tests {
         server.abort();
     }
 
+    #[tokio::test]
+    async fn connection_error_names_its_root_cause() {
+        // A socket that is bound without listening keeps its port, and refuses connections.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let broker = BrokerApi::new(&Endpoint {
+            address: socket.local_addr().unwrap().to_string(),
+            server_name: None,
+            ca_certificates: None,
+            credentials: Credentials::generate().unwrap(),
+        });
+        let error = broker.unwrap().alarms().await.unwrap_err().to_string();
+        assert!(error.contains("Connection refused"), "{error}");
+    }
+
     #[test]
     fn an_invalid_endpoint_is_reported() {
         let credentials = Credentials {
@@ -711,6 +753,7 @@ mod tests {
         };
         let endpoint = Endpoint {
             address: "a b".into(),
+            server_name: None,
             ca_certificates: None,
             credentials,
         };

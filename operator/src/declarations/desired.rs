@@ -82,6 +82,7 @@ impl DesiredState {
     pub fn topology(&self) -> Vec<Declaration> {
         let Topology {
             deletion_policy: _,
+            definitions_config_map_ref: _,
             vhosts: _,
             exchanges,
             queues,

@@ -364,8 +364,8 @@ mod tests {
     }
 
     #[test]
-    fn objects_of_a_part_without_an_owner_are_inherited_until_they_are_declared() {
-        let part = json!({"of": 1, "objects": [{"user": "a"}, {"user": "b"}]});
+    fn objects_of_another_owner_are_inherited_until_they_are_declared() {
+        let part = json!({"of": 1, "owner": "earlier", "objects": [{"user": "a"}, {"user": "b"}]});
         let mut records = read(vec![serde_json::from_value(part).unwrap()], "first");
         assert_eq!(records.own, []);
         records.adopt(&[user("b"), user("c")]);

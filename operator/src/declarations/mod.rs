@@ -8,6 +8,7 @@
 //! their list in the broker ([`inventory`]), on the same volume as the objects.
 
 pub mod backup;
+mod definitions;
 pub mod desired;
 pub mod inventory;
 pub(crate) mod migration;

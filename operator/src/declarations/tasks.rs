@@ -292,6 +292,7 @@ mod tests {
             uid: "uid".into(),
             endpoint: Some(Endpoint {
                 address: "127.0.0.1:1".into(),
+                server_name: None,
                 ca_certificates: None,
                 credentials: Credentials {
                     username: "u".into(),

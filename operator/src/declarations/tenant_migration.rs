@@ -136,6 +136,7 @@ impl TenantMigration<'_> {
             amqp_uri: format!("{scheme}://{}:{}", entry("host")?, entry("port")?),
             endpoint: Endpoint {
                 address: format!("{host}:{port}"),
+                server_name: None,
                 ca_certificates,
                 credentials: Credentials {
                     username: entry("username")?,

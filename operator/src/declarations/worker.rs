@@ -30,6 +30,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use tracing::{debug, info, warn};
 
 use super::backup::{self, BackupReport, ReportLimiter};
+use super::definitions::Definitions;
 use super::desired::{DesiredState, DesiredUser, Login};
 use super::migration::{self, MigrationReport, continue_migration, end_migration};
 use super::object::BrokerObject;
@@ -86,6 +87,9 @@ pub(super) struct Worker {
     mounted_versions: Option<Vec<Option<String>>>,
     /// Passwords from Secrets.
     passwords: HashMap<SecretKey, Login>,
+    /// Version of the Secret in `spec.auth.defaultUserSecretRef` at the last read.
+    default_user_version: Option<String>,
+    definitions: Option<Definitions>,
     /// Users whose ServiceAccounts did not exist at the last read.
     missing_accounts: BTreeSet<String>,
     /// Client of the broker, and the endpoint that it uses.
@@ -147,6 +151,8 @@ impl Worker {
             next_read: Instant::now(),
             mounted_versions: None,
             passwords: HashMap::new(),
+            default_user_version: None,
+            definitions: None,
             missing_accounts: BTreeSet::new(),
             broker: None,
             cache: SyncCache::default(),
@@ -208,6 +214,10 @@ impl Worker {
     async fn read_objects(&mut self, spec: &DeclarationSpec) {
         self.check_mounted_objects(spec).await;
         self.check_copied_config_maps(spec).await;
+        self.check_default_user(&spec.auth).await;
+        if let Err(error) = self.read_definitions(&spec.topology).await {
+            warn!(object = %self.queue, error = error_message(&error), "cannot read the ConfigMap with the definitions; retrying");
+        }
         self.read_passwords(&spec.auth).await;
         self.check_service_accounts(&spec.auth).await;
         let secrets: BTreeSet<&str> = spec
@@ -219,6 +229,8 @@ impl Worker {
         let count = secrets.len()
             + spec.auth.service_accounts.len()
             + usize::from(spec.external_secret.is_some())
+            + usize::from(spec.auth.default_user_secret_ref.is_some())
+            + usize::from(spec.topology.definitions_config_map_ref.is_some())
             + spec.copied_config_maps.len();
         let period = self
             .quota
@@ -307,6 +319,36 @@ impl Worker {
                 Err(_) => return,
             }
         }
+    }
+
+    /// Requests a reconcile if the user's Secret with the default user has changed.
+    async fn check_default_user(&mut self, auth: &Auth) {
+        if let Some(secret) = &auth.default_user_secret_ref
+            && let Ok(version) = self.read_version::<Secret>(&secret.name).await
+            && version != self.default_user_version
+        {
+            self.default_user_version = version;
+            self.request_reconcile();
+        }
+    }
+
+    /// Reads the definitions if their ConfigMap has changed, so that the next synchronization imports them.
+    async fn read_definitions(&mut self, topology: &Topology) -> Result<(), kube::Error> {
+        let Some(source) = &topology.definitions_config_map_ref else {
+            self.definitions = None;
+            return Ok(());
+        };
+        let version = self.read_version::<ConfigMap>(&source.name).await?;
+        let known = self.definitions.as_ref();
+        if known.is_some_and(|it| it.is_from(source, version.as_deref())) {
+            return Ok(());
+        }
+        let api: Api<ConfigMap> = self.api();
+        let config_map = with_timeout(TIMEOUT, api.get_opt(&source.name)).await?;
+        self.definitions = Some(Definitions::new(source, config_map.as_ref()));
+        self.synced_version = None;
+        self.is_empty = false;
+        Ok(())
     }
 
     /// Resource version of an object, or `None` if it does not exist.
@@ -598,9 +640,15 @@ impl Worker {
         if version == self.synced_version {
             return Ok(());
         }
+        // The declarations come second, so that they take precedence.
+        let import_problem = match &mut self.definitions {
+            Some(definitions) => definitions.import(&api).await?,
+            None => None,
+        };
         let desired = self.desired_state(spec);
         let mut report =
             synchronize(&api, &spec.uid, &desired, &mut self.cache, Instant::now()).await?;
+        report.topology.extend(import_problem);
         let is_synced = report.users.is_empty() && report.topology.is_empty();
         // Without a stored version, the next call synchronizes again.
         self.synced_version = if is_synced { version } else { None };
@@ -652,6 +700,7 @@ impl Worker {
             written,
             deleted,
             inherited,
+            retained: _,
         } = report;
         let has_changes = !written.is_empty() || !deleted.is_empty();
         if has_changes {

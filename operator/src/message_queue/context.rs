@@ -185,6 +185,7 @@ pub(crate) fn endpoint(tls: &PlannedTls, observed: &Observed) -> Endpoint {
         ca_certificates: tls
             .is_enabled()
             .then(|| tls.trust_bundle().unwrap_or_default()),
+        server_name: observed.server_name(),
         credentials: observed.default_user.credentials.clone(),
     }
 }

@@ -16,7 +16,7 @@ use crate::message_queue::status::{
     CONSUMERS_READY, DEGRADED, PAUSED, READY, Reason, UPGRADE_PENDING, find,
 };
 use crate::scaling::tasks::ScaleChange;
-use warren_crds::{MessageQueue, MessageQueueStatus};
+use warren_crds::{ConsumerStatus, ConsumerWarning, MessageQueue, MessageQueueStatus};
 
 /// Limit for the note of an Event, in bytes (`events.k8s.io/v1` Event, field `note`).
 const NOTE_LENGTH_MAX: usize = 1024;
@@ -42,6 +42,8 @@ enum EventReason {
     Withdrawn,
     /// A namespace has objects that were declared only for an earlier MessageQueue.
     Inherited,
+    /// A deleted Queue has left messages or consumers behind.
+    Retained,
     /// The operator has changed the number of consumer pods.
     Scaled,
     /// Clients can connect.
@@ -84,6 +86,31 @@ pub(crate) fn for_status(
     events.extend(transition.degraded_event());
     events.extend(transition.consumers_event());
     events.extend(transition.ready_event());
+    let before = previous.map_or(&[][..], |status| &status.consumers);
+    events.extend(for_warnings(before, &next.consumers));
+    events
+}
+
+/// Returns an Event for each consumer warning that is new in `next`.
+pub(crate) fn for_warnings(previous: &[ConsumerStatus], next: &[ConsumerStatus]) -> Vec<Event> {
+    let mut events = Vec::new();
+    for consumer in next {
+        let before = previous.iter().find(|it| it.name == consumer.name);
+        let known = before.map_or(&[][..], |it| &it.warnings);
+        for ConsumerWarning { reason, message } in &consumer.warnings {
+            if known.iter().any(|it| it.reason == *reason) {
+                continue;
+            }
+            // Very short jobs look the same, and acknowledging early is Celery's default.
+            let type_ = if reason == "EarlyAcknowledgements" {
+                EventType::Normal
+            } else {
+                EventType::Warning
+            };
+            let note = format!("consumer {}: {message}", consumer.name);
+            events.push(event(type_, reason, &note));
+        }
+    }
     events
 }
 
@@ -115,6 +142,16 @@ pub(crate) fn inherited(namespace: &str, objects: &[String]) -> Event {
         objects.join(", ")
     );
     warning(EventReason::Inherited, &note)
+}
+
+/// Returns the Event for a tenant's queues that outlive their Queue objects.
+pub(crate) fn retained(queues: &[String]) -> Event {
+    let note = format!(
+        "Retaining {} after the deletion of their Queue, until they have neither messages nor consumers. Apply the Queue \
+         again to use them, or remove their messages with `kubectl warren purge`.",
+        queues.join(", ")
+    );
+    normal(EventReason::Retained, &note)
 }
 
 /// Events for consumers whose number of pods changed.
@@ -220,9 +257,11 @@ impl Transition<'_> {
     /// The Event for a problem with consumers, unless [`Self::degraded_event`] reports it.
     fn consumers_event(self) -> Option<Event> {
         let previous = self.previous?;
-        // Before the first condition the broker has not started yet, so missing statistics are
-        // expected.
-        find(previous, CONSUMERS_READY)?;
+        // While the broker starts or is down, missing statistics are expected, and other Events say why.
+        let has_started = find(previous, CONSUMERS_READY).is_some();
+        if !has_started || !is_ready(previous) || !is_ready(self.next) {
+            return None;
+        }
         problem_event(consumer_problem(previous), consumer_problem(self.next))
     }
 
@@ -260,7 +299,7 @@ fn consumer_problem(status: &MessageQueueStatus) -> Option<&Condition> {
 }
 
 /// A warning for a new problem, or an Event for the end of the previous one.
-fn problem_event(before: Option<&Condition>, now: Option<&Condition>) -> Option<Event> {
+pub(crate) fn problem_event(before: Option<&Condition>, now: Option<&Condition>) -> Option<Event> {
     let before = before.map(|problem| &problem.reason);
     match (before, now) {
         (before, Some(problem)) if before != Some(&problem.reason) => {
@@ -290,7 +329,8 @@ fn of_condition(type_: EventType, condition: &Condition) -> Event {
     event(type_, &condition.reason, &condition.message)
 }
 
-fn event(type_: EventType, reason: &str, note: &str) -> Event {
+/// Builds an Event, cutting `note` to the API server's limits.
+pub(crate) fn event(type_: EventType, reason: &str, note: &str) -> Event {
     Event {
         type_,
         reason: reason.into(),
@@ -345,6 +385,27 @@ mod tests {
         assert_eq!(events(Some(&ready), &ready), []);
         let broken = status(("False", "ImagePullFailed"), ("True", "ImagePullFailed"));
         assert_eq!(events(Some(&broken), &broken), []);
+    }
+
+    #[test]
+    fn new_consumer_warning_is_one_event() {
+        let ready = status(("True", "Ready"), ("False", "AsExpected"));
+        let mut at_risk = ready.clone();
+        at_risk.consumers.push(ConsumerStatus {
+            name: "mail".into(),
+            warnings: vec![ConsumerWarning {
+                reason: "GracePeriodTooShort".into(),
+                message: "raise it".into(),
+            }],
+            ..ConsumerStatus::default()
+        });
+        let warning = (
+            EventType::Warning,
+            "GracePeriodTooShort".into(),
+            "consumer mail: raise it".into(),
+        );
+        assert_eq!(events(Some(&ready), &at_risk), [warning]);
+        assert_eq!(events(Some(&at_risk), &at_risk), []);
     }
 
     #[test]

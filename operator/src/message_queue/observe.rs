@@ -22,19 +22,21 @@ use crate::message_queue::auth::default_user::{self, DefaultUser, PasswordReques
 use crate::message_queue::auth::issuer_ca::{self, ConfigMaps};
 use crate::message_queue::replication::{ObservedReplication, known_replicas};
 use crate::message_queue::resources::certificate::TlsCertificate;
+use crate::message_queue::resources::config_map::SERVER_NAME_ENTRY;
 use crate::message_queue::resources::owned::OwnedResource;
 use crate::message_queue::resources::secret::{
-    CA_ENTRY, read_certificates, read_default_user, read_node_certificates, read_trust_bundle, text,
+    CA_ENTRY, CERTIFICATE_ENTRY, read_certificates, read_default_user, read_node_certificates,
+    read_trust_bundle, text,
 };
 use crate::message_queue::resources::{ALL, Objects};
 use crate::message_queue::tls::{
-    CertificateError, CertificateRequest, Certificates, TrustBundle, renew,
+    CertificateError, CertificateRequest, Certificates, TrustBundle, other_server_name, renew,
 };
 use crate::message_queue::watch::optional_apis::InstalledApis;
 use crate::platform::api_server::{
     KubernetesObject, REQUEST_TIMEOUT, error_message, is_rejection, with_timeout,
 };
-use warren_client::credentials::NextPassword;
+use warren_client::credentials::{Credentials, NextPassword};
 use warren_crds::names::QueueRef;
 use warren_crds::{Issuer, MessageQueue, Tls, TlsMode};
 
@@ -95,6 +97,8 @@ pub struct Observed {
     pub volume_claim: Option<PersistentVolumeClaim>,
     /// Default user from its Secret. It is new, or has a new password, if that is due.
     pub default_user: DefaultUser,
+    /// True if `spec.auth.defaultUserSecretRef` names a Secret that is missing or incomplete.
+    pub lacks_default_user: bool,
     /// DNS names and IP addresses of the brokers, which the certificate must contain.
     pub broker_names: Vec<String>,
     /// Certificates for connections.
@@ -108,6 +112,20 @@ pub struct Observed {
 }
 
 impl Observed {
+    /// Returns the name that clients must verify, if the certificate in the user's Secret lacks the names of the Services.
+    pub(crate) fn server_name(&self) -> Option<String> {
+        let ObservedTls::Secret { secret, .. } = &self.tls else {
+            return None;
+        };
+        let Some(chain) = secret.as_deref().and_then(|it| text(it, CERTIFICATE_ENTRY)) else {
+            // The brokers keep serving the certificate that they have read.
+            let published = self.objects.ca_config_map.as_ref()?.data.as_ref()?;
+            return published.get(SERVER_NAME_ENTRY).cloned();
+        };
+        let queue = QueueRef::of(&self.queue);
+        other_server_name(&chain, &[queue.client_host(), queue.node_host(0)])
+    }
+
     /// Returns the names of the deleted claims of the first `pods` brokers.
     pub(crate) fn deleted_claims(&self, pods: i32) -> Vec<String> {
         let queue = QueueRef::of(&self.queue);
@@ -196,13 +214,17 @@ pub(crate) async fn observe(
     };
     let claim_name = queue_ref.volume_claim(0);
     let external_secret = external_secret(&queue.spec.tls, &queue_ref);
-    let (objects, volume_claim, secret, issuer_config_maps) = try_join!(
+    let user_secret = queue.spec.auth.default_user_secret_ref.as_ref();
+    let (objects, volume_claim, secret, provided_user, issuer_config_maps) = try_join!(
         Objects::read(&reader),
         reader.read(&claim_name),
         reader.read_if_named(external_secret.as_deref()),
+        reader.read_if_named(user_secret.map(|it| it.name.as_str())),
         read_issuer_config_maps(&reader, &queue.spec.auth.oauth),
     )?;
-    let default_user = renew_default_user(&queue, &objects, local)?;
+    let provided_user = provided_user.as_ref().and_then(provided_credentials);
+    let lacks_default_user = user_secret.is_some() && provided_user.is_none();
+    let default_user = renew_default_user(&queue, &objects, provided_user.as_ref(), local)?;
     let broker_names = broker_names(&queue.spec.tls, &queue_ref, local.cluster_domain);
     let tls = match queue.spec.tls.mode {
         TlsMode::Disabled => ObservedTls::Disabled,
@@ -223,6 +245,7 @@ pub(crate) async fn observe(
         objects,
         volume_claim,
         default_user,
+        lacks_default_user,
         broker_names,
         tls,
         replication,
@@ -378,10 +401,23 @@ fn canonical_address(text: &str) -> String {
         .map_or_else(|_| text.to_owned(), |address| address.to_string())
 }
 
+/// Reads the credentials in the user's own Secret. Like the broker, it ignores the line break at the end of a file.
+fn provided_credentials(secret: &Secret) -> Option<Credentials> {
+    let entry = |key| {
+        let value = text(secret, key)?.trim_end_matches(['\r', '\n']).to_owned();
+        (!value.is_empty()).then_some(value)
+    };
+    Some(Credentials {
+        username: entry("username")?,
+        password: entry("password")?,
+    })
+}
+
 /// The default user from its Secret, with a new password if that is due.
 fn renew_default_user(
     queue: &MessageQueue,
     objects: &Objects,
+    provided: Option<&Credentials>,
     local: &LocalState<'_>,
 ) -> Result<DefaultUser, ObserveError> {
     let stored = objects.default_user.as_ref().and_then(read_default_user);
@@ -392,6 +428,7 @@ fn renew_default_user(
         .and_then(|set| Some(set.status.as_ref()?.replicas));
     let request = PasswordRequest {
         rotate: annotation(queue, ROTATE_PASSWORD_ANNOTATION),
+        provided,
         // A stopped broker reads the new password when it starts.
         accepted: if pods == Some(0) {
             next.as_ref()

@@ -1,6 +1,6 @@
 //! The brokers that tenants can use. The reconciles of MessageQueues keep this list.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -8,6 +8,7 @@ use tokio::sync::watch;
 
 use crate::message_queue::context::{endpoint, has_ready_broker};
 use crate::message_queue::observe::Observed;
+use crate::message_queue::resources::config_map::trust_entries;
 use crate::message_queue::validate::Plan;
 use warren_client::{BrokerApi, BrokerError, Endpoint};
 use warren_crds::names::QueueRef;
@@ -86,7 +87,7 @@ impl SharedBrokers {
             allowed_namespaces: spec.allowed_namespaces.clone(),
             limits: spec.namespace_limits.clone().unwrap_or_default(),
             image: plan.image.clone(),
-            ca_certificates: plan.tls.trust_bundle(),
+            trust_entries: trust_entries(plan),
             own_users: accounts.map(|it| it.user(&plan.queue.namespace)).collect(),
             own_vhosts: spec
                 .topology
@@ -140,8 +141,8 @@ pub(crate) struct BrokerSettings {
     pub(crate) limits: VhostLimits,
     /// Image of the broker, which `kubectl warren` needs for its relay.
     pub(crate) image: String,
-    /// CA certificates that clients must trust, in PEM.
-    pub(crate) ca_certificates: Option<String>,
+    /// Entries of the ConfigMap with which clients verify the broker.
+    pub(crate) trust_entries: Option<BTreeMap<String, String>>,
     /// Users of `spec.auth.serviceAccounts`.
     pub(crate) own_users: BTreeSet<String>,
     /// Virtual hosts of `spec.topology`.

@@ -66,7 +66,7 @@ pub(crate) fn is_rejection(error: &kube::Error) -> bool {
 pub(crate) fn error_message(error: &kube::Error) -> String {
     match error {
         kube::Error::Api(status) => status.message.clone(),
-        other => other.to_string(),
+        other => warren_client::error_chain(other),
     }
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod fingerprint;
 pub(crate) mod leader;
 pub mod logging;
 pub mod scope;
+pub(crate) mod server;
 
 use futures::future::{BoxFuture, Shared};
 

@@ -1,8 +1,10 @@
 //! Settings of `warren-operator run`. Each one is a flag and an environment variable.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
 
 use clap::Args;
+use k8s_openapi::api::core::v1::ResourceRequirements;
 
 use crate::message_queue::settings::Settings;
 use crate::platform::leader::LeaseName;
@@ -11,6 +13,9 @@ use warren_crds::names::FIELD_MANAGER;
 
 /// Port of health checks and metrics.
 const DEFAULT_PORT: u16 = 8080;
+
+/// Port of the webhook. Firewalls of private clusters let the API server reach this port, because kubelets use it.
+const WEBHOOK_PORT: u16 = 10250;
 
 /// Broker image of the operator's release.
 pub(crate) const DEFAULT_BROKER_IMAGE: &str =
@@ -71,13 +76,31 @@ pub struct Config {
     #[arg(long, env = "WARREN_LEASE", value_name = "NAMESPACE/NAME")]
     pub lease: Option<LeaseName>,
 
-    /// Name of this operator in the Lease, such as the name of its pod. Default: a random name.
+    /// Name of this operator in the Lease and in its webhook certificate, such as the name of its pod. Default: a random name.
     #[arg(long, env = "WARREN_IDENTITY", value_name = "NAME")]
     pub(crate) identity: Option<String>,
 
     /// Address of the HTTP endpoints /livez, /readyz and /metrics.
-    #[arg(long, env = "WARREN_LISTEN", value_name = "ADDRESS", default_value_t = default_listen())]
+    #[arg(long, env = "WARREN_LISTEN", value_name = "ADDRESS", default_value_t = any_address(DEFAULT_PORT))]
     pub(crate) listen: SocketAddr,
+
+    /// MutatingWebhookConfiguration through which the API server asks this operator to add the sidecar to pods.
+    /// Default: none, so the operator serves no webhook.
+    #[arg(long, env = "WARREN_WEBHOOK", value_name = "NAME")]
+    pub(crate) webhook: Option<String>,
+
+    /// Address of the webhook.
+    #[arg(long, env = "WARREN_WEBHOOK_LISTEN", value_name = "ADDRESS", default_value_t = any_address(WEBHOOK_PORT))]
+    pub(crate) webhook_listen: SocketAddr,
+
+    /// Requests and limits of the sidecars that the webhook adds, as JSON.
+    #[arg(long, env = "WARREN_SIDECAR_RESOURCES", value_name = "JSON", default_value = "{}", value_parser = parse_resources)]
+    pub(crate) sidecar_resources: ResourceRequirements,
+
+    /// File with a bearer token. Only requests that carry it get the metrics that name tenants. Default: none, so these
+    /// metrics are never served.
+    #[arg(long, env = "WARREN_METRICS_TOKEN_FILE", value_name = "FILE")]
+    pub(crate) metrics_token_file: Option<PathBuf>,
 
     /// Format of log lines.
     #[arg(long, env = "WARREN_LOG_FORMAT", value_enum, default_value_t = LogFormat::Text)]
@@ -118,12 +141,16 @@ impl Config {
     }
 }
 
-fn default_listen() -> SocketAddr {
+fn parse_resources(json: &str) -> serde_json::Result<ResourceRequirements> {
+    serde_json::from_str(json)
+}
+
+fn any_address(port: u16) -> SocketAddr {
     if uses_ipv6() {
         // This address also accepts IPv4.
-        SocketAddr::from((Ipv6Addr::UNSPECIFIED, DEFAULT_PORT))
+        SocketAddr::from((Ipv6Addr::UNSPECIFIED, port))
     } else {
-        SocketAddr::from((Ipv4Addr::UNSPECIFIED, DEFAULT_PORT))
+        SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))
     }
 }
 

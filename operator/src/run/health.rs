@@ -1,45 +1,25 @@
 //! HTTP endpoints of the operator: `/livez`, `/readyz` and `/metrics`.
-//!
-//! Every pod of the cluster can reach them, so the number of connections is limited. Each
-//! connection serves one request. A new connection closes the oldest one if there are too many.
 
-use std::collections::VecDeque;
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use aws_lc_rs::constant_time::verify_slices_are_equal;
 use axum::Router;
 use axum::extract::State;
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
-use tower::ServiceExt;
-use tracing::{debug, warn};
+use tokio::net::TcpListener;
+use tracing::warn;
 
 use crate::metrics::Metrics;
-use crate::platform::Shutdown;
+use crate::platform::{Shutdown, server};
 
 /// Longest time without a reconcile. Each MessageQueue is reconciled at least every five minutes,
 /// also if the API server does not respond.
 const RECONCILE_GAP_MAX: Duration = Duration::from_secs(600);
-
-/// Limit for concurrent connections.
-const CONNECTIONS_MAX: usize = 32;
-
-/// Time limit for a connection. A scrape takes far less.
-const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Limit for the head of a request, in bytes.
-const BUFFER_LENGTH_MAX: usize = 8 << 10;
-
-/// Pause after a failed accept, for example without free file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Value of [`Health::unsynced`] until an election has decided which operator is the leader.
 const UNKNOWN: usize = usize::MAX;
@@ -48,16 +28,22 @@ const UNKNOWN: usize = usize::MAX;
 #[derive(Clone)]
 pub(super) struct Health {
     metrics: Arc<Metrics>,
+    /// File with the bearer token that unlocks the metrics of tenants.
+    token_file: Option<PathBuf>,
     /// Controllers whose watches do not know all existing objects yet, or [`UNKNOWN`].
     unsynced: Arc<AtomicUsize>,
+    /// True until the API server trusts the certificate of this pod's webhook.
+    awaits_webhook: Arc<AtomicBool>,
 }
 
 impl Health {
     /// The state of an operator that does not know the leader. It is not ready.
-    pub(super) fn new(metrics: Arc<Metrics>) -> Self {
+    pub(super) fn new(metrics: Arc<Metrics>, token_file: Option<PathBuf>) -> Self {
         Self {
             metrics,
+            token_file,
             unsynced: Arc::new(AtomicUsize::new(UNKNOWN)),
+            awaits_webhook: Arc::default(),
         }
     }
 
@@ -79,26 +65,26 @@ impl Health {
         self.unsynced.fetch_sub(1, Ordering::Relaxed);
     }
 
+    /// Keeps this pod out of the webhook's Service until it can answer there.
+    pub(super) fn set_awaits_webhook(&self, awaits: bool) {
+        self.awaits_webhook.store(awaits, Ordering::Relaxed);
+    }
+
     /// Serves the endpoints until `shutdown`.
     pub(super) async fn serve(self, listener: TcpListener, shutdown: Shutdown) {
-        let router = self.router();
-        let mut connections: VecDeque<JoinHandle<()>> = VecDeque::with_capacity(CONNECTIONS_MAX);
-        loop {
-            let accepted = tokio::select! {
-                accepted = listener.accept() => accepted,
-                () = shutdown.clone() => break,
-            };
-            let Ok((stream, _)) = accepted else {
-                sleep(ACCEPT_PAUSE).await;
-                continue;
-            };
-            connections.retain(|connection| !connection.is_finished());
-            if connections.len() == CONNECTIONS_MAX {
-                connections.pop_front().iter().for_each(JoinHandle::abort);
-            }
-            connections.push_back(tokio::spawn(serve_request(stream, router.clone())));
-        }
-        connections.iter().for_each(JoinHandle::abort);
+        server::serve(listener, self.router(), || None, shutdown).await;
+    }
+
+    /// Returns whether a request has the metrics token. The file is read each time, because the kubelet fills it late.
+    fn has_token(&self, headers: &HeaderMap) -> bool {
+        let (Some(file), Some(given)) = (&self.token_file, headers.get(header::AUTHORIZATION))
+        else {
+            return false;
+        };
+        let token = std::fs::read_to_string(file).unwrap_or_default();
+        let expected = format!("Bearer {}", token.trim());
+        !token.trim().is_empty()
+            && verify_slices_are_equal(given.as_bytes(), expected.as_bytes()).is_ok()
     }
 
     fn router(self) -> Router {
@@ -107,20 +93,6 @@ impl Health {
             .route("/readyz", get(readyz))
             .route("/metrics", get(metrics))
             .with_state(self)
-    }
-}
-
-async fn serve_request(stream: TcpStream, router: Router) {
-    let service = service_fn(move |request| router.clone().oneshot(request));
-    let mut server = http1::Builder::new();
-    let connection = server
-        .keep_alive(false)
-        .max_buf_size(BUFFER_LENGTH_MAX)
-        .serve_connection(TokioIo::new(stream), service);
-    match timeout(CONNECTION_TIMEOUT, connection).await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => debug!(%error, "a client closed its connection to the health endpoints"),
-        Err(_) => debug!("a request to the health endpoints timed out"),
     }
 }
 
@@ -135,6 +107,9 @@ async fn livez(State(health): State<Health>) -> Response {
 }
 
 async fn readyz(State(health): State<Health>) -> Response {
+    if health.awaits_webhook.load(Ordering::Relaxed) {
+        return unavailable("the webhook's certificate is not published yet");
+    }
     match health.unsynced.load(Ordering::Relaxed) {
         0 => "ok".into_response(),
         UNKNOWN => unavailable("the operator has not reached the API server yet"),
@@ -146,8 +121,8 @@ fn unavailable(reason: &'static str) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, reason).into_response()
 }
 
-async fn metrics(State(health): State<Health>) -> Response {
-    match health.metrics.encode() {
+async fn metrics(State(health): State<Health>, headers: HeaderMap) -> Response {
+    match health.metrics.encode(health.has_token(&headers)) {
         Ok(text) => ([(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], text).into_response(),
         Err(error) => {
             warn!(%error, "cannot encode the metrics");
@@ -158,7 +133,11 @@ async fn metrics(State(health): State<Health>) -> Response {
 
 #[cfg(test)]
 mod tests {
+    use tokio::net::TcpStream;
+    use tower::ServiceExt;
+
     use super::*;
+    use crate::platform::server::CONNECTIONS_MAX;
     use axum::body::Body;
     use axum::http::Request;
     use futures::FutureExt;
@@ -178,7 +157,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_operator_is_ready_once_every_controller_is_in_sync() {
-        let health = Health::new(Arc::new(Metrics::new().unwrap()));
+        let health = Health::new(Arc::new(Metrics::new().unwrap()), None);
         assert_eq!(status(&health, "/livez").await, StatusCode::OK);
         assert_eq!(
             status(&health, "/readyz").await,
@@ -196,7 +175,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_operator_that_stands_by_is_ready() {
-        let health = Health::new(Arc::new(Metrics::new().unwrap()));
+        let health = Health::new(Arc::new(Metrics::new().unwrap()), None);
         health.set_standby();
         assert_eq!(status(&health, "/readyz").await, StatusCode::OK);
         health.set_leader(1);
@@ -209,7 +188,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_operator_without_finished_reconciles_is_not_alive() {
-        let health = Health::new(Arc::new(Metrics::new().unwrap()));
+        let health = Health::new(Arc::new(Metrics::new().unwrap()), None);
         tokio::time::advance(RECONCILE_GAP_MAX).await;
         assert_eq!(
             status(&health, "/livez").await,
@@ -238,7 +217,7 @@ mod tests {
     async fn idle_connections_do_not_block_probes() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let health = Health::new(Arc::new(Metrics::new().unwrap()));
+        let health = Health::new(Arc::new(Metrics::new().unwrap()), None);
         let server = tokio::spawn(health.serve(listener, std::future::pending().boxed().shared()));
         let mut silent = Vec::new();
         for _ in 0..CONNECTIONS_MAX {
@@ -265,7 +244,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_three_endpoints_are_served() {
-        let health = Health::new(Arc::new(Metrics::new().unwrap()));
+        let health = Health::new(Arc::new(Metrics::new().unwrap()), None);
         assert_eq!(status(&health, "/metrics").await, StatusCode::OK);
         assert_eq!(status(&health, "/debug").await, StatusCode::NOT_FOUND);
     }

@@ -25,8 +25,10 @@ use crate::metrics::Metrics;
 use crate::platform::Shutdown;
 use crate::platform::leader::Candidate;
 use crate::platform::scope::Scope;
-use crate::scaling::{Claims, StatisticsStreams};
+use crate::scaling::Claims;
 use crate::tenants::{self, TenantsOptions};
+use crate::webhook::Webhook;
+use crate::webhook::sidecar::Sidecar;
 use config::Config;
 use health::Health;
 use warren_crds::names::FIELD_MANAGER;
@@ -39,8 +41,8 @@ pub enum RunError {
         "cannot connect to a Kubernetes API server (neither by service account nor by kubeconfig): {0}"
     )]
     Connect(#[source] Box<kube::Error>),
-    /// The address for health checks and metrics is not available.
-    #[error("cannot listen on {address} for health checks and metrics: {source}")]
+    /// The address of an HTTP endpoint is not available.
+    #[error("cannot listen on {address}: {source}")]
     Listen {
         /// The address.
         address: SocketAddr,
@@ -64,24 +66,48 @@ pub enum RunError {
 /// See [`RunError`].
 pub async fn run(config: Config) -> Result<(), RunError> {
     let shutdown = shutdown_signal()?;
-    let client = Client::try_default()
+    let not_connected = |error| RunError::Connect(Box::new(error));
+    let kubeconfig = kube::Config::infer()
         .await
-        .map_err(|error| RunError::Connect(Box::new(error)))?;
+        .map_err(|error| not_connected(kube::Error::InferConfig(error)))?;
+    let client = Client::try_from(kubeconfig.clone()).map_err(not_connected)?;
     let identity = match &config.identity {
         Some(identity) => identity.clone(),
         None => random_identity()?,
     };
+    let candidate = match config.lease.clone() {
+        Some(lease) => {
+            Some(Candidate::new(kubeconfig, lease, identity.clone()).map_err(not_connected)?)
+        }
+        None => None,
+    };
     let metrics = Arc::new(Metrics::new()?);
-    let health = Health::new(metrics.clone());
-    let listener = TcpListener::bind(config.listen)
-        .await
-        .map_err(|source| RunError::Listen {
-            address: config.listen,
-            source,
-        })?;
+    let health = Health::new(metrics.clone(), config.metrics_token_file.clone());
+    let listener = bind(config.listen).await?;
     let listen = listener.local_addr().unwrap_or(config.listen);
     let scopes = scopes(&config.watch_namespaces);
     info!(version = env!("CARGO_PKG_VERSION"), broker_image = config.broker_image, ?scopes, %listen, "operator started");
+    let webhook = match config.webhook.clone() {
+        Some(configuration) => Some(Webhook {
+            client: client.clone(),
+            listener: bind(config.webhook_listen).await?,
+            configuration,
+            identity,
+            sidecar: Sidecar {
+                image: config.broker_image.clone(),
+                pull_secrets: config.broker_image_pull_secrets.clone(),
+                resources: config.sidecar_resources.clone(),
+            },
+        }),
+        None => None,
+    };
+    health.set_awaits_webhook(webhook.is_some());
+    let serve_webhook = async {
+        if let Some(webhook) = webhook {
+            let on_ready = || health.set_awaits_webhook(false);
+            webhook.run(on_ready, shutdown.clone()).await;
+        }
+    };
     let operator = Operator {
         config,
         scopes,
@@ -92,11 +118,17 @@ pub async fn run(config: Config) -> Result<(), RunError> {
         shutdown: shutdown.clone(),
     };
     futures::join!(
-        operator.run_as_leader(identity),
-        health.serve(listener, shutdown)
+        operator.run_as_leader(candidate),
+        health.clone().serve(listener, shutdown.clone()),
+        serve_webhook,
     );
     info!("operator ended");
     Ok(())
+}
+
+async fn bind(address: SocketAddr) -> Result<TcpListener, RunError> {
+    let listener = TcpListener::bind(address).await;
+    listener.map_err(|source| RunError::Listen { address, source })
 }
 
 /// Work of the operator, which only the leader does.
@@ -112,11 +144,10 @@ struct Operator {
 
 impl Operator {
     /// Works while this operator is the leader, or all the time without a Lease.
-    async fn run_as_leader(&self, identity: String) {
-        let Some(lease) = self.config.lease.clone() else {
+    async fn run_as_leader(&self, candidate: Option<Candidate>) {
+        let Some(candidate) = candidate else {
             return self.work().await;
         };
-        let candidate = Candidate::new(self.client.clone(), lease, identity);
         candidate
             .run(
                 self.shutdown.clone(),
@@ -142,7 +173,6 @@ impl Operator {
             scopes: self.scopes.clone(),
             brokers: brokers.clone(),
             claims: claims.clone(),
-            streams: StatisticsStreams::default(),
             metrics: self.metrics.clone(),
             recorder: self.recorder.clone(),
         });

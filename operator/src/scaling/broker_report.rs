@@ -55,9 +55,9 @@ fn entry(consumer: &Consumer, queue: &str, status: &ConsumerStatus) -> Value {
         "queue": queue,
         "target": consumer.target.as_ref().map(Target::to_string),
         "current_replicas": status.current_replicas,
-        "wanted_replicas": status.wanted_replicas,
+        "wanted_replicas": status.desired_replicas,
         "reason": status.reason,
         "message": status.message,
-        "messages_per_second_and_pod": status.messages_per_second_and_pod,
+        "messages_per_second_and_pod": status.completions_per_second_per_pod,
     })
 }

@@ -18,7 +18,7 @@ use super::ConsumerRef;
 use super::drains::{Drains, ScaledQueues, consuming_pods};
 use super::listener::{Clock, Load, RETRY_DELAY_MAX, ScalerInput, SharedLoad};
 use super::pod_watch::PodWatch;
-use super::pods::started_pods;
+use super::pods::{has_several_owners, started_pods};
 use super::protection::Protection;
 use super::report::{PublishedReport, REPORTED_FAILURES, Report, message, shortened};
 use super::scale::TargetScale;
@@ -44,6 +44,12 @@ const CHANGES_MAX: usize = 64;
 /// Time that the previous scaler of a target has to end, before a conflict is reported.
 const HANDOVER_TIME: Duration = Duration::from_secs(3);
 
+/// Time between two checks of a rollout's progress deadline.
+const ROLLOUT_CHECK_PERIOD: Duration = Duration::from_secs(10);
+
+/// Time that the operator or the first worker has to declare the queues of a new workload.
+const DECLARATION_TIME: Duration = Duration::from_secs(60);
+
 /// Scales the target of one workload.
 pub(super) struct ConsumerScaler {
     context: ScalingContext,
@@ -57,6 +63,8 @@ pub(super) struct ConsumerScaler {
     recommended: u32,
     pod_facts: PodFacts,
     started: Instant,
+    /// When the broker first reported a missing queue.
+    first_missing_queue: Option<Instant>,
     /// The reports in the status, by entry.
     published: HashMap<String, PublishedReport>,
     retry: Retry,
@@ -68,6 +76,27 @@ struct ScaledTarget {
     pods: PodWatch,
     drains: Drains,
     protection: Protection,
+    /// The last check of the current rollout: its time, and whether the rollout had failed.
+    rollout: Option<(Instant, bool)>,
+}
+
+impl ScaledTarget {
+    /// Returns whether a rollout has failed. Asks the API server only while the pods or `reason` suggest a rollout.
+    async fn has_failed_rollout(&mut self, reason: Reason) -> Result<bool, kube::Error> {
+        let is_rolling_out = reason == Reason::RollingOut || has_several_owners(self.pods.pods());
+        let Some(pods) = self.scale.pods().filter(|_| is_rolling_out) else {
+            self.rollout = None;
+            return Ok(false);
+        };
+        if let Some((checked_at, has_failed)) = self.rollout
+            && checked_at.elapsed() < ROLLOUT_CHECK_PERIOD
+        {
+            return Ok(has_failed);
+        }
+        let has_failed = pods.has_failed_rollout().await?;
+        self.rollout = Some((Instant::now(), has_failed));
+        Ok(has_failed)
+    }
 }
 
 impl ConsumerScaler {
@@ -88,6 +117,7 @@ impl ConsumerScaler {
             recommended: 0,
             pod_facts: PodFacts::default(),
             started: Instant::now(),
+            first_missing_queue: None,
             published: HashMap::new(),
             retry: Retry::at_least_every(RETRY_DELAY_MAX),
         }
@@ -112,6 +142,7 @@ impl ConsumerScaler {
                 pods: PodWatch::default(),
                 drains: Drains::new(),
                 protection: Protection::new(),
+                rollout: None,
             }
         });
         let latest = inputs.clone();
@@ -237,6 +268,9 @@ impl ConsumerScaler {
             desired.reason = Reason::TargetContested;
         }
         let current = scale.last().map(|scale| scale.replicas);
+        if target.has_failed_rollout(desired.reason).await? {
+            desired.reason = Reason::RolloutFailed;
+        }
         self.publish(workload, current, desired, None);
         Ok(())
     }
@@ -260,6 +294,7 @@ impl ConsumerScaler {
                 consuming_clients: &consuming_clients,
                 acknowledges_early: demand.acknowledges_early(workload),
                 idle_time: Duration::from_millis(demand.idle_ms(self.clock.now_ms())),
+                is_paused: workload.is_paused,
             }
         };
         target.drains.notice_terminating(target.pods.pods());
@@ -371,10 +406,9 @@ impl ConsumerScaler {
             self.record_scale_up();
         }
         info!(object = %self.consumer.queue, workload = target, from, to, ?reason, "scaled the target");
-        if let Some(metrics) = &self.context.metrics {
-            for entry in &workload.entries {
-                metrics.record_scale(&self.reference(entry), *from, *to);
-            }
+        for entry in &workload.entries {
+            let metrics = &self.context.metrics;
+            metrics.record_scale(&self.reference(entry), *from, *to);
         }
         let mut output = self.output.lock();
         if output.changes.len() < CHANGES_MAX {
@@ -422,7 +456,13 @@ impl ConsumerScaler {
             Reason::StatisticsMissing => load.error.as_deref(),
             _ => detail,
         };
-        let message = message(workload, desired.reason, queue.as_ref(), detail);
+        let mut message = message(workload, desired.reason, queue.as_ref(), detail);
+        if desired.reason == Reason::QueueMissing {
+            let since = self.first_missing_queue.get_or_insert_with(Instant::now);
+            if since.elapsed() < DECLARATION_TIME {
+                message = None;
+            }
+        }
         let mut warnings = warnings(&load.demand, workload, &self.pod_facts);
         for warning in &mut warnings {
             warning.message = shortened(std::mem::take(&mut warning.message));
@@ -430,27 +470,28 @@ impl ConsumerScaler {
         for entry in &workload.entries {
             let only_queue = entry.only_queue();
             let report = Report {
+                target: workload.target.clone(),
+                rule: entry.rule,
                 current,
                 desired,
                 traffic: load.demand.traffic(entry, now_ms),
                 pod_rate: only_queue.and_then(|queue| load.demand.pod_rate(queue)),
+                message: message.clone(),
                 warnings: warnings.clone(),
             };
             if self.is_status_due(entry, &report) {
-                let status = report.status(&entry.name, message.clone());
+                let status = report.status(&entry.name);
                 self.output.set_status(status, queue_names(&load, entry));
                 let published = PublishedReport::new(report.clone(), Instant::now());
                 self.published.insert(entry.name.clone(), published);
                 // The receiver is gone when the operator ends.
                 let _ = self.context.changed.send(self.consumer.queue.object_ref());
             }
-            if let Some(metrics) = &self.context.metrics {
-                metrics.record(&self.reference(entry), report);
-            }
+            self.context.metrics.record(&self.reference(entry), report);
         }
     }
 
-    /// Returns whether `report` must replace the status of an entry. Shortly after the start, missing statistics are no problem.
+    /// Returns whether `report` must replace the status of an entry. Right after the start, statistics may still be on their way.
     fn is_status_due(&self, entry: &Entry, report: &Report) -> bool {
         match self.published.get(&entry.name) {
             Some(published) => published.is_outdated_by(report, Instant::now()),

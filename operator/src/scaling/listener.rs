@@ -147,9 +147,8 @@ impl Listener {
                 .changes
                 .retain(|change| find(&spec.consumers, &change.consumer).is_some());
         }
-        if let Some(metrics) = &self.context.metrics {
-            metrics.retain(&self.queue, |name| find(&spec.consumers, name).is_some());
-        }
+        let metrics = &self.context.metrics;
+        metrics.retain(&self.queue, |name| find(&spec.consumers, name).is_some());
         let broker = BrokerApi::new(&spec.endpoint).ok();
         for workload in workloads {
             let input = ScalerInput {
@@ -174,9 +173,9 @@ impl Listener {
             let Some(known) = known.next() else {
                 continue;
             };
-            recommended = u32::try_from(known.wanted_replicas).unwrap_or(0);
+            recommended = u32::try_from(known.desired_replicas).unwrap_or(0);
             if let (Some(queue), Some(rate)) =
-                (entry.only_queue(), known.messages_per_second_and_pod)
+                (entry.only_queue(), known.completions_per_second_per_pod)
             {
                 demand.set_pod_rate(queue, rate.parse().ok());
             }
@@ -269,9 +268,7 @@ impl ScalerHandle {
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        if let Some(metrics) = &self.context.metrics {
-            metrics.retain(&self.queue, |_| false);
-        }
+        self.context.metrics.retain(&self.queue, |_| false);
     }
 }
 

@@ -11,18 +11,19 @@ use prometheus::{CounterVec, GaugeVec, Opts};
 
 use super::ConsumerRef;
 use super::report::Report;
+use warren_autoscaler::Goal;
 use warren_crds::names::QueueRef;
 
-/// Labels of all series. Their number is limited: a MessageQueue has at most 32 consumers.
-const LABELS: [&str; 3] = ["namespace", "messagequeue", "consumer"];
+/// Labels of all series. For a tenant's Queue, `messagequeue` is `NAME.NAMESPACE` and `consumer` is `QUEUE/NAME`.
+const LABELS: [&str; 4] = ["namespace", "messagequeue", "consumer", "workload"];
 
 /// Reads the value of a gauge, if the report contains it.
 type ReadValue = fn(&Report) -> Option<f64>;
 
 /// Name, help and value of each gauge.
-const GAUGES: [(&str, &str, ReadValue); 7] = [
+const GAUGES: [(&str, &str, ReadValue); 10] = [
     (
-        "warren_operator_consumer_wanted_replicas",
+        "warren_operator_consumer_desired_replicas",
         "Pods that the consumer should have.",
         |report| Some(f64::from(report.desired.replicas)),
     ),
@@ -30,6 +31,24 @@ const GAUGES: [(&str, &str, ReadValue); 7] = [
         "warren_operator_consumer_current_replicas",
         "Pods that the target of the consumer requests.",
         |report| report.current.map(f64::from),
+    ),
+    (
+        "warren_operator_consumer_max_replicas",
+        "The consumer's maxReplicas.",
+        |report| Some(f64::from(report.rule.max_replicas)),
+    ),
+    (
+        "warren_operator_consumer_drain_within_seconds",
+        "The consumer's drainWithin.",
+        |report| match report.rule.goal {
+            Goal::DrainWithin(within_ms) => Some(within_ms as f64 / 1_000.0),
+            Goal::DepthPerReplica(_) => None,
+        },
+    ),
+    (
+        "warren_operator_consumer_oldest_message_age_seconds",
+        "Age of the oldest ready or unacknowledged message, or 0 if there is none.",
+        |report| Some(report.traffic?.oldest_seconds.unwrap_or(0) as f64),
     ),
     (
         "warren_operator_consumer_messages_ready",
@@ -66,6 +85,7 @@ struct State {
     consumers: Mutex<BTreeMap<ConsumerRef, ConsumerState>>,
     gauges: Vec<(GaugeVec, ReadValue)>,
     reason: GaugeVec,
+    warning: GaugeVec,
     scales: CounterVec,
     /// Serializes scrapes, because each of them rebuilds all series.
     scrape: Mutex<()>,
@@ -92,6 +112,10 @@ impl ConsumerMetrics {
             "warren_operator_consumer_reason",
             "Always 1. The label is the reason for the number of pods, as in the status.",
         );
+        let warning = Opts::new(
+            "warren_operator_consumer_warning",
+            "1 for each warning in the consumer's status, by reason.",
+        );
         let scales = Opts::new(
             "warren_operator_consumer_scales_total",
             "Changes of the number of pods, by direction.",
@@ -100,6 +124,7 @@ impl ConsumerMetrics {
             consumers: Mutex::default(),
             gauges,
             reason: GaugeVec::new(reason, &with(&LABELS, "reason"))?,
+            warning: GaugeVec::new(warning, &with(&LABELS, "reason"))?,
             scales: CounterVec::new(scales, &with(&LABELS, "direction"))?,
             scrape: Mutex::default(),
         })))
@@ -136,9 +161,8 @@ impl ConsumerMetrics {
     }
 }
 
-fn with<'a>(labels: &[&'a str; 3], more: &'a str) -> [&'a str; 4] {
-    let [namespace, queue, consumer] = *labels;
-    [namespace, queue, consumer, more]
+fn with<'a>(labels: &[&'a str], more: &'a str) -> Vec<&'a str> {
+    [labels, &[more]].concat()
 }
 
 impl Collector for ConsumerMetrics {
@@ -146,6 +170,7 @@ impl Collector for ConsumerMetrics {
         let gauges = self.0.gauges.iter().flat_map(|(gauge, _)| gauge.desc());
         gauges
             .chain(self.0.reason.desc())
+            .chain(self.0.warning.desc())
             .chain(self.0.scales.desc())
             .collect()
     }
@@ -154,6 +179,7 @@ impl Collector for ConsumerMetrics {
         let State {
             gauges,
             reason,
+            warning,
             scales,
             scrape,
             ..
@@ -161,13 +187,18 @@ impl Collector for ConsumerMetrics {
         let _scrape = scrape.lock().unwrap_or_else(PoisonError::into_inner);
         gauges.iter().for_each(|(gauge, _)| gauge.reset());
         reason.reset();
+        warning.reset();
         scales.reset();
         for (consumer, state) in &*self.consumers() {
             let ConsumerRef { queue, name } = consumer;
-            let labels = [queue.namespace.as_str(), &queue.name, name];
             let Some(report) = &state.report else {
                 continue;
             };
+            let workload = match &report.target {
+                Some(target) => format!("{}/{}", target.kind, target.name),
+                None => String::new(),
+            };
+            let labels = [queue.namespace.as_str(), &queue.name, name, &workload];
             for (gauge, value) in gauges {
                 if let Some(value) = value(report) {
                     gauge.with_label_values(&labels).set(value);
@@ -175,6 +206,10 @@ impl Collector for ConsumerMetrics {
             }
             let reason_label = with(&labels, report.desired.reason.as_str());
             reason.with_label_values(&reason_label).set(1.0);
+            for active in &report.warnings {
+                let labels = with(&labels, &active.reason);
+                warning.with_label_values(&labels).set(1.0);
+            }
             if report.current.is_some() {
                 for (direction, count) in [("up", state.scale_ups), ("down", state.scale_downs)] {
                     scales
@@ -186,6 +221,7 @@ impl Collector for ConsumerMetrics {
         let families = gauges.iter().flat_map(|(gauge, _)| gauge.collect());
         families
             .chain(reason.collect())
+            .chain(warning.collect())
             .chain(scales.collect())
             .collect()
     }
@@ -198,7 +234,8 @@ mod tests {
     use super::*;
     use warren_autoscaler::DesiredReplicas;
     use warren_autoscaler::Reason;
-    use warren_autoscaler::Traffic;
+    use warren_autoscaler::{ScalingRule, Traffic};
+    use warren_crds::ConsumerWarning;
 
     fn consumer(name: &str) -> ConsumerRef {
         ConsumerRef {
@@ -208,11 +245,20 @@ mod tests {
     }
 
     fn report(replicas: u32, reason: Reason, traffic: Option<Traffic>) -> Report {
+        let target = serde_json::json!({"kind": "Deployment", "name": "w"});
         Report {
+            target: serde_json::from_value(target).ok(),
+            rule: ScalingRule {
+                min_replicas: 0,
+                max_replicas: 9,
+                goal: Goal::DrainWithin(30_000),
+                cooldown_ms: 0,
+            },
             current: Some(1),
             desired: DesiredReplicas { replicas, reason },
             traffic,
             pod_rate: Some(2.5),
+            message: None,
             warnings: Vec::new(),
         }
     }
@@ -242,21 +288,45 @@ mod tests {
             oldest_seconds: None,
         };
         metrics.record(&consumer("c"), report(0, Reason::Idle, None));
-        metrics.record(&consumer("c"), report(3, Reason::Depth, Some(traffic)));
+        let mut busy = report(3, Reason::Depth, Some(traffic));
+        busy.warnings.push(ConsumerWarning {
+            reason: "GracePeriodTooShort".into(),
+            message: String::new(),
+        });
+        metrics.record(&consumer("c"), busy);
         metrics.record_scale(&consumer("c"), 0, 1);
-        let of = r#"consumer="c",messagequeue="hello",namespace="shop""#;
         let expected = [
-            format!("warren_operator_consumer_arrivals_per_second{{{of}}} 7.5"),
-            format!("warren_operator_consumer_completions_per_second{{{of}}} 6"),
-            format!("warren_operator_consumer_current_replicas{{{of}}} 1"),
-            format!("warren_operator_consumer_messages_ready{{{of}}} 300"),
-            format!("warren_operator_consumer_messages_unacked{{{of}}} 4"),
-            format!("warren_operator_consumer_pod_completions_per_second{{{of}}} 2.5"),
-            format!("warren_operator_consumer_reason{{{of},reason=\"Depth\"}} 1"),
-            r#"warren_operator_consumer_scales_total{consumer="c",direction="down",messagequeue="hello",namespace="shop"} 0"#.to_owned(),
-            r#"warren_operator_consumer_scales_total{consumer="c",direction="up",messagequeue="hello",namespace="shop"} 1"#.to_owned(),
-            format!("warren_operator_consumer_wanted_replicas{{{of}}} 3"),
+            "arrivals_per_second{} 7.5",
+            "completions_per_second{} 6",
+            "current_replicas{} 1",
+            "desired_replicas{} 3",
+            "drain_within_seconds{} 30",
+            "max_replicas{} 9",
+            "messages_ready{} 300",
+            "messages_unacked{} 4",
+            "oldest_message_age_seconds{} 0",
+            "pod_completions_per_second{} 2.5",
+            r#"reason{reason="Depth",} 1"#,
+            r#"scales_total{direction="down",} 0"#,
+            r#"scales_total{direction="up",} 1"#,
+            r#"warning{reason="GracePeriodTooShort",} 1"#,
         ];
+        let common = [
+            "warren_operator_consumer_",
+            r#"consumer="c","#,
+            r#"messagequeue="hello",namespace="shop","#,
+            r#"workload="Deployment/w""#,
+        ];
+        let lines = |metrics| {
+            let mut lines = lines(metrics);
+            for line in &mut lines {
+                for part in common {
+                    assert!(line.contains(part), "{line}");
+                    *line = line.replace(part, "");
+                }
+            }
+            lines
+        };
         assert_eq!(lines(&metrics), expected);
         assert_eq!(lines(&metrics), expected, "it was read, and is the same");
     }
@@ -275,7 +345,13 @@ mod tests {
             .iter()
             .map(|line| line.split_once('{').unwrap().0.to_owned())
             .collect::<Vec<_>>();
-        let known = ["pod_completions_per_second", "reason", "wanted_replicas"];
+        let known = [
+            "desired_replicas",
+            "drain_within_seconds",
+            "max_replicas",
+            "pod_completions_per_second",
+            "reason",
+        ];
         assert_eq!(
             names,
             known.map(|name| format!("warren_operator_consumer_{name}"))

@@ -22,7 +22,6 @@ mod statistics_streams;
 mod target_claims;
 pub mod tasks;
 
-pub(crate) use statistics_streams::StatisticsStreams;
 pub use target_claims::Claims;
 use warren_crds::names::QueueRef;
 

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use k8s_openapi::jiff::Timestamp;
@@ -81,6 +81,18 @@ impl TargetPods<'_> {
             replicas != Some(0) && is_controlled_by(set, &self.target.kind, &self.target.name)
         });
         Ok(sets.len() > 1)
+    }
+
+    /// Returns whether the target is a Deployment whose rollout has exceeded `progressDeadlineSeconds`.
+    pub(super) async fn has_failed_rollout(&self) -> Result<bool, kube::Error> {
+        if self.target.api_version != "apps/v1" || self.target.kind != "Deployment" {
+            return Ok(false);
+        }
+        let api: Api<Deployment> = Api::namespaced(self.client.clone(), self.namespace);
+        let deployment = with_timeout(TIMEOUT, api.get(&self.target.name)).await?;
+        let conditions = deployment.status.and_then(|status| status.conditions);
+        let mut conditions = conditions.iter().flatten();
+        Ok(conditions.any(|it| it.reason.as_deref() == Some("ProgressDeadlineExceeded")))
     }
 
     /// Returns the first ordinal of the StatefulSet that runs `pods` and requests `replicas`, or `None` for another controller.
@@ -204,7 +216,8 @@ pub(super) fn alive(pods: &[Pod]) -> Vec<&Pod> {
     pods.iter().filter(|pod| !is_terminating(pod)).collect()
 }
 
-fn has_several_owners(pods: &[Pod]) -> bool {
+/// Returns whether the pods belong to more than one ReplicaSet, as they do during a rollout.
+pub(super) fn has_several_owners(pods: &[Pod]) -> bool {
     let mut owners = alive(pods).into_iter().map(owner_uid);
     let first = owners.next();
     owners.any(|owner| Some(owner) != first)

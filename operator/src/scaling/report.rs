@@ -5,15 +5,14 @@ use tokio::time::{Duration, Instant};
 use warren_autoscaler::QueueSelector;
 use warren_autoscaler::Reason;
 use warren_autoscaler::Workload;
-use warren_autoscaler::{DesiredReplicas, Traffic};
+use warren_autoscaler::{DesiredReplicas, ScalingRule, Traffic};
 use warren_crds::{ConsumerStatus, ConsumerWarning, Target};
 
-/// Time between two updates of the statistics in the status, while the consumer has work.
+/// Time between status updates that only refresh rates and the age of the oldest message.
 const STATISTICS_PERIOD: Duration = Duration::from_secs(60);
 
-/// Shortest time between two updates of the reason alone. Without a problem, it can change every
-/// second.
-const REASON_PERIOD: Duration = Duration::from_secs(10);
+/// Time between status updates for a new reason or queue depth, both of which can change every second.
+const DEPTH_PERIOD: Duration = Duration::from_secs(10);
 
 /// Consecutive failures of a request from which the status reports them. A busy server fails single requests.
 pub(super) const REPORTED_FAILURES: u32 = 3;
@@ -24,6 +23,10 @@ const MESSAGE_LENGTH_MAX: usize = 512;
 /// State of a consumer at one moment.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Report {
+    /// The object that is scaled.
+    pub(crate) target: Option<Target>,
+    /// The consumer's bounds and goal.
+    pub(crate) rule: ScalingRule,
     /// Number of pods that the target requests, or `None` without a target.
     pub(crate) current: Option<u32>,
     /// Number of pods that the consumer should have.
@@ -32,27 +35,29 @@ pub(crate) struct Report {
     pub(crate) traffic: Option<Traffic>,
     /// Messages per second that one pod completes, if it was measured.
     pub(crate) pod_rate: Option<f64>,
+    /// Explains a problem that a user must solve.
+    pub(crate) message: Option<String>,
     /// Risks for jobs.
     pub(crate) warnings: Vec<ConsumerWarning>,
 }
 
 impl Report {
     /// The entry in `status.consumers`.
-    pub(super) fn status(&self, name: &str, message: Option<String>) -> ConsumerStatus {
+    pub(super) fn status(&self, name: &str) -> ConsumerStatus {
         let traffic = self.traffic.as_ref();
         ConsumerStatus {
             name: name.to_owned(),
             current_replicas: to_i32(self.current.unwrap_or(self.desired.replicas)),
-            wanted_replicas: to_i32(self.desired.replicas),
+            desired_replicas: to_i32(self.desired.replicas),
             reason: self.desired.reason.as_str().to_owned(),
-            message,
+            message: self.message.clone(),
             warnings: self.warnings.clone(),
             oldest_message_age_seconds: traffic.and_then(|it| it.oldest_seconds).map(to_i64),
             messages_ready: traffic.map(|traffic| to_i64(traffic.ready)),
             messages_unacked: traffic.map(|traffic| to_i64(traffic.unacked)),
             arrivals_per_second: traffic.map(|traffic| format_rate(traffic.arrivals)),
             completions_per_second: traffic.map(|traffic| format_rate(traffic.completions)),
-            messages_per_second_and_pod: self.pod_rate.map(format_rate),
+            completions_per_second_per_pod: self.pod_rate.map(format_rate),
         }
     }
 
@@ -62,6 +67,7 @@ impl Report {
         self.current != before.current
             || self.desired.replicas != before.desired.replicas
             || self.problem() != before.problem()
+            || self.message.is_some() != before.message.is_some()
             || self.warnings != before.warnings
     }
 
@@ -70,8 +76,13 @@ impl Report {
     }
 
     fn has_work(&self) -> bool {
+        // The mean of the arrivals only approaches zero.
+        self.depth() > 0 || self.traffic.is_some_and(|traffic| traffic.arrivals >= 0.1)
+    }
+
+    fn depth(&self) -> u64 {
         self.traffic
-            .is_some_and(|traffic| traffic.ready > 0 || traffic.unacked > 0)
+            .map_or(0, |traffic| traffic.ready.saturating_add(traffic.unacked))
     }
 }
 
@@ -92,9 +103,11 @@ impl PublishedReport {
     pub(super) fn is_outdated_by(&self, report: &Report, now: Instant) -> bool {
         let age = now.duration_since(self.at);
         let has_work = report.has_work() || self.report.has_work();
+        let has_changed =
+            self.report.desired != report.desired || self.report.depth() != report.depth();
         report.has_urgent_change(&self.report)
-            || self.report.desired != report.desired && age >= REASON_PERIOD
-            || has_work && age >= STATISTICS_PERIOD
+            || (has_changed && age >= DEPTH_PERIOD)
+            || (has_work && age >= STATISTICS_PERIOD)
     }
 }
 
@@ -168,6 +181,9 @@ pub(super) fn message(
         Reason::TargetContested => format!(
             "another client also changes the number of pods of {target}. Only one autoscaler can scale a target: delete its HorizontalPodAutoscaler or ScaledObject, and remove `replicas` from its manifest in Git"
         ),
+        Reason::RolloutFailed => format!(
+            "The rollout of {target} has exceeded its progress deadline. Until it completes, the workers scale in only while the queue is empty, and not to zero. Check the new pods, then fix the template or run `kubectl rollout undo`."
+        ),
         Reason::ConsumersMissing => format!(
             "messages wait in queue {queue}, and no pod of {target} consumes them: check the state and the logs of its pods. They may crash, or connect to another broker, virtual host or queue"
         ),
@@ -187,6 +203,8 @@ pub(super) fn shortened(mut message: String) -> String {
 
 #[cfg(test)]
 mod tests {
+    use warren_autoscaler::Goal;
+
     use super::*;
 
     fn report(replicas: u32, reason: Reason, ready: u64) -> Report {
@@ -195,24 +213,34 @@ mod tests {
             ..Traffic::default()
         });
         Report {
+            target: None,
+            rule: ScalingRule {
+                min_replicas: 0,
+                max_replicas: 9,
+                goal: Goal::DrainWithin(30_000),
+                cooldown_ms: 0,
+            },
             current: Some(replicas),
             desired: DesiredReplicas { replicas, reason },
             traffic,
             pod_rate: None,
+            message: None,
             warnings: Vec::new(),
         }
     }
 
     #[test]
-    fn statistics_are_published_once_a_minute_while_there_is_work() {
+    fn statistics_are_published_at_a_limited_rate_and_not_while_idle() {
         let start = Instant::now();
         let is_told = |before: Report, after: Report, seconds| {
             PublishedReport::new(before, start)
                 .is_outdated_by(&after, start + Duration::from_secs(seconds))
         };
         let busy = |ready| report(3, Reason::Depth, ready);
-        assert!(!is_told(busy(300), busy(299), 59));
-        assert!(is_told(busy(300), busy(299), 60));
+        assert!(!is_told(busy(300), busy(299), 9));
+        assert!(is_told(busy(300), busy(299), 10));
+        assert!(!is_told(busy(300), busy(300), 59));
+        assert!(is_told(busy(300), busy(300), 60));
         assert!(
             is_told(busy(300), busy(0), 60),
             "the end of the work is published too"
@@ -230,7 +258,7 @@ mod tests {
 
     #[test]
     fn a_status_has_the_statistics_that_are_known() {
-        let status = report(3, Reason::Depth, 300).status("c", None);
+        let status = report(3, Reason::Depth, 300).status("c");
         assert_eq!(
             (status.messages_ready, status.arrivals_per_second.as_deref()),
             (Some(300), Some("0.000"))
@@ -240,7 +268,7 @@ mod tests {
             current: None,
             ..report(3, Reason::StatisticsMissing, 0)
         }
-        .status("c", None);
+        .status("c");
         assert_eq!(
             (
                 silent.messages_ready,

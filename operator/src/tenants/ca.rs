@@ -8,6 +8,7 @@ use kube::api::{ObjectMeta, Patch, PatchParams};
 use kube::{Api, Resource, ResourceExt};
 
 use super::{Tenant, TenantsOptions};
+use crate::message_queue::resources::config_map::SERVER_NAME_ENTRY;
 use crate::message_queue::resources::secret::CA_ENTRY;
 use crate::platform::api_server::{REQUEST_TIMEOUT, error_message, with_timeout};
 use warren_crds::QueueAccess;
@@ -16,7 +17,7 @@ use warren_crds::names::{FIELD_MANAGER, MANAGED_BY_LABEL};
 /// Annotation with the image of the broker, for the relay pod of `kubectl warren`. A tenant cannot read the MessageQueue.
 const IMAGE_ANNOTATION: &str = "warrenmq.dev/broker-image";
 
-/// Keeps `certificates` in the ConfigMap `<name>.<namespace>-ca`. Its owners are the QueueAccesses,
+/// Keeps `entries` in the ConfigMap `<name>.<namespace>-ca`. Its owners are the QueueAccesses,
 /// so Kubernetes deletes it with the last of them.
 ///
 /// # Errors
@@ -25,10 +26,10 @@ pub(super) async fn copy(
     options: &TenantsOptions,
     tenant: &Tenant,
     accesses: &[Arc<QueueAccess>],
-    certificates: &str,
+    entries: &BTreeMap<String, String>,
     image: &str,
 ) -> Result<(), String> {
-    let mut desired = config_map(tenant, accesses, certificates);
+    let mut desired = config_map(tenant, accesses, entries);
     desired
         .annotations_mut()
         .insert(IMAGE_ANNOTATION.into(), image.into());
@@ -57,7 +58,11 @@ pub(super) async fn copy(
     Ok(())
 }
 
-fn config_map(tenant: &Tenant, accesses: &[Arc<QueueAccess>], certificates: &str) -> ConfigMap {
+fn config_map(
+    tenant: &Tenant,
+    accesses: &[Arc<QueueAccess>],
+    entries: &BTreeMap<String, String>,
+) -> ConfigMap {
     ConfigMap {
         metadata: ObjectMeta {
             name: Some(format!("{}-ca", tenant.queue.qualified_name())),
@@ -65,7 +70,7 @@ fn config_map(tenant: &Tenant, accesses: &[Arc<QueueAccess>], certificates: &str
             owner_references: Some(accesses.iter().filter_map(|it| it.owner_ref(&())).collect()),
             ..ObjectMeta::default()
         },
-        data: Some(BTreeMap::from([(CA_ENTRY.into(), certificates.into())])),
+        data: Some(entries.clone()),
         ..ConfigMap::default()
     }
 }
@@ -77,11 +82,14 @@ fn is_managed(found: &ConfigMap) -> bool {
 
 fn contains(found: &ConfigMap, desired: &ConfigMap) -> bool {
     let mut owners = desired.owner_references().iter();
-    certificates(found) == certificates(desired)
+    // Entries that a person has added stay.
+    let is_same = |key| entry(found, key) == entry(desired, key);
+    is_same(CA_ENTRY)
+        && is_same(SERVER_NAME_ENTRY)
         && found.annotations().get(IMAGE_ANNOTATION) == desired.annotations().get(IMAGE_ANNOTATION)
         && owners.all(|owner| found.owner_references().contains(owner))
 }
 
-fn certificates(config_map: &ConfigMap) -> Option<&String> {
-    config_map.data.as_ref()?.get(CA_ENTRY)
+fn entry<'a>(config_map: &'a ConfigMap, key: &str) -> Option<&'a String> {
+    config_map.data.as_ref()?.get(key)
 }

@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use kube::{Resource, ResourceExt};
 use serde::Serialize;
 
+use super::finalizer;
 use super::plan::PATTERN_LENGTH_MAX;
 use warren_crds::{NamespaceQueue, QueueAccess, QueueSettings};
 
@@ -22,7 +23,9 @@ pub(super) fn shrink_metadata(object: &mut impl Resource) {
     metadata.owner_references = None;
     metadata.annotations = None;
     metadata.labels = None;
-    metadata.finalizers = None;
+    if let Some(finalizers) = &mut metadata.finalizers {
+        finalizers.retain(|name| name == finalizer::NAME);
+    }
 }
 
 /// Marks a Queue beyond [`SPEC_LENGTH_MAX`], and removes its settings and exchanges. Subscribers and senders stay if

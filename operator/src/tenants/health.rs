@@ -1,9 +1,9 @@
 //! The health of a tenant's virtual host, in both directions.
 //!
 //! The broker knows which limits a tenant has reached, and the statuses show them. The operator knows whether the tenant's objects
-//! are ready, and records that in a tag of the virtual host. The broker exports it for an alert: its metrics need a token, while
-//! those of the operator would show the names of tenants to each pod.
+//! are ready, and records that in a tag of the virtual host. The broker exports it for an alert.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use http::{Method, StatusCode};
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::status::{Reason, Verdict};
 use crate::declarations::object::BrokerObject;
 use crate::declarations::sync::namespace::{OWNER_TAG, tag_value};
-use warren_client::{BrokerApi, BrokerError};
+use warren_client::{BrokerApi, BrokerError, encoded};
 use warren_crds::{NamespaceQueue, VhostLimits};
 
 /// Tag of a virtual host while a Queue or QueueAccess of its namespace is not ready.
@@ -188,6 +188,24 @@ impl VhostHealth {
         }
         Some(tags)
     }
+}
+
+/// Returns the number of messages in each queue of a virtual host. The numbers are only shown, so an error gives none.
+pub(super) async fn queue_depths(api: &BrokerApi, vhost: &str) -> HashMap<String, i64> {
+    #[derive(Deserialize)]
+    struct Depth {
+        name: String,
+        messages: i64,
+    }
+    let path = format!("/api/queues/{}?columns=name,messages", encoded(vhost));
+    let Ok(answer) = api.call(Method::GET, &path, None).await else {
+        return HashMap::new();
+    };
+    let queues = Vec::<Depth>::deserialize(answer.body).unwrap_or_default();
+    queues
+        .into_iter()
+        .map(|it| (it.name, it.messages))
+        .collect()
 }
 
 fn verdict(warning: &Value, reason: Reason) -> Option<Verdict> {

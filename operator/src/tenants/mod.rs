@@ -1,45 +1,45 @@
-//! Queues and QueueAccesses: namespaces that share the broker of a MessageQueue.
+//! The controller for Queues and QueueAccesses, which let namespaces share a MessageQueue.
 //!
-//! ```text
-//! Queues, QueueAccesses, namespaces ─┐
-//!                                    ├─▶ dispatcher ─▶ a worker for each namespace and MessageQueue ─▶ broker, statuses
-//! reconciles of MessageQueues ───────┘
-//! ```
+//! A *tenant* is one namespace in one MessageQueue, where it has a virtual host. Its Queues and QueueAccesses depend on each
+//! other, so the controller reconciles a whole tenant at a time:
 //!
-//! A *tenant* is a namespace in one MessageQueue, where it has a virtual host. `plan` turns the objects
-//! of a tenant into the declarations of [`crate::declarations`], and `worker` applies them.
+//! 1. `controller` watches the objects, and `grouping` sorts them into a [`TenantInput`] for each tenant.
+//! 2. `plan` turns that input into the declarations of [`crate::declarations`], without IO.
+//! 3. `reconcile` applies them to the broker, releases each deleted Queue's `finalizer`, and writes the `status`es.
 //!
-//! A migration can move a tenant to another MessageQueue. `placement` then decides which worker gets its objects, and `hold`
-//! whether that worker changes its broker. `pending_move` reports to the tenant why it has not moved yet.
+//! A migration can move a tenant to another MessageQueue. `placement` decides which side gets its objects, `hold` whether
+//! that side may change its broker, and `pending_move` tells the tenant why it hasn't moved yet.
 //!
-//! The objects have no finalizers, so a stopped broker never blocks the deletion of a namespace. The
-//! broker stores what each tenant has declared, and the worker deletes it later. That applies only to
-//! declarations for the same MessageQueue: see [`crate::declarations::inventory`].
+//! The broker records what each tenant has declared (see [`crate::declarations::inventory`]), so the operator can clean up
+//! after objects that were deleted while it wasn't running.
 
 mod ca;
 mod cache;
-mod dispatcher;
+mod controller;
+mod finalizer;
+mod grouping;
 mod health;
 mod hold;
 mod pending_move;
 mod placement;
 mod plan;
-mod retained;
+mod reconcile;
 mod status;
-mod worker;
+mod status_writer;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
 use kube::Client;
 use kube::runtime::events::Recorder;
 
+use crate::declarations::sync::namespace::MessageStore;
 use crate::message_queue::shared_brokers::{SharedBroker, SharedBrokers};
 use crate::metrics::Metrics;
 use crate::platform::scope::Scope;
-use crate::scaling::{Claims, StatisticsStreams};
-pub(crate) use dispatcher::run;
+use crate::scaling::Claims;
+pub(crate) use controller::run;
 use placement::Migration;
 use warren_crds::names::QueueRef;
 use warren_crds::{ForeignExchange, Location, NamespaceQueue, QueueAccess, TenantObject};
@@ -55,8 +55,6 @@ pub(crate) struct TenantsOptions {
     pub(crate) brokers: SharedBrokers,
     /// Targets that the consumers of all MessageQueues and Queues scale.
     pub(crate) claims: Claims,
-    /// Streams of statistics for the consumers of all tenants.
-    pub(crate) streams: StatisticsStreams,
     /// Metrics of the operator.
     pub(crate) metrics: Arc<Metrics>,
     /// Publisher of Events.
@@ -78,6 +76,12 @@ impl Tenant {
             namespace: namespace.unwrap_or_default(),
         }
     }
+
+    /// Names the MessageQueue as the tenant's pods do: `NAME.NAMESPACE`, in the tenant's namespace. The controller, the
+    /// scaling tasks and the metrics identify a tenant by this key.
+    fn key(&self) -> QueueRef {
+        QueueRef::new(&self.namespace, &self.queue.qualified_name())
+    }
 }
 
 impl fmt::Display for Tenant {
@@ -86,7 +90,7 @@ impl fmt::Display for Tenant {
     }
 }
 
-/// Input of the worker of a tenant.
+/// Everything in Kubernetes that a tenant's reconcile depends on.
 #[derive(Clone, Default, PartialEq)]
 struct TenantInput {
     /// The broker, if this operator manages the MessageQueue.
@@ -95,8 +99,12 @@ struct TenantInput {
     namespace_version: Option<String>,
     /// Queues, in the order of their names.
     queues: Vec<Arc<NamespaceQueue>>,
+    /// Deleted Queues whose finalizer waits for the broker to delete their messages.
+    deleting: Vec<Arc<NamespaceQueue>>,
     /// QueueAccesses, in the order of their names.
     accesses: Vec<Arc<QueueAccess>>,
+    /// The MessageQueue that the namespace's applications use, if it has no QueueAccess for this one.
+    accessed_instead: Option<QueueRef>,
     /// Objects that another MessageQueue declares now, and that move to or from this one.
     elsewhere: Vec<Location>,
     /// The QueueAccesses among them.
@@ -128,6 +136,17 @@ impl TenantInput {
         self.is_empty() && self.elsewhere.is_empty()
     }
 
+    /// Returns the queues and delayed exchanges of the deleted Queues, except those that another Queue names.
+    fn deleted_stores(&self) -> BTreeSet<MessageStore> {
+        let stores = |queues: &[Arc<NamespaceQueue>]| -> BTreeSet<MessageStore> {
+            queues
+                .iter()
+                .flat_map(|it| plan::message_stores(it))
+                .collect()
+        };
+        &stores(&self.deleting) - &stores(&self.queues)
+    }
+
     fn locations(&self) -> impl Iterator<Item = Location> {
         let queues = self.queues.iter().map(|it| it.location());
         queues.chain(self.accesses.iter().map(|it| it.location()))
@@ -142,10 +161,12 @@ impl TenantInput {
             && self.migration == other.migration
             && self.generations().eq(other.generations())
             && self.elsewhere == other.elsewhere
+            && self.accessed_instead == other.accessed_instead
     }
 
     fn generations(&self) -> impl Iterator<Item = (Option<&str>, Option<i64>)> {
-        let queues = self.queues.iter().map(|queue| &queue.metadata);
+        let queues = self.queues.iter().chain(&self.deleting);
+        let queues = queues.map(|queue| &queue.metadata);
         let all = queues.chain(self.accesses.iter().map(|access| &access.metadata));
         all.map(|object| (object.uid.as_deref(), object.generation))
     }

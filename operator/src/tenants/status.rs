@@ -4,7 +4,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 
 use crate::message_queue::status::{CONSUMERS_READY, READY, Reason as MessageQueueReason, STALLED};
-use warren_crds::{ConsumerPods, ConsumerStatus, QueueStatus};
+use warren_crds::{Consumer, ConsumerStatus, ConsumerTotals, QueueStatus};
 
 /// Condition type: the operator waits for the broker or for another object. Absent otherwise.
 const RECONCILING: &str = "Reconciling";
@@ -22,6 +22,7 @@ pub(super) enum Reason {
     BrokerUnavailable,
     ExchangeMissing,
     QueueMissing,
+    QueueAccessMissing,
     NotOpened,
     ServiceAccountMissing,
     CaNotCopied,
@@ -52,6 +53,7 @@ impl Reason {
             | Self::BrokerUnavailable
             | Self::ExchangeMissing
             | Self::QueueMissing
+            | Self::QueueAccessMissing
             | Self::NotOpened
             | Self::ServiceAccountMissing
             | Self::CaNotCopied
@@ -147,8 +149,8 @@ impl StatusInput<'_> {
             virtual_host: verdict.is_accepted.then(|| self.namespace.to_owned()),
             message_queue: self.previous.message_queue.clone(),
             moving_to: self.previous.moving_to.clone(),
-            consumers: None,
             conditions,
+            ..QueueStatus::default()
         }
     }
 
@@ -179,31 +181,44 @@ impl StatusInput<'_> {
         })
     }
 
-    /// Adds the state of the consumers. It keeps its value while it is unknown.
-    pub(super) fn add_consumers(&self, status: &mut QueueStatus, state: Option<ConsumerStatus>) {
-        let Some(state) = state else {
-            status.consumers = self.previous.consumers.clone();
-            status
-                .conditions
-                .extend(self.previous_condition(CONSUMERS_READY).cloned());
+    /// Adds the state of a Queue's `consumers`. `current` returns it by the consumer's full name, `QUEUE/NAME`. Until that is
+    /// known, the previous state stays.
+    pub(super) fn add_consumers(
+        &self,
+        status: &mut QueueStatus,
+        consumers: &[Consumer],
+        current: impl Fn(&str) -> Option<ConsumerStatus>,
+    ) {
+        let mut states = Vec::new();
+        for consumer in consumers {
+            let previous = || previous_state(self.previous, consumer);
+            states.extend(current(&consumer.name).or_else(previous));
+        }
+        let Some(totals) = ConsumerTotals::new(consumers, &states) else {
             return;
         };
-        status.conditions.push(match &state.message {
-            Some(message) => self.condition(CONSUMERS_READY, false, &state.reason, message),
+        status.workers = Some(totals.workers);
+        // All entries consume the same queue, and their statistics are newer than those of the last check.
+        if let (Some(ready), Some(unacked)) = (states[0].messages_ready, states[0].messages_unacked)
+        {
+            status.messages = Some(ready.saturating_add(unacked));
+        }
+        let problem = states
+            .iter()
+            .find_map(|it| Some((&it.reason, it.message.as_ref()?)));
+        status.conditions.push(match problem {
+            Some((reason, message)) => self.condition(CONSUMERS_READY, false, reason, message),
             None => self.condition(
                 CONSUMERS_READY,
                 true,
                 &MessageQueueReason::AsExpected.to_string(),
-                "the target can be scaled",
+                "all targets can be scaled",
             ),
         });
-        status.consumers = Some(ConsumerPods {
-            current_replicas: state.current_replicas,
-            wanted_replicas: state.wanted_replicas,
-            reason: state.reason,
-            oldest_message_age_seconds: state.oldest_message_age_seconds,
-            warnings: state.warnings,
-        });
+        for state in &mut states {
+            state.name = entry_name(&state.name).to_owned();
+        }
+        status.consumers = states;
     }
 
     fn condition(&self, type_: &str, is_true: bool, reason: &str, message: &str) -> Condition {
@@ -225,6 +240,21 @@ impl StatusInput<'_> {
     fn previous_condition(&self, type_: &str) -> Option<&Condition> {
         self.previous.conditions.iter().find(|it| it.type_ == type_)
     }
+}
+
+/// Returns what a Queue's status says about one of its consumers, under the consumer's full name.
+pub(super) fn previous_state(status: &QueueStatus, consumer: &Consumer) -> Option<ConsumerStatus> {
+    let name = entry_name(&consumer.name);
+    let state = status.consumers.iter().find(|it| it.name == name)?;
+    Some(ConsumerStatus {
+        name: consumer.name.clone(),
+        ..state.clone()
+    })
+}
+
+/// Returns `NAME` for a consumer called `QUEUE/NAME`.
+fn entry_name(consumer: &str) -> &str {
+    consumer.split_once('/').map_or(consumer, |(_, name)| name)
 }
 
 /// Returns whether the broker has accepted this generation of a Queue. It may still wait for another object, such as an
@@ -250,12 +280,13 @@ pub(super) fn has_reason(conditions: &[Condition], reason: Reason) -> bool {
     conditions.iter().any(|it| it.reason == reason.name())
 }
 
-/// Returns whether two statuses differ at most in the order of their conditions, which the API
+/// Returns whether two statuses differ at most in the order of their lists, which the API
 /// server chooses.
 pub(super) fn is_same(one: &QueueStatus, other: &QueueStatus) -> bool {
     let sorted = |status: &QueueStatus| {
         let mut status = status.clone();
         status.conditions.sort_by(|a, b| a.type_.cmp(&b.type_));
+        status.consumers.sort_by(|a, b| a.name.cmp(&b.name));
         status
     };
     sorted(one) == sorted(other)

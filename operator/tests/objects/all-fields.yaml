@@ -608,6 +608,7 @@ spec:
             port: metrics
           periodSeconds: 1
           timeoutSeconds: 5
+        terminationMessagePolicy: FallbackToLogsOnError
         volumeMounts:
         - mountPath: /var/lib/warren
           name: data
@@ -843,6 +844,10 @@ spec:
   - port: metrics
     path: /metrics
     interval: 15s
+    relabelings:
+    - action: replace
+      targetLabel: messagequeue
+      replacement: orders
     authorization:
       credentials:
         name: orders-default-user
@@ -857,6 +862,9 @@ spec:
       - queue_consumer_count
       - queue_delivery_metrics
     relabelings:
+    - action: replace
+      targetLabel: messagequeue
+      replacement: orders
     - action: replace
       targetLabel: page
       replacement: detailed
@@ -888,7 +896,7 @@ spec:
     rules:
     - alert: BrokerDown
       expr: >-
-        (up{job=~".*(warren|rabbitmq).*"} == 0) and on(instance)
+        (min without(page) (up{job=~".*(warren|rabbitmq).*"}) == 0) and on(instance)
         up{namespace="default", service="orders-nodes"}
       for: 1m
       labels:
@@ -896,18 +904,16 @@ spec:
         namespace: default
         severity: critical
       annotations:
-        summary: The broker {{ $labels.instance }} does not answer Prometheus.
+        summary: "MessageQueue default/orders: Prometheus can't scrape broker {{ $labels.pod }}. Check that the broker is running, and read its logs."
     - alert: BrokerHasNoPod
       expr: absent(up{namespace="default", service="orders-nodes"})
-      for: 2m
+      for: 10m
       labels:
         messagequeue: orders
         namespace: default
         severity: critical
       annotations:
-        summary: >-
-          Prometheus finds no pod of the broker. `kubectl describe messagequeue` shows
-          the reason.
+        summary: "MessageQueue default/orders: Prometheus has found no broker pod for 10 minutes. Run `kubectl describe messagequeue` to see why."
     - alert: VirtualHostFull
       expr: >-
         label_replace(max without(instance, pod) (((warren_vhost_blocked > 0 and
@@ -928,9 +934,7 @@ spec:
         messagequeue: orders
         severity: warning
       annotations:
-        summary: >-
-          The virtual host {{ $labels.vhost }} has reached max-stored-bytes and refuses
-          new messages.
+        summary: "MessageQueue default/orders: Virtual host '{{ $labels.vhost }}' has reached max-stored-bytes and rejects new messages. Consume or purge the backlog, or raise the limit."
     - alert: DeclarationsNotReady
       expr: >-
         label_replace(max without(instance, pod) (((warren_vhost_declarations_not_ready
@@ -950,9 +954,7 @@ spec:
         messagequeue: orders
         severity: warning
       annotations:
-        summary: >-
-          A Queue or QueueAccess in the namespace {{ $labels.vhost }} is not ready.
-          `kubectl get wq,wqa -o wide` shows the reason.
+        summary: "MessageQueue default/orders: A Queue or QueueAccess in namespace {{ $labels.vhost }} isn't ready. Run `kubectl get wq,wqa -o wide -n {{ $labels.vhost }}` to see why."
     - alert: SubscribedMessagesDropped
       expr: >-
         label_replace(max without(instance, pod) ((time() -
@@ -968,36 +970,36 @@ spec:
         messagequeue: orders
         severity: critical
       annotations:
-        summary: >-
-          The virtual host {{ $labels.vhost }} loses messages of its subscriptions at a
-          limit. `kubectl warren doctor` shows the remedy.
+        summary: "MessageQueue default/orders: Virtual host '{{ $labels.vhost }}' is at a limit and is losing messages that it subscribes to. Run `kubectl warren doctor` to see which limit."
     - alert: QueueHasNoConsumers
       expr: >-
         label_replace(max without(instance, pod)
         ((((rabbitmq_detailed_queue_consumers{queue!~".+[.]dead-letters"} == 0) and on(instance, vhost, queue)
-        (rabbitmq_detailed_queue_messages_ready > 0)) or
+        (rabbitmq_detailed_queue_messages_ready > 0) unless on(instance, vhost, queue)
+        (warren_queue_needs_consumers == 0)) or
         (last_over_time(((rabbitmq_detailed_queue_consumers{queue!~".+[.]dead-letters"} == 0) and on(instance, vhost, queue)
-        (rabbitmq_detailed_queue_messages_ready > 0))[2m:30s]) unless on()
+        (rabbitmq_detailed_queue_messages_ready > 0) unless on(instance, vhost, queue)
+        (warren_queue_needs_consumers == 0))[2m:30s]) unless on()
         rabbitmq_detailed_queue_messages{namespace="default", service="orders-nodes"})) and on(namespace, service)
-        max_over_time(up{namespace="default", service="orders-nodes"}[10m])) and
-        on(vhost) max_over_time(warren_vhost_predeclared{namespace="default",
-        service="orders-nodes"}[10m]), "namespace", "$1", "vhost", "(.+)") or (max without(instance, pod)
-        ((((rabbitmq_detailed_queue_consumers{queue!~".+[.]dead-letters"} == 0) and
-        on(instance, vhost, queue) (rabbitmq_detailed_queue_messages_ready > 0)) or
-        (last_over_time(((rabbitmq_detailed_queue_consumers{queue!~".+[.]dead-letters"} == 0) and
-        on(instance, vhost, queue) (rabbitmq_detailed_queue_messages_ready > 0))[2m:30s])
-        unless on() rabbitmq_detailed_queue_messages{namespace="default",
-        service="orders-nodes"})) and on(namespace, service) max_over_time(up{namespace="default",
-        service="orders-nodes"}[10m])) unless on(vhost)
-        max_over_time(warren_vhost_predeclared{namespace="default", service="orders-nodes"}[10m]))
+        max_over_time(up{namespace="default", service="orders-nodes"}[10m])) and on(vhost)
+        max_over_time(warren_vhost_predeclared{namespace="default", service="orders-nodes"}[10m]),
+        "namespace", "$1", "vhost", "(.+)") or (max without(instance, pod)
+        ((((rabbitmq_detailed_queue_consumers{queue!~".+[.]dead-letters"} == 0) and on(instance, vhost, queue)
+        (rabbitmq_detailed_queue_messages_ready > 0) unless on(instance, vhost, queue)
+        (warren_queue_needs_consumers == 0)) or
+        (last_over_time(((rabbitmq_detailed_queue_consumers{queue!~".+[.]dead-letters"} == 0) and on(instance, vhost, queue)
+        (rabbitmq_detailed_queue_messages_ready > 0) unless on(instance, vhost, queue)
+        (warren_queue_needs_consumers == 0))[2m:30s]) unless on()
+        rabbitmq_detailed_queue_messages{namespace="default", service="orders-nodes"})) and on(namespace, service)
+        max_over_time(up{namespace="default", service="orders-nodes"}[10m])) unless on(vhost)
+        max_over_time(warren_vhost_predeclared{namespace="default",
+        service="orders-nodes"}[10m]))
       for: 10m
       labels:
         messagequeue: orders
         severity: warning
       annotations:
-        summary: >-
-          The queue {{ $labels.queue }} in {{ $labels.vhost }} has messages and no
-          consumers.
+        summary: "MessageQueue default/orders: Queue '{{ $labels.queue }}' in virtual host '{{ $labels.vhost }}' has had messages but no consumers for 10 minutes. Check that its workers are running and can connect."
     - alert: QueueHasDeadLetters
       expr: >-
         label_replace(max without(instance, pod)
@@ -1018,9 +1020,7 @@ spec:
         messagequeue: orders
         severity: warning
       annotations:
-        summary: >-
-          The queue {{ $labels.queue }} in {{ $labels.vhost }} has dead letters. `kubectl
-          warren peek` shows them, and `replay` returns them.
+        summary: "MessageQueue default/orders: Queue '{{ $labels.queue }}' in virtual host '{{ $labels.vhost }}' contains dead letters. Inspect them with `kubectl warren peek`, and retry them with `kubectl warren replay`."
 ---
 apiVersion: v1
 kind: Service

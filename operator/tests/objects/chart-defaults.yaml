@@ -22,6 +22,23 @@ spec:
       app.kubernetes.io/instance: warren
 
 ---
+# Source: warren/templates/service.yaml
+# The operator shows the names of tenants only to a scraper with this token. Kubernetes generates it, because a random value
+# from Helm would change at each render. The ServiceAccount has no permissions.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: warren-metrics
+  namespace: warren
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+automountServiceAccountToken: false
+---
 # Source: warren/templates/serviceaccount.yaml
 apiVersion: v1
 kind: ServiceAccount
@@ -35,6 +52,24 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: warren-0.1.0
+
+---
+# Source: warren/templates/service.yaml
+apiVersion: v1
+kind: Secret
+type: kubernetes.io/service-account-token
+metadata:
+  name: warren-metrics
+  namespace: warren
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+  annotations:
+    kubernetes.io/service-account.name: warren-metrics
 
 ---
 # Source: warren/templates/rbac.yaml
@@ -97,7 +132,7 @@ rules:
     resources: [messagequeues, queues, queueaccesses]
     verbs: [get, list, watch]
   - apiGroups: [warrenmq.dev]
-    resources: [messagequeues/status, queues/status, queueaccesses/status]
+    resources: [queues, messagequeues/status, queues/status, queueaccesses/status]
     verbs: [patch]
   - apiGroups: [""]
     resources: [namespaces]
@@ -108,6 +143,9 @@ rules:
   - apiGroups: [apps]
     resources: [replicasets]
     verbs: [list]
+  - apiGroups: [apps]
+    resources: [deployments]
+    verbs: [get]
   - apiGroups: [apps]
     resources: [deployments/scale, statefulsets/scale]
     verbs: [get, patch]
@@ -267,7 +305,7 @@ rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     resourceNames: [warren]
-    verbs: [get, update]
+    verbs: [get, patch]
 ---
 # Source: warren/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -312,7 +350,6 @@ spec:
     - name: metrics
       port: 8080
       targetPort: http
-
 ---
 # Source: warren/templates/deployment.yaml
 apiVersion: apps/v1
@@ -379,6 +416,8 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            - name: WARREN_METRICS_TOKEN_FILE
+              value: /run/metrics/token
             - name: WARREN_TOKEN_REVIEW_BINDING
               value: warren-token-reviews
             - name: WARREN_LOG
@@ -408,6 +447,15 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
+          volumeMounts:
+            - name: metrics-token
+              mountPath: /run/metrics
+              readOnly: true
+      volumes:
+        - name: metrics-token
+          secret:
+            secretName: warren-metrics
+            optional: true
       # Operator pods run on different nodes, if possible.
       affinity:
         podAntiAffinity:
@@ -422,7 +470,7 @@ spec:
 
 ---
 # Source: warren/templates/sidecar.yaml
-# Adds the sidecar to new pods that name a MessageQueue by label. docs/kubernetes/sidecar.md has the same container and volume.
+# Adds the sidecar to new pods that name a MessageQueue by label. On clusters without this API, the webhook in webhook.yaml does the same.
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingAdmissionPolicy
 metadata:
@@ -448,7 +496,6 @@ spec:
         apiVersions: [v1]
         resources: [pods]
         operations: [CREATE]
-  # The ValidatingAdmissionPolicy below refuses the other pods.
   matchConditions:
     - name: names-a-queue
       expression: |-
@@ -571,7 +618,7 @@ spec:
   matchConstraints:
     resourceRules:
       - apiGroups: ["apps"]
-        apiVersions: [v1]
+        apiVersions: ["*"]
         resources: ["statefulsets"]
         operations: ["CREATE"]
   validations:
@@ -600,7 +647,7 @@ spec:
   matchConstraints:
     resourceRules:
       - apiGroups: ["gateway.networking.k8s.io"]
-        apiVersions: [v1]
+        apiVersions: ["*"]
         resources: ["backendtlspolicies"]
         operations: ["CREATE","UPDATE"]
   validations:
@@ -628,7 +675,7 @@ spec:
   matchConstraints:
     resourceRules:
       - apiGroups: ["cert-manager.io"]
-        apiVersions: [v1]
+        apiVersions: ["*"]
         resources: ["certificates"]
         operations: ["CREATE","UPDATE"]
   validations:
@@ -658,7 +705,7 @@ spec:
   matchConstraints:
     resourceRules:
       - apiGroups: [""]
-        apiVersions: [v1]
+        apiVersions: ["*"]
         resources: ["persistentvolumeclaims"]
         operations: ["CREATE","UPDATE"]
   validations:
@@ -691,7 +738,7 @@ spec:
   matchConstraints:
     resourceRules:
       - apiGroups: [""]
-        apiVersions: [v1]
+        apiVersions: ["*"]
         resources: ["configmaps"]
         operations: ["CREATE","UPDATE"]
   variables:
@@ -705,7 +752,7 @@ spec:
     - message: "the Warren operator may write only ConfigMaps with the configuration and the CA of brokers"
       expression: |-
         object.?data.orValue({}).all(file, file in variables.before ||
-          object.metadata.name.endsWith('-ca') && file == 'ca.crt' ||
+          object.metadata.name.endsWith('-ca') && file in ['ca.crt', 'server-name'] ||
           object.metadata.name.endsWith('-config') && (file.matches('^authorities-[0-9a-f]+[.]crt$') ||
             file.startsWith(variables.queue + '-') && file.matches('-[0-9][.]toml$'))) &&
         (object.?binaryData.orValue({}).size() == 0 || oldObject != null && object.?binaryData == oldObject.?binaryData)
@@ -730,7 +777,7 @@ spec:
   matchConstraints:
     resourceRules:
       - apiGroups: ["policy"]
-        apiVersions: [v1]
+        apiVersions: ["*"]
         resources: ["poddisruptionbudgets"]
         operations: ["CREATE","UPDATE"]
   validations:
@@ -758,7 +805,7 @@ spec:
   matchConstraints:
     resourceRules:
       - apiGroups: ["gateway.networking.k8s.io"]
-        apiVersions: [v1]
+        apiVersions: ["*"]
         resources: ["httproutes"]
         operations: ["CREATE","UPDATE"]
   validations:
@@ -789,7 +836,7 @@ spec:
   matchConstraints:
     resourceRules:
       - apiGroups: ["networking.k8s.io"]
-        apiVersions: [v1]
+        apiVersions: ["*"]
         resources: ["networkpolicies"]
         operations: ["CREATE","UPDATE"]
   validations:
@@ -821,31 +868,31 @@ spec:
   matchConstraints:
     resourceRules:
       - apiGroups: [""]
-        apiVersions: [v1]
+        apiVersions: ["*"]
         resources: ["configmaps","secrets","services","serviceaccounts"]
         operations: ["CREATE","UPDATE","DELETE"]
       - apiGroups: ["apps"]
-        apiVersions: [v1]
+        apiVersions: ["*"]
         resources: ["statefulsets"]
         operations: ["CREATE","UPDATE","DELETE"]
       - apiGroups: ["policy"]
-        apiVersions: [v1]
+        apiVersions: ["*"]
         resources: ["poddisruptionbudgets"]
         operations: ["CREATE","UPDATE","DELETE"]
       - apiGroups: ["networking.k8s.io"]
-        apiVersions: [v1]
+        apiVersions: ["*"]
         resources: ["networkpolicies"]
         operations: ["CREATE","UPDATE","DELETE"]
       - apiGroups: ["monitoring.coreos.com"]
-        apiVersions: [v1]
+        apiVersions: ["*"]
         resources: ["servicemonitors","prometheusrules"]
         operations: ["CREATE","UPDATE","DELETE"]
       - apiGroups: ["gateway.networking.k8s.io"]
-        apiVersions: [v1]
+        apiVersions: ["*"]
         resources: ["httproutes","backendtlspolicies"]
         operations: ["CREATE","UPDATE","DELETE"]
       - apiGroups: ["cert-manager.io"]
-        apiVersions: [v1]
+        apiVersions: ["*"]
         resources: ["certificates"]
         operations: ["CREATE","UPDATE","DELETE"]
   variables:
@@ -918,7 +965,7 @@ spec:
   matchConstraints:
     resourceRules:
       - apiGroups: [""]
-        apiVersions: [v1]
+        apiVersions: ["*"]
         resources: ["pods"]
         operations: ["DELETE"]
   validations:
@@ -947,7 +994,7 @@ spec:
   matchConstraints:
     resourceRules:
       - apiGroups: [""]
-        apiVersions: [v1]
+        apiVersions: ["*"]
         resources: ["pods"]
         operations: ["CREATE","UPDATE"]
   variables:
@@ -977,6 +1024,39 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
+  name: warren-queues
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+spec:
+  failurePolicy: Fail
+  matchConditions:
+    - name: is-operator
+      expression: request.userInfo.username == 'system:serviceaccount:warren:warren'
+  matchConstraints:
+    resourceRules:
+      - apiGroups: ["warrenmq.dev"]
+        apiVersions: ["*"]
+        resources: ["queues"]
+        operations: ["UPDATE"]
+  validations:
+    - message: "the Warren operator may change only its own finalizer on a Queue"
+      expression: |-
+        object.spec == oldObject.spec &&
+        object.metadata.?labels == oldObject.metadata.?labels &&
+        object.metadata.?annotations == oldObject.metadata.?annotations &&
+        object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
+        object.metadata.?finalizers.orValue([]).filter(name, name != 'warrenmq.dev/delete-messages') ==
+          oldObject.metadata.?finalizers.orValue([]).filter(name, name != 'warrenmq.dev/delete-messages')
+---
+# Source: warren/templates/admission.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
   name: warren-secrets
   labels:
     app.kubernetes.io/name: warren-operator
@@ -993,7 +1073,7 @@ spec:
   matchConstraints:
     resourceRules:
       - apiGroups: [""]
-        apiVersions: [v1]
+        apiVersions: ["*"]
         resources: ["secrets"]
         operations: ["CREATE","UPDATE"]
   validations:
@@ -1028,7 +1108,7 @@ spec:
   matchConstraints:
     resourceRules:
       - apiGroups: ["monitoring.coreos.com"]
-        apiVersions: [v1]
+        apiVersions: ["*"]
         resources: ["servicemonitors"]
         operations: ["CREATE","UPDATE"]
   validations:
@@ -1060,7 +1140,7 @@ spec:
   matchConstraints:
     resourceRules:
       - apiGroups: [""]
-        apiVersions: [v1]
+        apiVersions: ["*"]
         resources: ["services"]
         operations: ["CREATE","UPDATE"]
   variables:
@@ -1089,6 +1169,43 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
+  name: warren-sidecar-webhook
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+spec:
+  failurePolicy: Fail
+  matchConditions:
+    - name: is-operator
+      expression: request.userInfo.username == 'system:serviceaccount:warren:warren'
+  matchConstraints:
+    resourceRules:
+      - apiGroups: ["admissionregistration.k8s.io"]
+        apiVersions: ["*"]
+        resources: ["mutatingwebhookconfigurations"]
+        operations: ["UPDATE"]
+  variables:
+    - name: after
+      expression: |-
+        dyn(object.webhooks[0])
+    - name: before
+      expression: |-
+        dyn(oldObject.webhooks[0])
+  validations:
+    - message: "the Warren operator may change only the caBundle of its webhook"
+      expression: |-
+        object.webhooks.size() == 1 && variables.after.size() == variables.before.size() &&
+        variables.after.all(field, field == 'clientConfig' || variables.after[field] == variables.before[field]) &&
+        variables.after.clientConfig.?service == variables.before.clientConfig.?service
+---
+# Source: warren/templates/admission.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
   name: warren-stateful-sets
   labels:
     app.kubernetes.io/name: warren-operator
@@ -1105,7 +1222,7 @@ spec:
   matchConstraints:
     resourceRules:
       - apiGroups: ["apps"]
-        apiVersions: [v1]
+        apiVersions: ["*"]
         resources: ["statefulsets"]
         operations: ["CREATE","UPDATE"]
   variables:
@@ -1413,6 +1530,22 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
+  name: warren-queues
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+spec:
+  policyName: warren-queues
+  validationActions: [Deny]
+---
+# Source: warren/templates/admission.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
   name: warren-secrets
   labels:
     app.kubernetes.io/name: warren-operator
@@ -1455,6 +1588,22 @@ metadata:
     helm.sh/chart: warren-0.1.0
 spec:
   policyName: warren-services
+  validationActions: [Deny]
+---
+# Source: warren/templates/admission.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: warren-sidecar-webhook
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+spec:
+  policyName: warren-sidecar-webhook
   validationActions: [Deny]
 ---
 # Source: warren/templates/admission.yaml

@@ -22,6 +22,23 @@ spec:
       app.kubernetes.io/instance: warren
 
 ---
+# Source: warren/templates/service.yaml
+# The operator shows the names of tenants only to a scraper with this token. Kubernetes generates it, because a random value
+# from Helm would change at each render. The ServiceAccount has no permissions.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: warren-metrics
+  namespace: warren
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+automountServiceAccountToken: false
+---
 # Source: warren/templates/serviceaccount.yaml
 apiVersion: v1
 kind: ServiceAccount
@@ -35,6 +52,24 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: warren-0.1.0
+
+---
+# Source: warren/templates/service.yaml
+apiVersion: v1
+kind: Secret
+type: kubernetes.io/service-account-token
+metadata:
+  name: warren-metrics
+  namespace: warren
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+  annotations:
+    kubernetes.io/service-account.name: warren-metrics
 
 ---
 # Source: warren/templates/rbac.yaml
@@ -58,7 +93,7 @@ rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     resourceNames: [warren]
-    verbs: [get, update]
+    verbs: [get, patch]
 ---
 # Source: warren/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -78,7 +113,7 @@ rules:
     resources: [messagequeues, queues, queueaccesses]
     verbs: [get, list, watch]
   - apiGroups: [warrenmq.dev]
-    resources: [messagequeues/status, queues/status, queueaccesses/status]
+    resources: [queues, messagequeues/status, queues/status, queueaccesses/status]
     verbs: [patch]
   - apiGroups: [""]
     resources: [namespaces]
@@ -89,6 +124,9 @@ rules:
   - apiGroups: [apps]
     resources: [replicasets]
     verbs: [list]
+  - apiGroups: [apps]
+    resources: [deployments]
+    verbs: [get]
   - apiGroups: [apps]
     resources: [deployments/scale, statefulsets/scale]
     verbs: [get, patch]
@@ -144,7 +182,7 @@ rules:
     resources: [messagequeues, queues, queueaccesses]
     verbs: [get, list, watch]
   - apiGroups: [warrenmq.dev]
-    resources: [messagequeues/status, queues/status, queueaccesses/status]
+    resources: [queues, messagequeues/status, queues/status, queueaccesses/status]
     verbs: [patch]
   - apiGroups: [""]
     resources: [namespaces]
@@ -155,6 +193,9 @@ rules:
   - apiGroups: [apps]
     resources: [replicasets]
     verbs: [list]
+  - apiGroups: [apps]
+    resources: [deployments]
+    verbs: [get]
   - apiGroups: [apps]
     resources: [deployments/scale, statefulsets/scale]
     verbs: [get, patch]
@@ -280,7 +321,6 @@ spec:
     - name: metrics
       port: 8080
       targetPort: http
-
 ---
 # Source: warren/templates/deployment.yaml
 apiVersion: apps/v1
@@ -347,6 +387,8 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            - name: WARREN_METRICS_TOKEN_FILE
+              value: /run/metrics/token
             - name: WARREN_WATCH_NAMESPACES
               value: "orders,billing"
             - name: WARREN_LOG
@@ -376,6 +418,15 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
+          volumeMounts:
+            - name: metrics-token
+              mountPath: /run/metrics
+              readOnly: true
+      volumes:
+        - name: metrics-token
+          secret:
+            secretName: warren-metrics
+            optional: true
       # Operator pods run on different nodes, if possible.
       affinity:
         podAntiAffinity:

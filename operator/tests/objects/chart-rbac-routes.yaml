@@ -59,7 +59,7 @@ rules:
     resources: [messagequeues, queues, queueaccesses]
     verbs: [get, list, watch]
   - apiGroups: [warrenmq.dev]
-    resources: [messagequeues/status, queues/status, queueaccesses/status]
+    resources: [queues, messagequeues/status, queues/status, queueaccesses/status]
     verbs: [patch]
   - apiGroups: [""]
     resources: [namespaces]
@@ -70,6 +70,9 @@ rules:
   - apiGroups: [apps]
     resources: [replicasets]
     verbs: [list]
+  - apiGroups: [apps]
+    resources: [deployments]
+    verbs: [get]
   - apiGroups: [apps]
     resources: [deployments/scale, statefulsets/scale]
     verbs: [get, patch]
@@ -187,7 +190,7 @@ rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     resourceNames: [warren]
-    verbs: [get, update]
+    verbs: [get, patch]
 ---
 # Source: warren/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1

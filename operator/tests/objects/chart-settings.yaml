@@ -12,7 +12,7 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: warren-0.1.0
-    team: queues
+    tenant: queues
 spec:
   podSelector:
     matchLabels:
@@ -41,7 +41,7 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: warren-0.1.0
-    team: queues
+    tenant: queues
 spec:
   maxUnavailable: 1
   # A pod that is not ready must not block a node drain.
@@ -65,7 +65,7 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: warren-0.1.0
-    team: queues
+    tenant: queues
 spec:
   replicas: 2
   strategy:
@@ -86,7 +86,7 @@ spec:
         app.kubernetes.io/version: "0.1.0"
         app.kubernetes.io/managed-by: Helm
         helm.sh/chart: warren-0.1.0
-        team: queues
+        tenant: queues
       annotations:
         kubectl.kubernetes.io/default-container: operator
     spec:

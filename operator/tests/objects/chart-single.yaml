@@ -23,6 +23,23 @@ spec:
         - port: http
 
 ---
+# Source: warren/templates/service.yaml
+# The operator shows the names of tenants only to a scraper with this token. Kubernetes generates it, because a random value
+# from Helm would change at each render. The ServiceAccount has no permissions.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: warren-metrics
+  namespace: warren
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+automountServiceAccountToken: false
+---
 # Source: warren/templates/serviceaccount.yaml
 apiVersion: v1
 kind: ServiceAccount
@@ -36,6 +53,24 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: warren-0.1.0
+
+---
+# Source: warren/templates/service.yaml
+apiVersion: v1
+kind: Secret
+type: kubernetes.io/service-account-token
+metadata:
+  name: warren-metrics
+  namespace: warren
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+  annotations:
+    kubernetes.io/service-account.name: warren-metrics
 
 ---
 # Source: warren/templates/rbac.yaml
@@ -98,7 +133,7 @@ rules:
     resources: [messagequeues, queues, queueaccesses]
     verbs: [get, list, watch]
   - apiGroups: [warrenmq.dev]
-    resources: [messagequeues/status, queues/status, queueaccesses/status]
+    resources: [queues, messagequeues/status, queues/status, queueaccesses/status]
     verbs: [patch]
   - apiGroups: [""]
     resources: [namespaces]
@@ -109,6 +144,9 @@ rules:
   - apiGroups: [apps]
     resources: [replicasets]
     verbs: [list]
+  - apiGroups: [apps]
+    resources: [deployments]
+    verbs: [get]
   - apiGroups: [apps]
     resources: [deployments/scale, statefulsets/scale]
     verbs: [get, patch]
@@ -227,7 +265,6 @@ spec:
     - name: metrics
       port: 8080
       targetPort: http
-
 ---
 # Source: warren/templates/deployment.yaml
 apiVersion: apps/v1
@@ -286,6 +323,12 @@ spec:
               value: "cluster.local"
             - name: WARREN_NAME
               value: "warren/warren"
+            - name: WARREN_IDENTITY
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            - name: WARREN_METRICS_TOKEN_FILE
+              value: /run/metrics/token
             - name: WARREN_TOKEN_REVIEW_BINDING
               value: warren-token-reviews
             - name: WARREN_LOG
@@ -315,3 +358,12 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
+          volumeMounts:
+            - name: metrics-token
+              mountPath: /run/metrics
+              readOnly: true
+      volumes:
+        - name: metrics-token
+          secret:
+            secretName: warren-metrics
+            optional: true

@@ -24,6 +24,7 @@ use warren_client::Endpoint;
 use warren_client::credentials::Credentials;
 use warren_crds::{Consumer, ConsumerStatus, MessageQueue};
 use warren_operator::scaling::tasks::ScalingSpec;
+use warren_testkit::services::prometheus::{Programs, Target};
 
 use crate::kubernetes::within;
 use crate::test_namespace::TestNamespace;
@@ -83,6 +84,7 @@ impl Broker {
             drains,
             endpoint: Endpoint {
                 address,
+                server_name: None,
                 ca_certificates: None,
                 credentials,
             },
@@ -135,6 +137,7 @@ fn statistics(published: u64, ready: u64, unacked: u64) -> Value {
         "published": published, "delivered": 0, "redelivered": 0, "completed": 0, "unacked_message_ms": 0,
         "single_active_consumer": false, "stream": false, "paused": false, "peers": [],
         "no_ack_consumers": 0, "immediate_first_settlements": 0, "later_first_settlements": 0, "consumer_timeouts": 0,
+        "oldest_redeliveries": 0,
     })
 }
 
@@ -282,7 +285,7 @@ async fn pods_are_requested_at_once_and_kept_while_statistics_are_missing() {
     fleet.broker.server.abort();
     drop(fleet.broker.statistics.send_replace(Value::Null));
     let status = fleet.until_reason("StatisticsMissing").await;
-    assert_eq!((status.current_replicas, status.wanted_replicas), (3, 3));
+    assert_eq!((status.current_replicas, status.desired_replicas), (3, 3));
     assert_eq!(fleet.replicas().await, Some(3));
     fleet.setup.end().await;
 }
@@ -321,6 +324,48 @@ async fn number_stays_during_a_rollout_whose_new_pods_are_refused() {
     fleet.broker.statistics.send_replace(statistics(400, 0, 1));
     fleet.until_reason("RollingOut").await;
     assert_eq!(fleet.replicas().await, Some(4));
+    fleet.setup.end().await;
+}
+
+#[tokio::test]
+async fn failed_rollout_is_reported_and_keeps_only_one_pod() {
+    let fleet = Fleet::of("failed", 4).await;
+    let statistics_sender = &fleet.broker.statistics;
+    statistics_sender.send_replace(statistics(400, 400, 0));
+    fleet.pod().await;
+    let pod = json!({"containers": [{"name": "worker", "image": "localhost:1/misspelt"}]});
+    let spec = json!({"progressDeadlineSeconds": 1, "template": {"spec": pod}});
+    let patch = Patch::Merge(json!({ "spec": spec }));
+    let deployments = fleet.setup.api::<Deployment>();
+    let parameters = PatchParams::default();
+    deployments
+        .patch("workers", &parameters, &patch)
+        .await
+        .unwrap();
+    let status = fleet.until_reason("RolloutFailed").await;
+    assert!(status.message.unwrap().contains("kubectl rollout undo"));
+    statistics_sender.send_replace(statistics(400, 0, 0));
+    fleet.until_replicas(1).await;
+    fleet.setup.end().await;
+}
+
+#[tokio::test]
+async fn paused_consumer_stops_its_pods_after_their_jobs() {
+    let mut fleet = Fleet::of("paused", 2).await;
+    *fleet.broker.unacked.lock().unwrap() = 1;
+    let statistics_sender = &fleet.broker.statistics;
+    statistics_sender.send_replace(statistics(200, 198, 2));
+    fleet.pod().await;
+    let consumers =
+        |paused| json!([{"name": "workers", "queue": "work", "minReplicas": 1, "paused": paused}]);
+    fleet.scale_with(consumers(true));
+    fleet.until_reason("Draining").await;
+    assert_eq!(fleet.replicas().await, Some(2));
+    *fleet.broker.unacked.lock().unwrap() = 0;
+    fleet.until_replicas(0).await;
+    fleet.until_reason("Paused").await;
+    fleet.scale_with(consumers(false));
+    fleet.until_replicas(2).await;
     fleet.setup.end().await;
 }
 
@@ -385,7 +430,7 @@ async fn without_a_target_the_number_is_only_reported() {
     assert_eq!(
         (
             status.current_replicas,
-            status.wanted_replicas,
+            status.desired_replicas,
             status.messages_ready
         ),
         (3, 3, Some(250))
@@ -482,5 +527,75 @@ async fn pod_is_protected_while_it_holds_a_message() {
     let scaling = &fleet.setup.context.scaling;
     scaling.remove(&fleet.setup.queue("hello"));
     fleet.until_annotations(&pod, 0).await;
+    fleet.setup.end().await;
+}
+
+// Multi-threaded, because the operator has to keep running while the test waits for Prometheus.
+#[tokio::test(flavor = "multi_thread")]
+async fn autoscaling_dashboard_shows_the_operators_metrics() {
+    let mut fleet = Fleet::of("dashboard", 1).await;
+    let consumer = json!({
+        "name": "workers", "queue": "work", "target": {"kind": "Deployment", "name": "workers"},
+        "maxReplicas": 1, "drainWithin": "30s",
+    });
+    fleet.queue.spec.consumers = vec![serde_json::from_value(consumer).unwrap()];
+    let spec = ScalingSpec {
+        endpoint: fleet.broker.endpoint.clone(),
+        is_ready: true,
+        declared: Vec::new(),
+        consumers: fleet.queue.spec.consumers.clone(),
+    };
+    let context = &fleet.setup.context;
+    context.scaling.set(&fleet.setup.queue("hello"), spec, &[]);
+
+    // Each scrape advances the broker: one pod works on a backlog that is far too large for it, and jobs time out.
+    let (metrics, broker) = (
+        Arc::clone(&context.metrics),
+        fleet.broker.statistics.clone(),
+    );
+    let pod = fleet.pod().await.uid();
+    let scrape = move || async move {
+        broker.send_modify(|line| {
+            let done = line["completed"].as_u64().unwrap() + 1;
+            *line = statistics(5_000 + done, 5_000, 1);
+            line["peers"] = json!([{"client": pod, "consumers": 1, "prefetch": 1, "unacked": 1}]);
+            for counter in ["delivered", "completed", "consumer_timeouts"] {
+                line[counter] = json!(done);
+            }
+            line["unacked_message_ms"] = json!(done * 500);
+        });
+        String::from_utf8(metrics.encode(true).unwrap()).unwrap()
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let router = axum::Router::new().route("/metrics", get(scrape));
+    let operator = tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
+
+    let target = Target {
+        address,
+        path: "/metrics",
+        labels: &[],
+    };
+    let prometheus = Programs::of_debian().unwrap().serve(&[target]).unwrap();
+    for state in [
+        r#"reason{reason="MaxReplicas"}"#,
+        r#"warning{reason="ConsumerTimedOut"}"#,
+    ] {
+        prometheus
+            .wait_for_values(&format!("warren_operator_consumer_{state}"))
+            .unwrap();
+    }
+    let figures = prometheus
+        .run_dashboard("autoscaling.json", &fleet.setup.namespace, "hello")
+        .unwrap();
+    for (title, expected) in [
+        ("Pods", 1.0),
+        ("Waiting", 5_000.0),
+        ("At maximum", 1.0),
+        ("Jobs at risk", 1.0),
+    ] {
+        assert_eq!(figures[title], [expected], "{title}");
+    }
+    operator.abort();
     fleet.setup.end().await;
 }

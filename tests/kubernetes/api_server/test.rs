@@ -588,7 +588,7 @@ async fn the_controller_repairs_prunes_and_ends_when_asked() {
     // Its deletion changes no owned object, so no reconcile reports it.
     let count_is = async |count: &str| {
         let line = format!("warren_operator_message_queues{{result=\"settled\"}} {count}");
-        while !String::from_utf8(controller.metrics.encode().unwrap())
+        while !String::from_utf8(controller.metrics.encode(true).unwrap())
             .unwrap()
             .contains(&line)
         {

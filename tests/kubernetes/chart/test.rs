@@ -136,8 +136,9 @@ fn the_operators_pod_meets_the_restricted_pod_security_standard() {
         (&false.into(), &true.into())
     );
     assert_eq!(context["capabilities"]["drop"], serde_json::json!(["ALL"]));
+    let mut volumes = pod["volumes"].as_array().unwrap().iter();
     assert!(
-        pod["hostNetwork"].is_null() && pod["volumes"].is_null(),
+        pod["hostNetwork"].is_null() && volumes.all(|it| it["secret"].is_object()),
         "{pod}"
     );
 }
@@ -304,24 +305,37 @@ fn admission_policies_limit_the_operators_service_account() {
             "request.userInfo.username == 'system:serviceaccount:warren:own'"
         );
     }
-    assert_eq!((bindings.len(), limits.len()), (15, 15));
+    assert_eq!((bindings.len(), limits.len()), (17, 17));
     assert!(policies("admissionPolicies.enabled=false").is_empty());
 }
 
 #[test]
-fn only_clusters_with_mutating_policies_add_the_sidecar() {
-    let sidecar = ["--show-only", "templates/sidecar.yaml"];
-    let text = |output: Output| String::from_utf8(output.stdout).unwrap();
-    let new = text(render(&sidecar));
-    assert!(new.contains("kind: MutatingAdmissionPolicy\n"), "{new}");
-    let old = text(render_for_old_cluster(&sidecar));
-    assert!(!old.contains("kind: MutatingAdmission"), "{old}");
-    assert!(
-        old.contains("copy it from the page docs/kubernetes/sidecar.md"),
-        "{old}"
-    );
-    let disabled = render(&["--set", "crds.enabled=false,sidecar.enabled=false"]);
-    assert!(!text(disabled).contains("warren-sidecar"));
+fn webhook_adds_the_sidecar_only_on_clusters_without_mutating_policies() {
+    let injectors = |output: Output| -> Vec<Value> {
+        let text = String::from_utf8(output.stdout).unwrap();
+        let mut objects: Vec<Value> = serde_saphyr::from_multiple(&text).unwrap();
+        objects.retain(|it| it["kind"].as_str().unwrap().starts_with("Mutating"));
+        objects
+    };
+    let settings = ["--set", "crds.enabled=false,watchNamespaces={orders}"];
+    let [policy, _binding] = &injectors(render(&settings))[..] else {
+        panic!("expected a policy and its binding");
+    };
+    let [configuration] = &injectors(render_for_old_cluster(&settings))[..] else {
+        panic!("expected only a webhook");
+    };
+    let (policy, webhook) = (&policy["spec"], &configuration["webhooks"][0]);
+    let constraints = &policy["matchConstraints"];
+    assert_eq!(webhook["rules"], constraints["resourceRules"]);
+    for selector in ["namespaceSelector", "objectSelector"] {
+        assert_eq!(webhook[selector], constraints[selector]);
+    }
+    for field in ["matchConditions", "failurePolicy", "reinvocationPolicy"] {
+        assert_eq!(webhook[field], policy[field]);
+    }
+    let disabled = ["--set", "crds.enabled=false,sidecar.enabled=false"];
+    assert!(injectors(render(&disabled)).is_empty());
+    assert!(injectors(render_for_old_cluster(&disabled)).is_empty());
 }
 
 #[test]

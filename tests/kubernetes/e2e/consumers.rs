@@ -261,7 +261,7 @@ impl<'a> Jobs<'a> {
     /// Publishes one message, from which the operator learns the rate of a pod. A new leader of the operators has not seen
     /// this message and needs another one.
     fn learn_rate(&self, group: &mut WorkerGroup<'_>) -> Result<f64> {
-        const RATE: &str = "jsonpath={.status.consumers[0].messagesPerSecondAndPod}";
+        const RATE: &str = "jsonpath={.status.consumers[0].completionsPerSecondPerPod}";
         const MESSAGES_MAX: u32 = 3;
         let mut number = 1;
         loop {

@@ -3,6 +3,7 @@
 
 mod availability;
 mod backup;
+mod company;
 mod consumers;
 mod ledger;
 mod long;
@@ -101,6 +102,7 @@ fn no_confirmed_message_is_lost_end_to_end() -> Result<()> {
                         migration::check(kubernetes, release)
                     })
                 }),
+                scope.spawn(|| step("a company's settings", || company::check(kubernetes))),
                 scope.spawn(|| step("replicas change", || replicas::check(kubernetes))),
                 scope.spawn(|| step("a cluster is recovered", || recovery::check(kubernetes))),
                 scope.spawn(|| consumers::check(kubernetes, SampleSizes::of_sample())),
@@ -120,6 +122,7 @@ fn no_confirmed_message_is_lost_end_to_end() -> Result<()> {
         })?;
         // These steps kill or replace the operator that all MessageQueues share, so they run last.
         consumers::check_faults(kubernetes, SampleSizes::of_sample())?;
+        step("the operator is down", || tenants::check_outage(kubernetes))?;
         replace_chart(orders, release, &ledger)
     })
 }

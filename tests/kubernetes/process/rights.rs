@@ -8,6 +8,7 @@ use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use warren_crds::NamespaceQueue;
 
 use crate::kubernetes::{administrator, define, make_namespace, operator_client, remove_namespace};
 
@@ -757,4 +758,32 @@ async fn scale_subresource_changes_only_replicas() {
 
 fn discard<T>(result: Result<T, kube::Error>) -> Result<(), String> {
     result.map(drop).map_err(|error| error.to_string())
+}
+
+#[tokio::test]
+async fn operator_may_change_only_its_finalizer_on_a_queue() {
+    let clients = TwoClients::new("finalizer").await;
+    let spec = json!({"messageQueue": {"name": "shared", "namespace": "platform"}});
+    let _: NamespaceQueue = clients
+        .create(json!({"metadata": {"name": "jobs"}, "spec": spec}))
+        .await;
+    let patch = async |patch: Value| {
+        let api = clients.as_operator::<NamespaceQueue>();
+        let parameters = PatchParams::default().dry_run();
+        let patched = api.patch("jobs", &parameters, &Patch::Merge(patch)).await;
+        patched.map(drop).map_err(|error| error.to_string())
+    };
+    let finalizers = |name| json!({"metadata": {"finalizers": [name]}});
+    patch(finalizers("warrenmq.dev/delete-messages"))
+        .await
+        .unwrap();
+    for change in [
+        finalizers("example.com/other"),
+        json!({"spec": {"deletionPolicy": "Delete"}}),
+        json!({"metadata": {"labels": {"a": "b"}}}),
+    ] {
+        let what = change.to_string();
+        assert_refused(&what, patch(change).await, "only its own finalizer");
+    }
+    remove_namespace(&clients.admin, &clients.namespace).await;
 }

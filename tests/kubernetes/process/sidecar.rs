@@ -1,4 +1,4 @@
-//! The sidecar that the chart's policies add to pods.
+//! The sidecar that the chart's policy adds to pods. Each test also checks that the webhook would produce the same pod.
 
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use kube::api::{DeleteParams, DynamicObject, PostParams};
@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use warren_crds::names::QueueRef;
 use warren_operator::message_queue::resources::config_map::CaConfigMap;
 use warren_operator::message_queue::resources::owned::OwnedResource;
+use warren_operator::webhook::sidecar::Sidecar;
 
 use crate::kubernetes::{
     administrator, apply_in_served_version, install_from_chart, make_namespace, once_per_run,
@@ -78,7 +79,20 @@ impl NamespaceWithPolicies {
     }
 
     async fn create(&self, pod: &Value) -> Value {
-        self.try_create(pod).await.unwrap()
+        let by_policy = self.try_create(pod).await.unwrap();
+        let resources =
+            json!({"requests": {"cpu": "10m", "memory": "16Mi"}, "limits": {"memory": "64Mi"}});
+        let sidecar = Sidecar {
+            image: format!("warrenmq/broker:{}", env!("CARGO_PKG_VERSION")),
+            pull_secrets: Vec::new(),
+            resources: serde_json::from_value(resources).unwrap(),
+        };
+        let mut injected = sidecar.inject(pod, &self.namespace);
+        // Without the label, the API server only adds its defaults.
+        injected["metadata"]["labels"] = json!({});
+        let by_webhook = self.try_create(&injected).await.unwrap();
+        assert_eq!(by_webhook["spec"], by_policy["spec"]);
+        by_policy
     }
 
     async fn assert_refused(&self, pod: &Value, reason: &str) {
@@ -100,29 +114,14 @@ fn labelled(queue: &str, spec: Value) -> Value {
     pod
 }
 
-/// The sidecar of the documentation for the MessageQueue `hello`.
-fn documented_sidecar(namespace: &str) -> Value {
-    let page = include_str!("../../../docs/kubernetes/sidecar.md");
-    let mut blocks = page.split("```yaml");
-    let example = blocks.find(|block| block.contains("initContainers:"));
-    let (example, _) = example.unwrap().split_once("```").unwrap();
-    serde_saphyr::from_str(&example.replace("hello.shop.svc", &format!("hello.{namespace}.svc")))
-        .unwrap()
-}
-
 #[tokio::test]
-async fn labelled_pod_gets_the_sidecar_of_the_documentation() {
+async fn pod_that_has_the_sidecar_gets_no_second_one() {
     let setup = NamespaceWithPolicies::new("inject").await;
-    let added = setup.create(&labelled("hello", json!({}))).await;
-    let mut copied = labelled("hello", documented_sidecar(&setup.namespace));
-    for labels in [json!({"warrenmq.dev/connect": "hello"}), json!({})] {
-        copied["metadata"]["labels"] = labels;
-        let copied = setup.create(&copied).await;
-        for field in ["initContainers", "volumes"] {
-            assert_eq!(added["spec"][field], copied["spec"][field]);
-            assert_eq!(added["spec"][field].as_array().unwrap().len(), 1);
-        }
-    }
+    let first = setup.create(&labelled("hello", json!({}))).await;
+    let copied = setup
+        .create(&labelled("hello", first["spec"].clone()))
+        .await;
+    assert_eq!(copied["spec"], first["spec"]);
     remove_namespace(&setup.admin, &setup.namespace).await;
 }
 
@@ -246,8 +245,11 @@ async fn removed_restart_policy_of_the_sidecar_is_restored() {
             result.is_ok_and(|pod| pod["metadata"]["annotations"]["webhook"] == "called")
         })
         .await;
-    let pod = setup.create(&pod).await;
+    let mut pod = setup.try_create(&pod).await.unwrap();
     assert_eq!(pod["spec"]["initContainers"][0]["restartPolicy"], "Always");
+    let complete = pod.clone();
+    pod["spec"]["initContainers"][0]["restartPolicy"].take();
+    assert_eq!(Sidecar::default().inject(&pod, name), complete);
     for api in created {
         api.delete(name, &DeleteParams::default()).await.unwrap();
     }

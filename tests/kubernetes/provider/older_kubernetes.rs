@@ -14,6 +14,7 @@ fn beta_policy_adds_the_sidecar() -> Result<()> {
         nodes: 0,
         provider: Some(Provider::Local),
         source: Some(Source::CondaForge),
+        mutating_policies: true,
     })?;
     // Later commands find the programs of this source.
     let kubernetes = Kubernetes::connect(&name)?;

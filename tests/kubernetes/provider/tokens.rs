@@ -162,6 +162,7 @@ fn api(broker: &Broker) -> Result<BrokerApi> {
     };
     Ok(BrokerApi::new(&Endpoint {
         address: broker.management.to_string(),
+        server_name: None,
         ca_certificates: None,
         credentials,
     })?)

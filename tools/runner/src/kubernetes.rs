@@ -21,6 +21,8 @@ pub(crate) fn with_cluster(
     let options = Options {
         name: name.to_owned(),
         nodes,
+        // These tests compare the sidecar's policy with its webhook. The end-to-end tests use default flags.
+        mutating_policies: true,
         ..Options::default()
     };
     let result = Kubernetes::up(&options).and_then(|cluster| tests(cluster.kubeconfig()));

@@ -3,6 +3,7 @@
 //! kubectl finds the program under the name `kubectl-warren`. Each command runs in a pod of the MessageQueue, where it
 //! needs no password. The commands of a team run on this machine instead.
 
+mod pause;
 mod recover;
 mod scale;
 mod team;
@@ -19,6 +20,7 @@ use serde_json::Value;
 
 use crate::stderr;
 use crate::{manual, stdout};
+use pause::Pause;
 use recover::Recover;
 use team::SharedBroker;
 
@@ -77,6 +79,10 @@ enum Command {
     Backup(InPod),
     /// Stop deliveries to the consumers of a pod, and wait until they hold no messages.
     Drain(Drain),
+    /// Scale the workers of one consumer to zero, after their running jobs.
+    Pause(Pause),
+    /// Let a paused consumer scale again.
+    Resume(Pause),
     /// Print the number of pods of each consumer, and the statistics behind it.
     ExplainScale {
         /// Name of the MessageQueue.
@@ -189,6 +195,8 @@ impl Plugin {
             Command::Backup(in_pod) => (&["backup"], in_pod),
             Command::Recover(recover) => return recover.run(&self.kubectl),
             Command::Drain(drain) => return self.kubectl.drain(drain),
+            Command::Pause(consumer) => return consumer.run(&self.kubectl, true),
+            Command::Resume(consumer) => return consumer.run(&self.kubectl, false),
             Command::ExplainScale { name } => return self.kubectl.explain_scale(name),
             Command::Ui(ui) => return self.kubectl.open_page(ui),
             Command::Completions { shell } => {

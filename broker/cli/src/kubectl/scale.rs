@@ -13,14 +13,14 @@ pub(super) fn describe(queue: &Value) -> String {
     let columns = [
         "name",
         "currentReplicas",
-        "wantedReplicas",
+        "desiredReplicas",
         "reason",
         "messagesReady",
         "messagesUnacked",
         "oldestMessageAgeSeconds",
         "arrivalsPerSecond",
         "completionsPerSecond",
-        "messagesPerSecondAndPod",
+        "completionsPerSecondPerPod",
     ];
     let mut text = table(&columns, consumers);
     for consumer in consumers {
@@ -51,14 +51,14 @@ mod tests {
     #[test]
     fn each_consumer_has_its_statistics_and_a_sentence() {
         let consumers = json!([
-            {"name": "mail", "currentReplicas": 2, "wantedReplicas": 5, "reason": "Backlog", "messagesReady": 900},
-            {"name": "pdf", "currentReplicas": 1, "wantedReplicas": 1, "reason": "TargetMissing", "message": "create it",
+            {"name": "mail", "currentReplicas": 2, "desiredReplicas": 5, "reason": "Backlog", "messagesReady": 900},
+            {"name": "pdf", "currentReplicas": 1, "desiredReplicas": 1, "reason": "TargetMissing", "message": "create it",
                 "warnings": [{"reason": "GracePeriodTooShort", "message": "raise it"}]},
         ]);
         let text = describe(&json!({"status": {"consumers": consumers}}));
         let lines: Vec<_> = text.lines().collect();
         assert!(
-            lines[1].starts_with("mail  2                5               Backlog        900"),
+            lines[1].starts_with("mail  2                5                Backlog        900"),
             "{text}"
         );
         assert_eq!(

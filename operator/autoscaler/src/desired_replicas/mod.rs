@@ -198,7 +198,7 @@ impl Demand {
         }
         let mut problems = self.queues.problems(&workload.selectors);
         for (queue, load) in self.queues.selected(&workload.selectors) {
-            if load.lacks_consumers && workload.target.is_some() {
+            if load.lacks_consumers && workload.target.is_some() && !workload.is_paused {
                 problems.push(QueueProblem {
                     reason: Reason::ConsumersMissing,
                     queue: queue.clone(),
@@ -219,6 +219,24 @@ impl Demand {
             verdicts.extend(load.seems_to_acknowledge_early());
         }
         !verdicts.is_empty() && !verdicts.contains(&false)
+    }
+
+    /// Returns a queue whose backlog seems to wait in prefetch buffers, where more pods can't reach it, and the prefetch count.
+    pub(crate) fn hidden_backlog(&self, workload: &Workload) -> Option<(&QueueSelector, u64)> {
+        for entry in &workload.entries {
+            let Goal::DrainWithin(within_ms) = entry.rule.goal else {
+                continue;
+            };
+            if self.current >= entry.rule.max_replicas || workload.is_paused {
+                continue;
+            }
+            for (queue, load) in self.queues.selected(&entry.selectors) {
+                if let Some(prefetch) = load.hiding_prefetch(within_ms) {
+                    return Some((queue, prefetch));
+                }
+            }
+        }
+        None
     }
 
     /// Records that more pods were requested.
@@ -253,16 +271,8 @@ impl Demand {
         let total = sum(&queues);
         let has_queues = !queues.is_empty();
         // A queue without statistics can need any number of pods, so the history starts again and no pod is removed.
-        let lacks_statistics = self
-            .queues
-            .problems(&workload.selectors)
-            .iter()
-            .any(|problem| {
-                matches!(
-                    problem.reason,
-                    Reason::StatisticsMissing | Reason::TooManyQueues
-                )
-            });
+        let problems = self.queues.problems(&workload.selectors);
+        let lacks_statistics = problems.iter().any(QueueProblem::hides_messages);
         if !moment.is_continuous || has_restarted || lacks_statistics || !has_queues {
             self.history.interrupt();
             self.saturation.interrupt();
@@ -318,6 +328,9 @@ impl Demand {
         now_ms: u64,
     ) -> DesiredReplicas {
         self.current = current;
+        if workload.is_paused {
+            return self.paused(workload, now_ms);
+        }
         let rule = &workload.rule();
         let (Some(reported_ms), false) = (self.reported_ms, self.has_expired(now_ms)) else {
             return keep(current, rule, Reason::StatisticsMissing);
@@ -363,6 +376,15 @@ impl Demand {
             ),
             _ => DesiredReplicas::new(current, Reason::Stabilizing),
         }
+    }
+
+    /// Asks for no pods, unless missing statistics could hide a running job from the caller's drain.
+    fn paused(&self, workload: &Workload, now_ms: u64) -> DesiredReplicas {
+        let problems = self.queues.problems(&workload.selectors);
+        if self.has_expired(now_ms) || problems.iter().any(QueueProblem::hides_messages) {
+            return DesiredReplicas::new(self.current, Reason::StatisticsMissing);
+        }
+        DesiredReplicas::new(0, Reason::Paused)
     }
 
     /// Pods that the current load needs, within the limits of the rules. It does not depend on the

@@ -52,6 +52,8 @@ pub struct SyncReport {
     pub deleted: Vec<String>,
     /// Undeclared objects that stay, because they were declared only for an earlier MessageQueue.
     pub inherited: Vec<BrokerObject>,
+    /// Names of a tenant's queues that stay after their Queue was deleted, because they are still in use.
+    pub retained: Vec<String>,
 }
 
 /// Results of earlier synchronizations. Without them the next one sends more requests.
@@ -300,10 +302,7 @@ impl Sync<'_> {
         body: Option<&Value>,
     ) -> Result<Answer, BrokerError> {
         let answer = self.api.call(method, path, body).await?;
-        let is_temporary = answer.status.is_server_error()
-            || [StatusCode::TOO_MANY_REQUESTS, StatusCode::REQUEST_TIMEOUT]
-                .contains(&answer.status);
-        if is_temporary {
+        if answer.is_temporary_failure() {
             Err(BrokerError::Unavailable(answer.reason()))
         } else {
             Ok(answer)

@@ -55,8 +55,9 @@ pub struct DesiredNamespace {
     pub limits: VhostLimits,
     /// Declared objects that are deleted with their messages when their Queue is deleted.
     pub disposable: BTreeSet<MessageStore>,
-    /// Objects whose Queue exists, or was last seen with Retain. They never lose messages.
-    pub protected: BTreeSet<MessageStore>,
+    /// The objects of Queues that are being deleted with `deletionPolicy: Delete`. They lose their messages if an earlier
+    /// synchronization has recorded them as disposable.
+    pub deleted: BTreeSet<MessageStore>,
     /// Objects that are neither created nor deleted.
     pub kept: Vec<BrokerObject>,
     /// Names of the queues whose deliveries are paused.
@@ -88,14 +89,17 @@ impl DesiredNamespace {
             .iter()
             .any(|it| matches!(it, BrokerObject::Queue(_, queue) if queue == name));
         if !is_own {
-            topology.bindings.retain(|it| {
-                it.destination != name || it.destination_type != DestinationType::Queue
-            });
+            self.remove_bindings_to(name);
         }
-        self.paused.remove(name);
         for name in names {
             self.disposable.remove(&MessageStore::Queue(name));
         }
+    }
+
+    fn remove_bindings_to(&mut self, queue: &str) {
+        let bindings = &mut self.state.topology.bindings;
+        bindings
+            .retain(|it| it.destination != queue || it.destination_type != DestinationType::Queue);
     }
 }
 
@@ -251,18 +255,26 @@ impl<'a> NamespaceSync<'a> {
         Ok(())
     }
 
-    /// Omits the queues that exist with another type or other arguments. They and their settings stay as they are.
+    /// Validates each queue before any part of it is applied, and leaves the refused ones as they are. A queue is refused if
+    /// it exists with another type or other arguments, or if its policy is invalid.
     async fn without_refused_queues(
         &mut self,
         desired: &DesiredNamespace,
         records: &Records,
     ) -> Result<DesiredNamespace, BrokerError> {
         let mut accepted = desired.clone();
-        for declaration in desired.state.topology() {
-            if let BrokerObject::Queue(_, name) = &declaration.object
-                && self.sync.differs(&declaration).await?
-            {
+        let declarations = desired.state.topology();
+        for declaration in &declarations {
+            let BrokerObject::Queue(_, name) = &declaration.object else {
+                continue;
+            };
+            if self.sync.differs(declaration).await? {
                 accepted.leave_queue(name, &records.own);
+                accepted.paused.remove(name);
+            } else if self.sync.refuses_policy(declaration, &declarations).await? {
+                accepted.leave_queue(name, &records.own);
+                // Messages from a new binding would be stored without their TTL.
+                accepted.remove_bindings_to(name);
             }
         }
         Ok(accepted)
@@ -417,16 +429,6 @@ impl<'a> NamespaceSync<'a> {
         Ok(true)
     }
 
-    /// Forgets which objects are deleted with their messages. The next declaration records that again.
-    ///
-    /// # Errors
-    /// The broker does not respond.
-    pub(crate) async fn forget_disposable(&self) -> Result<(), BrokerError> {
-        self.disposable
-            .write(self.sync.api, &Records::default())
-            .await
-    }
-
     /// Deletes the users and subscribers of the namespace, also inherited ones. All other objects stay.
     ///
     /// # Errors
@@ -463,16 +465,11 @@ impl<'a> NamespaceSync<'a> {
     }
 
     /// Deletes all objects and the virtual host, except inherited objects and queues whose messages
-    /// must stay. Returns whether the virtual host is gone. `protected`: see
-    /// [`DesiredNamespace::protected`]. Queues exist, for example, in a namespace that was restored
-    /// from a backup.
+    /// must stay. Returns whether the virtual host is gone. `deleted` is as in [`DesiredNamespace::deleted`].
     ///
     /// # Errors
     /// The broker does not respond.
-    pub async fn release(
-        &mut self,
-        protected: &BTreeSet<MessageStore>,
-    ) -> Result<bool, BrokerError> {
+    pub async fn release(&mut self, deleted: &BTreeSet<MessageStore>) -> Result<bool, BrokerError> {
         let api = self.sync.api;
         let stored = self.declared.read(api).await?;
         let mut own = stored.own.clone();
@@ -480,7 +477,7 @@ impl<'a> NamespaceSync<'a> {
         let inherited = self.keep_inherited(&stored.inherited).await?;
         let nothing = DesiredNamespace {
             state: DesiredState::empty(),
-            protected: protected.clone(),
+            deleted: deleted.clone(),
             ..DesiredNamespace::default()
         };
         self.declare_pauses(&nothing).await?;
@@ -550,9 +547,16 @@ impl<'a> NamespaceSync<'a> {
         }
         let mut staying = self.foreign_queues_in_use(&leftovers, desired).await?;
         staying.extend_from_slice(inherited);
-        self.sync
+        let sync = &mut self.sync;
+        let kept = sync
             .delete_leftovers(leftovers, &staying, &desired.state)
-            .await
+            .await?;
+        for object in &kept {
+            if let BrokerObject::Queue(_, name) = object {
+                sync.report.retained.push(name.clone());
+            }
+        }
+        Ok(kept)
     }
 
     /// Returns the queues with messages or consumers that an application has declared first, and whose deleted Queue has left a policy.
@@ -588,15 +592,15 @@ impl<'a> NamespaceSync<'a> {
         desired: &DesiredNamespace,
     ) -> Result<(), BrokerError> {
         let listed = self.disposable.read(self.sync.api).await?;
-        let mut disposable: Vec<_> = desired
+        let disposable: Vec<_> = desired
             .disposable
             .iter()
             .map(|it| self.object(it))
             .collect();
-        let protected: Vec<_> = desired.protected.iter().map(|it| self.object(it)).collect();
+        let deleted: Vec<_> = desired.deleted.iter().map(|it| self.object(it)).collect();
         // A policy that was set for an earlier MessageQueue does not apply.
         let mut due: Vec<_> = listed.own.iter().collect();
-        due.retain(|object| leftovers.contains(object) && !protected.contains(object));
+        due.retain(|object| leftovers.contains(object) && deleted.contains(object));
         // An edit of a Queue deletes no messages. A refused Queue may declare the exchange, and so may
         // the missing Queue of an inherited queue.
         let is_queue = |object: &BrokerObject| matches!(object, BrokerObject::Queue(..));
@@ -610,9 +614,7 @@ impl<'a> NamespaceSync<'a> {
             {
                 continue;
             }
-            if !self.delete_with_messages(object).await? {
-                disposable.push(object.clone());
-            }
+            self.delete_with_messages(object).await?;
         }
         let disposable = Records {
             own: disposable,
@@ -624,13 +626,15 @@ impl<'a> NamespaceSync<'a> {
         Ok(())
     }
 
-    /// Returns whether the object is gone.
-    async fn delete_with_messages(&mut self, object: &BrokerObject) -> Result<bool, BrokerError> {
+    /// Deletes a queue or delayed exchange with its messages. A refusal is an error, so that the Queue keeps its finalizer.
+    async fn delete_with_messages(&mut self, object: &BrokerObject) -> Result<(), BrokerError> {
         let answer = self.sync.call(Method::DELETE, &object.path(), None).await?;
         if answer.status.is_success() {
             self.sync.report.deleted.push(object.to_string());
+        } else if answer.status != StatusCode::NOT_FOUND {
+            return Err(BrokerError::Unavailable(answer.reason()));
         }
-        Ok(answer.status.is_success() || answer.status == StatusCode::NOT_FOUND)
+        Ok(())
     }
 
     fn object(&self, store: &MessageStore) -> BrokerObject {

@@ -93,13 +93,31 @@ impl Sync<'_> {
         }
         if !self.has_problem(&policy.object) {
             // So could a key for another type. With this query, the broker refuses such a policy.
-            let query = match queue.body["arguments"]["x-queue-type"].as_str() {
-                Some(type_) => format!("?queue-type={type_}"),
-                None => String::new(),
-            };
+            let query = format!("?{}", type_parameter(queue));
             self.declare_with(policy, &query).await?;
         }
         self.keep_dead_letters(policy).await
+    }
+
+    /// Asks the broker whether it would refuse the policy of `queue`, and reports the reason. Changes nothing.
+    pub(super) async fn refuses_policy(
+        &mut self,
+        queue: &Declaration,
+        all: &[Declaration],
+    ) -> Result<bool, BrokerError> {
+        let BrokerObject::Queue(vhost, name) = &queue.object else {
+            return Ok(false);
+        };
+        let object = BrokerObject::Policy(vhost.clone(), name.clone());
+        let Some(policy) = all.iter().find(|it| it.object == object) else {
+            return Ok(false);
+        };
+        let path = format!("{}?dry-run=true&{}", object.path(), type_parameter(queue));
+        let answer = self.call(Method::PUT, &path, Some(&policy.body)).await?;
+        if !answer.status.is_success() {
+            self.add_problem(&object, ObjectReason::Refused, answer.reason());
+        }
+        Ok(!answer.status.is_success())
     }
 
     /// Reports a missing target of dead letters or of unroutable messages.
@@ -276,6 +294,14 @@ impl Sync<'_> {
     async fn read_queue(&self, queue: &BrokerObject) -> Result<Option<Value>, BrokerError> {
         self.get(&format!("{}?columns=type,policy", queue.path()))
             .await
+    }
+}
+
+/// Returns the query parameter that makes the broker refuse policy keys for other queue types.
+fn type_parameter(queue: &Declaration) -> String {
+    match queue.body["arguments"]["x-queue-type"].as_str() {
+        Some(type_) => format!("queue-type={type_}"),
+        None => String::new(),
     }
 }
 

@@ -64,6 +64,8 @@ impl fmt::Debug for PreviousPassword {
 pub(crate) struct PasswordRequest<'a> {
     /// Value of the annotation that asks for a rotation. Each new value asks once.
     pub(crate) rotate: Option<&'a str>,
+    /// Credentials from the user's own Secret. They replace generated ones, and `rotate` then has no effect.
+    pub(crate) provided: Option<&'a Credentials>,
     /// Next password that the brokers accepted.
     pub(crate) accepted: Option<&'a NextPassword>,
     /// Time for which a replaced password stays valid.
@@ -81,9 +83,15 @@ pub(crate) fn renew(
     request: &PasswordRequest<'_>,
 ) -> Result<DefaultUser, Unspecified> {
     let rotated_for = request.rotate.map(str::to_owned);
-    let Some(mut user) = stored else {
+    let provided = request.provided;
+    let has_other_name =
+        |user: &DefaultUser| provided.is_some_and(|it| it.username != user.credentials.username);
+    let Some(mut user) = stored.filter(|user| !has_other_name(user)) else {
         return Ok(DefaultUser {
-            credentials: Credentials::generate()?,
+            credentials: match provided {
+                Some(credentials) => credentials.clone(),
+                None => Credentials::generate()?,
+            },
             next: None,
             previous: None,
             rotated_for,
@@ -104,7 +112,11 @@ pub(crate) fn renew(
             password,
             until: end,
         });
-        user.rotated_for = rotated_for;
+        user.rotated_for.clone_from(&rotated_for);
+    }
+    if let Some(Credentials { password, .. }) = provided {
+        let is_new = *password != user.credentials.password;
+        user.next = is_new.then(|| NextPassword(password.clone()));
     } else if request.rotate.is_some() && user.rotated_for != rotated_for && !user.is_rotating() {
         user.next = Some(NextPassword(generate_password()?));
     }
@@ -140,9 +152,36 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3_600);
 
+    #[test]
+    fn provided_password_is_published_only_after_the_brokers_accept_it() {
+        let step = |stored, username: &str, password: &str, accepted| {
+            let provided = Credentials {
+                username: username.into(),
+                password: password.into(),
+            };
+            let request = PasswordRequest {
+                provided: Some(&provided),
+                accepted,
+                ..request(Some("ignored"), 0)
+            };
+            renew(stored, &request).unwrap()
+        };
+        let first = step(None, "admin", "one", None);
+        assert_eq!(step(Some(first.clone()), "admin", "one", None), first);
+        let pending = step(Some(first), "admin", "two", None);
+        assert_eq!(pending.credentials.password, "one");
+        let next = pending.next.clone();
+        let done = step(Some(pending), "admin", "two", next.as_ref());
+        assert_eq!((&*done.credentials.password, &done.next), ("two", &None));
+        assert_eq!(done.previous.as_ref().unwrap().password, "one");
+        let renamed = step(Some(done), "root", "three", None).credentials;
+        assert_eq!((&*renamed.username, &*renamed.password), ("root", "three"));
+    }
+
     fn request(rotate: Option<&str>, now: i64) -> PasswordRequest<'_> {
         PasswordRequest {
             rotate,
+            provided: None,
             accepted: None,
             overlap: HOUR,
             now,

@@ -4,6 +4,7 @@
 //! reconcile depends only on the state of the cluster, so the next one continues after an
 //! interruption.
 
+mod desired;
 mod outcome;
 
 use std::borrow::Cow;
@@ -27,25 +28,19 @@ use crate::message_queue::observe::{
 };
 use crate::message_queue::replication::leaderless::{self, Leaderless};
 use crate::message_queue::replication::{self, next_restart};
+use crate::message_queue::resources::Objects;
 use crate::message_queue::resources::owned::{Stage, is_controlled_by};
-use crate::message_queue::resources::pod_disruption_budget::{forbid_evictions, has_no_evictions};
+use crate::message_queue::resources::pod_disruption_budget::has_no_evictions;
 use crate::message_queue::resources::service::pending_load_balancer;
-use crate::message_queue::resources::stateful_set::{set_account_uid, tls_secret_of};
-use crate::message_queue::resources::{Objects, route};
-use crate::message_queue::status::{
-    self, AVAILABLE, Problem, Reason, StatusInput, UPGRADE_PENDING, is_progressing,
-};
+use crate::message_queue::resources::stateful_set::tls_secret_of;
+use crate::message_queue::status::{self, Problem, Reason, StatusInput, is_progressing};
 use crate::message_queue::tls::cert_manager::Issuance;
-use crate::message_queue::upgrade::keep_release;
 use crate::message_queue::validate::{
-    Plan, PlannedTls, Refusal, check_credential_owners, omit_foreign_monitoring, validate,
+    Plan, PlannedTls, Refusal, check_credential_owners, validate,
 };
-use crate::message_queue::volumes::expansion::{
-    VolumeExpansion, expand_volume, keep_claim_template, own_claims,
-};
-use crate::message_queue::volumes::retention::{
-    delete_surplus_volumes, deleted_claims, retain_volume,
-};
+use crate::message_queue::volumes::expansion::{VolumeExpansion, expand_volume};
+use crate::message_queue::volumes::retention::retain_volume;
+use desired::{Desired, Preparation};
 pub use outcome::{Outcome, ReconcileError, Reconciled};
 use warren_client::BrokerApi;
 use warren_crds::names::QueueRef;
@@ -274,7 +269,7 @@ async fn apply(context: &Context, plan: &Plan, observed: &Observed) -> ApplyResu
     result
 }
 
-/// The writes of [`apply`], in their order. Fills `result` as far as they succeed.
+/// Writes what the other objects depend on, computes those, and applies them. Fills `result` as far as it gets.
 async fn apply_objects(
     context: &Context,
     plan: &Plan,
@@ -282,168 +277,106 @@ async fn apply_objects(
     writer: &mut Writer<'_>,
     result: &mut ApplyResult,
 ) -> Result<(), ReconcileError> {
-    let found = &observed.objects;
-    let mut desired = Objects::build(plan);
-    let mut current = found.clone();
+    let built = Objects::build(plan);
+    let mut current = observed.objects.clone();
     // Certificates expire, so they come before all steps that can fail.
     writer
-        .apply(Stage::Credentials, &desired, &mut current)
-        .await
-        .map_err(ReconcileError::Apply)?;
-    // An unreachable webhook of cert-manager must not stop the other writes, so its error is
-    // returned last.
-    let requested = writer.request_certificate(&desired, &mut current).await;
+        .apply(Stage::Credentials, &built, &mut current)
+        .await?;
+    // An unreachable webhook of cert-manager must not stop the other writes, so its error is returned last.
+    let requested = writer.request_certificate(&built, &mut current).await;
     result.overdue = None;
-    result.expansion = expand_volume(writer, plan, observed)
-        .await
-        .map_err(ReconcileError::Apply)?;
-    let foreign_monitoring = omit_foreign_monitoring(&mut desired, found);
-    result.omission = deleted_claims(plan, observed)
-        .or(foreign_monitoring)
-        .or_else(|| route::missing_api(plan));
-    if let (Some(budget), Some(set)) = (&mut desired.disruption_budget, &found.stateful_set)
-        && next_restart(observed, set).is_some()
-    {
-        // The last step restarts the pod.
-        forbid_evictions(budget);
-    }
-    if was_available(&observed.queue, found.stateful_set.as_ref())
-        || !Box::pin(has_failed_start(context, plan, found)).await?
-    {
-        result.kept_release = keep_release(&mut desired, plan, found);
-    }
+    result.expansion = expand_volume(writer, plan, observed).await?;
     if result.expansion.is_set_deleted {
         current.stateful_set = None;
-    } else if let (Some(desired), Some(found)) = (&mut desired.stateful_set, &found.stateful_set) {
-        keep_claim_template(desired, found);
-        delete_surplus_volumes(desired, found, observed.replication.is_some());
-        if result.expansion.must_own_claim {
-            own_claims(desired);
-        }
     }
-    writer
-        .apply(Stage::Account, &desired, &mut current)
-        .await
-        .map_err(ReconcileError::Apply)?;
-    if desired.service_account.is_some()
-        && let Some(uid) = current.service_account.as_ref().and_then(ResourceExt::uid)
-        && let Some(set) = &mut desired.stateful_set
-    {
-        set_account_uid(set, uid);
+    writer.apply(Stage::Account, &built, &mut current).await?;
+
+    let found = &observed.objects;
+    let unready = found.stateful_set.as_ref().filter(|set| !is_ready(set));
+    let drops_account = built.service_account.is_none() && found.service_account.is_some();
+    let mut pods = Vec::new();
+    if unready.is_some() || drops_account {
+        pods = Box::pin(observe_pods(&context.client, &plan.queue, plan.pods())).await?;
     }
+    let are_pods_refused = match unready {
+        Some(set) if pods.is_empty() => observe_pod_refusal(&context.client, set).await.is_some(),
+        _ => false,
+    };
+    let preparation = Preparation {
+        expansion: &result.expansion,
+        account_uid: current.service_account.as_ref().and_then(ResourceExt::uid),
+        pods: &pods,
+        are_pods_refused,
+    };
+    let desired = Desired::new(built, plan, observed, &preparation);
+    result.kept_release = desired.kept_release;
+    result.omission = desired.omission;
+
+    let objects = &desired.objects;
+    Box::pin(write_desired(
+        context, plan, observed, objects, current, writer, result,
+    ))
+    .await?;
+    requested.map_err(ReconcileError::Certificate)
+}
+
+/// Applies the `desired` objects in order, prunes the others, and restarts the next outdated pod.
+async fn write_desired(
+    context: &Context,
+    plan: &Plan,
+    observed: &Observed,
+    desired: &Objects,
+    mut current: Objects,
+    writer: &mut Writer<'_>,
+    result: &mut ApplyResult,
+) -> Result<(), ReconcileError> {
     // A rejected Service must not stop the repair of brokers, or hide behind the error of an optional object.
     let service = writer
-        .apply(Stage::ClientService, &desired, &mut current)
+        .apply(Stage::ClientService, desired, &mut current)
         .await
         .map_err(ReconcileError::Apply);
     result.problem = service.as_ref().err().and_then(ReconcileError::problem);
-    writer
-        .apply(Stage::Broker, &desired, &mut current)
-        .await
-        .map_err(ReconcileError::Apply)?;
+    writer.apply(Stage::Broker, desired, &mut current).await?;
     result.is_provisioned = current.client_service.is_some();
     result.stateful_set = current.stateful_set.clone();
     if let (Some(set), true) = (&mut result.stateful_set, result.expansion.is_set_deleted) {
-        // The new StatefulSet adopts the pods. Until its controller has reported them, the old
-        // status describes them.
-        set.status = found
-            .stateful_set
-            .as_ref()
-            .and_then(|set| set.status.clone());
+        // The new StatefulSet adopts the pods. Until its controller has reported them, the old status describes them.
+        let old = observed.objects.stateful_set.as_ref();
+        set.status = old.and_then(|set| set.status.clone());
     }
     let other_claims = observed.replication.iter().flat_map(|it| &it.claims);
     for claim in result.expansion.claim.iter().chain(other_claims) {
-        retain_volume(writer, plan, claim)
-            .await
-            .map_err(ReconcileError::Apply)?;
+        retain_volume(writer, plan, claim).await?;
     }
-    adopt_certificate(writer, plan, observed)
-        .await
-        .map_err(ReconcileError::Apply)?;
-    // The tokens of running pods would end with their ServiceAccount, even if it returned.
-    if desired.service_account.is_none()
-        && let Some(account) = &found.service_account
-        && is_account_in_use(context, plan, &account.name_any()).await?
-    {
-        desired.service_account = Some(account.clone());
-    }
+    adopt_certificate(writer, plan, observed).await?;
+
     // Pods of the previous template could not start without these objects, so they stay until now.
     let mut leftovers = context
         .watches
-        .leftovers(&plan.owner.uid, &plan.queue.namespace, &desired);
+        .leftovers(&plan.owner.uid, &plan.queue.namespace, desired);
     leftovers.retain(|it| it.kind() != "Service" || !plan.spec.service.aliases.contains(&it.name));
     writer
         .prune(&leftovers)
         .await
         .map_err(ReconcileError::Prune)?;
     writer
-        .apply(Stage::Monitoring, &desired, &mut current)
+        .apply(Stage::Monitoring, desired, &mut current)
         .await
         .map_err(ReconcileError::Monitoring)?;
-    let may_restart = !plan.spec.has_disruption_budget()
-        || current
-            .disruption_budget
-            .as_ref()
-            .is_some_and(has_no_evictions);
+    let budget = current.disruption_budget.as_ref();
+    let may_restart = !plan.spec.has_disruption_budget() || budget.is_some_and(has_no_evictions);
     if let Some(set) = &result.stateful_set
         && let Some(pod) = next_restart(observed, set)
         && may_restart
     {
-        writer
-            .restart_pod(pod)
-            .await
-            .map_err(ReconcileError::Apply)?;
+        writer.restart_pod(pod).await?;
     }
     writer
-        .apply(Stage::Route, &desired, &mut current)
+        .apply(Stage::Route, desired, &mut current)
         .await
         .map_err(ReconcileError::Route)?;
-    service?;
-    requested.map_err(ReconcileError::Certificate)
-}
-
-/// Returns whether brokers have run with the current pod template. A pod may fail now for a reason of its node.
-fn was_available(queue: &MessageQueue, set: Option<&StatefulSet>) -> bool {
-    let Some(status) = &queue.status else {
-        return false;
-    };
-    let is_true = |type_: &str| {
-        status::find(status, type_).is_some_and(|condition| condition.status == "True")
-    };
-    // The operator keeps a template of an earlier release while it works.
-    let was_kept = status.joined_replicas.is_some() && is_true(UPGRADE_PENDING);
-    let pods = set.and_then(|set| set.status.as_ref());
-    let are_current = pods.is_some_and(|pods| pods.updated_replicas == Some(pods.replicas));
-    was_kept || are_current && is_true(AVAILABLE)
-}
-
-/// Returns whether a broker pod fails and has never been ready.
-async fn has_failed_start(
-    context: &Context,
-    plan: &Plan,
-    found: &Objects,
-) -> Result<bool, ReconcileError> {
-    let Some(set) = found.stateful_set.as_ref().filter(|set| !is_ready(set)) else {
-        return Ok(false);
-    };
-    let pods = observe_pods(&context.client, &plan.queue, plan.pods()).await?;
-    if pods.is_empty() {
-        return Ok(observe_pod_refusal(&context.client, set).await.is_some());
-    }
-    Ok(pods.iter().any(status::pods::has_failed_start))
-}
-
-/// Returns whether a broker pod has the ServiceAccount `name`.
-async fn is_account_in_use(
-    context: &Context,
-    plan: &Plan,
-    name: &str,
-) -> Result<bool, ReconcileError> {
-    let pods = observe_pods(&context.client, &plan.queue, plan.pods()).await?;
-    Ok(pods
-        .iter()
-        .flat_map(|pod| &pod.spec)
-        .any(|spec| spec.service_account_name.as_deref() == Some(name)))
+    service
 }
 
 /// Makes Kubernetes delete the Secret that cert-manager fills together with the MessageQueue.

@@ -53,7 +53,7 @@ pub enum ReconcileError {
     Observe(#[from] ObserveError),
     /// An object cannot be written.
     #[error(transparent)]
-    Apply(ApplyError),
+    Apply(#[from] ApplyError),
     /// An object that is no longer needed cannot be deleted.
     #[error(transparent)]
     Prune(ApplyError),

@@ -27,6 +27,18 @@ use warren_crds::{BrokerConfig, ConfigMapKey, Issuer, RightsFrom, SignatureAlgor
 /// This text is a format. The operator searches it in the ConfigMaps of earlier releases, so other words would restart their brokers.
 const RELOADED_PART: &str = "\n# A running broker takes what follows without a restart.\n";
 
+/// Entry of the CA ConfigMap with the name that clients must verify, if that is not the host that they connect to.
+pub(crate) const SERVER_NAME_ENTRY: &str = "server-name";
+
+/// Returns the entries of the ConfigMap with which clients verify the brokers, or `None` if no CA is known.
+pub(crate) fn trust_entries(plan: &Plan) -> Option<BTreeMap<String, String>> {
+    let mut entries = BTreeMap::from([(CA_ENTRY.to_owned(), plan.tls.trust_bundle()?)]);
+    if let Some(name) = &plan.server_name {
+        entries.insert(SERVER_NAME_ENTRY.to_owned(), name.clone());
+    }
+    Some(entries)
+}
+
 /// CA certificates that clients must trust, in the entry `ca.crt`. It exists only if they are
 /// known.
 pub struct CaConfigMap;
@@ -43,10 +55,7 @@ impl OwnedResource for CaConfigMap {
     fn build(plan: &Plan) -> Option<ConfigMap> {
         Some(ConfigMap {
             metadata: metadata::<Self>(plan),
-            data: Some(BTreeMap::from([(
-                CA_ENTRY.into(),
-                plan.tls.trust_bundle()?,
-            )])),
+            data: Some(trust_entries(plan)?),
             ..ConfigMap::default()
         })
     }

@@ -63,7 +63,8 @@ impl OwnedResource for ManagementTlsPolicy {
         if plan.spec.management_route().is_none() || !plan.tls.is_enabled() {
             return None;
         }
-        let mut validation = json!({"hostname": plan.queue.client_host()});
+        let name = plan.server_name.clone();
+        let mut validation = json!({"hostname": name.unwrap_or_else(|| plan.queue.client_host())});
         if plan.tls.trust_bundle().is_some() {
             let name = CaConfigMap::name(&plan.queue);
             validation["caCertificateRefs"] =

@@ -300,6 +300,8 @@ fn broker(plan: &Plan) -> Container {
         startup_probe: Some(probe("/startupz", 1, STARTUP_PROBES)),
         liveness_probe: Some(probe("/livez", 10, 3)),
         readiness_probe: Some(readiness_probe(plan)),
+        // The status of the MessageQueue repeats the last line.
+        termination_message_policy: Some("FallbackToLogsOnError".into()),
         ..Container::default()
     }
 }

@@ -41,8 +41,8 @@ pub(crate) use reason::Reason;
 use warren_client::{Alarm, BrokerProblem};
 use warren_crds::names::QueueRef;
 use warren_crds::{
-    Binding, CertificateAuthority, ConsumerStatus, MessageQueue, MessageQueueStatus, ObjectProblem,
-    PAUSED_ANNOTATION,
+    Binding, CertificateAuthority, ConsumerStatus, ConsumerTotals, MessageQueue,
+    MessageQueueStatus, ObjectProblem, PAUSED_ANNOTATION,
 };
 
 /// Condition type: the broker matches the specification, and clients can connect. It is also true
@@ -208,6 +208,7 @@ pub(crate) fn compute(input: &StatusInput<'_>) -> MessageQueueStatus {
         }),
         certificate_authority: certificate_authority(input, &queue),
         consumers: input.consumers.clone(),
+        consumer_totals: ConsumerTotals::new(&input.queue.spec.consumers, &input.consumers),
         topology: declarations::topology_problems(input),
         migration: migration::status(input),
         backup: backup::status(input),

@@ -3,6 +3,7 @@
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
+use serde_json::Value;
 
 use super::{Problem, Reason};
 use crate::message_queue::resources::BROKER_CONTAINER;
@@ -20,6 +21,9 @@ const FIRST_REPORT_TIME: SignedDuration = SignedDuration::from_secs(2);
 
 /// Exit code of a single broker whose volume belongs to a cluster with other brokers.
 const HAS_OTHER_NODES: i32 = 4;
+
+/// Exit codes from this one on mean that a signal ended the process.
+const SIGNALLED: i32 = 128;
 
 /// Returns whether the broker container fails and has never been ready in its pod.
 pub(crate) fn has_failed_start(pod: &Pod) -> bool {
@@ -219,11 +223,52 @@ fn exit(pod: &str, broker: &ContainerStatus) -> Option<Problem> {
             ),
         });
     }
+    // A broker that was killed by a signal had no chance to say why, so its last line is about something else.
+    let log = last
+        .message
+        .as_deref()
+        .filter(|_| last.exit_code < SIGNALLED);
+    let cause = match log.and_then(last_error) {
+        Some(error) => format!(": {}. See", error.trim_end_matches('.')),
+        None => "; see".to_owned(),
+    };
     Some(Problem {
         reason: Reason::BrokerFailed,
         message: format!(
-            "the broker of pod {pod} exited with code {} ({reason}); see `kubectl logs {pod} --previous`",
+            "the broker of pod {pod} exited with code {} ({reason}){cause} `kubectl logs {pod} --previous`",
             last.exit_code
         ),
     })
+}
+
+/// Returns the error at the end of a broker's log, without the fields around it if the log is in JSON.
+fn last_error(log: &str) -> Option<String> {
+    let lines: Vec<&str> = log.trim().lines().collect();
+    let last = lines.last()?;
+    if let Ok(line) = serde_json::from_str::<Value>(last) {
+        let fields = line.get("fields").unwrap_or(&line);
+        return Some(fields["message"].as_str()?.to_owned());
+    }
+    // An error about the configuration takes several lines.
+    let start = lines.iter().rposition(|line| line.starts_with("error: "));
+    let error = lines[start.unwrap_or(lines.len() - 1)..].join(" ");
+    Some(error.trim_start_matches("error: ").to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn last_error_is_found_in_text_and_json_logs() {
+        for (log, error) in [
+            ("started\nerror: no disk\n", Some("no disk")),
+            ("error: two mistakes:\na\nb", Some("two mistakes: a b")),
+            (r#"{"level":"ERROR","message":"no disk"}"#, Some("no disk")),
+            ("thread panicked", Some("thread panicked")),
+            ("", None),
+        ] {
+            assert_eq!(last_error(log).as_deref(), error);
+        }
+    }
 }

@@ -22,6 +22,7 @@ mod x509;
 
 use std::fmt;
 use std::time::Duration;
+pub(crate) use x509::{blocks as pem_blocks, other_server_name};
 
 pub use trust_bundle::TrustBundle;
 use warren_crds::Lifetimes;

@@ -571,3 +571,21 @@ fn a_published_ca_signs_before_the_previous_one_expires() {
         2
     );
 }
+
+#[test]
+fn certificate_without_the_service_names_is_verified_under_its_own() {
+    let hosts = ["a.shop.svc", "a-0.a-nodes.shop.svc"].map(String::from);
+    for (names, expected) in [
+        (&["a.shop.svc", "*.a-nodes.shop.svc"][..], None),
+        (&["a.shop.svc"], Some("a.shop.svc")),
+        (&["192.0.2.7", "MQ.example.com"], Some("mq.example.com")),
+        (&["*.example.com"], Some("warren.example.com")),
+    ] {
+        let names: Vec<String> = names.iter().map(ToString::to_string).collect();
+        let chain = rcgen::generate_simple_self_signed(names)
+            .unwrap()
+            .cert
+            .pem();
+        assert_eq!(other_server_name(&chain, &hosts).as_deref(), expected);
+    }
+}

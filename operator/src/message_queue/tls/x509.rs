@@ -251,6 +251,36 @@ fn has_signed(ca: &X509Certificate<'_>, leaf: &Leaf) -> bool {
     key.verify(leaf.tbs_certificate.as_ref(), signature).is_ok()
 }
 
+/// Returns the name under which clients can verify the first certificate in `chain`, unless it covers all `hosts`.
+///
+/// A company's certificate often has only a public name. Clients in the cluster still connect to the Service.
+pub(crate) fn other_server_name(chain: &str, hosts: &[String]) -> Option<String> {
+    let pem = pem(chain)?;
+    let certificate = pem.parse_x509().ok()?;
+    let mut names = Vec::new();
+    for name in &certificate
+        .subject_alternative_name()
+        .ok()??
+        .value
+        .general_names
+    {
+        if let GeneralName::DNSName(name) = name {
+            names.push(name.to_ascii_lowercase());
+        }
+    }
+    let covers = |host: &String| {
+        let wildcard = host
+            .split_once('.')
+            .map(|(_, domain)| format!("*.{domain}"));
+        names.contains(host) || wildcard.is_some_and(|it| names.contains(&it))
+    };
+    if hosts.iter().all(covers) {
+        return None;
+    }
+    // Any label matches a wildcard.
+    Some(names.first()?.replace('*', "warren"))
+}
+
 /// DNS names and IP addresses of a certificate. Returns `None` if it has names of other types.
 fn names_of(certificate: &X509Certificate<'_>) -> Option<Vec<String>> {
     let names = certificate.subject_alternative_name().ok()??;
@@ -286,7 +316,7 @@ fn pem(text: &str) -> Option<Pem> {
 }
 
 /// Splits PEM text into its blocks. A damaged block does not affect the others.
-pub(super) fn blocks(text: &str) -> Vec<String> {
+pub(crate) fn blocks(text: &str) -> Vec<String> {
     const BEGIN: &str = "-----BEGIN ";
     text.split(BEGIN)
         .skip(1)

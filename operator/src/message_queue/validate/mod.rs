@@ -28,7 +28,9 @@ use crate::message_queue::tls::{Certificates, TrustBundle};
 use crate::message_queue::upgrade::RESTART_ANNOTATION;
 use crate::message_queue::watch::optional_apis::InstalledApis;
 use warren_crds::names::QueueRef;
-use warren_crds::{Auth, IpFamilyPolicy, MessageQueueSpec, Policy, Queue, TlsMode, Topology};
+use warren_crds::{
+    Auth, IpFamilyPolicy, MessageQueueSpec, ObjectReason, Policy, Queue, TlsMode, Topology,
+};
 
 /// Limit for the size of `spec.auth` and `spec.topology` as JSON, in bytes. `kubectl apply` has the
 /// same limit, because it stores the object in an annotation.
@@ -55,6 +57,8 @@ pub struct Plan {
     pub(crate) default_user: DefaultUser,
     /// Encryption of connections.
     pub(crate) tls: PlannedTls,
+    /// Name that clients verify, if the certificate lacks the names of the Services.
+    pub(crate) server_name: Option<String>,
     /// Cluster of brokers, if there are several.
     pub(crate) replication: Option<Replication>,
     /// DNS names and IP addresses of the brokers, which the certificate must contain.
@@ -108,6 +112,7 @@ impl Plan {
             image_pull_secrets,
             release,
             tls: planned_tls(observed),
+            server_name: observed.server_name(),
             replication: Replication::planned(observed),
             queue: QueueRef::of(queue),
             spec,
@@ -363,6 +368,24 @@ pub enum Refusal {
         /// Missing entry.
         entry: &'static str,
     },
+    /// The Secret in `spec.auth.defaultUserSecretRef` is missing or incomplete.
+    #[error(
+        "Secret {name} must exist and contain 'username' and 'password', because spec.auth.defaultUserSecretRef names it. \
+         The brokers stay as they are until then"
+    )]
+    NoDefaultUser {
+        /// Name of the Secret.
+        name: String,
+    },
+    /// The user has created the Secret that the operator writes the default user to.
+    #[error(
+        "Secret {name} exists, but the operator needs that name for its own Secret. To use your credentials, put them in a \
+         Secret with another name and set spec.auth.defaultUserSecretRef"
+    )]
+    ForeignDefaultUser {
+        /// Name of the Secret.
+        name: String,
+    },
     /// The volumes of an earlier cluster exist, except the first one.
     #[error(
         "the volume claims {} belong to an earlier MessageQueue, but {first} does not: their brokers would form a second \
@@ -417,7 +440,8 @@ impl Refusal {
             | Self::SameQueue { .. }
             | Self::SamePolicy { .. }
             | Self::Incomplete => Reason::InvalidSpec,
-            Self::Foreign { .. } => Reason::ForeignObject,
+            Self::Foreign { .. } | Self::ForeignDefaultUser { .. } => Reason::ForeignObject,
+            Self::NoDefaultUser { .. } => Reason::Object(ObjectReason::SecretMissing),
             Self::OldVolumes { .. } => Reason::VolumeDiffers,
             Self::VolumeDeleted { .. } => Reason::VolumeDeleted,
             Self::NoCertificate { .. } => Reason::CertificateMissing,
@@ -443,7 +467,9 @@ pub fn validate(plan: &Plan, observed: &Observed) -> Result<(), Refusal> {
     check_length(&plan.spec.auth, &topology)?;
     check_volumes(observed)?;
     check_deleted_claims(observed)?;
-    check_owners(&Objects::build(plan), &observed.objects)?;
+    let desired = Objects::build(plan);
+    check_default_user(&desired, observed)?;
+    check_owners(&desired, &observed.objects)?;
     check_user_names(plan)?;
     check_certificate(observed, &plan.tls)
 }
@@ -615,6 +641,21 @@ fn check_node_ports(plan: &Plan) -> Result<(), Refusal> {
         return Err(Refusal::NodePort { port: "amqp" });
     }
     Ok(())
+}
+
+fn check_default_user(desired: &Objects, observed: &Observed) -> Result<(), Refusal> {
+    let own = DefaultUserSecret::name(&QueueRef::of(&observed.queue));
+    if let Err(Refusal::Foreign { name, .. }) = check_credential_owners(desired, &observed.objects)
+        && name == own
+    {
+        return Err(Refusal::ForeignDefaultUser { name });
+    }
+    match &observed.queue.spec.auth.default_user_secret_ref {
+        Some(secret) if observed.lacks_default_user => Err(Refusal::NoDefaultUser {
+            name: secret.name.clone(),
+        }),
+        _ => Ok(()),
+    }
 }
 
 /// Checks that no declared user has the name of the default user.

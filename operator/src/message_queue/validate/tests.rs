@@ -30,6 +30,7 @@ fn observed(spec: MessageQueueSpec, objects: Objects) -> Observed {
             rotated_for: None,
             metrics_token: None,
         },
+        lacks_default_user: false,
         broker_names: Vec::new(),
         tls: ObservedTls::Disabled,
         replication: None,

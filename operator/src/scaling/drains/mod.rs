@@ -62,6 +62,8 @@ pub(super) struct ScaledQueues<'a> {
     pub(super) acknowledges_early: bool,
     /// Time for which the queues have had no messages.
     pub(super) idle_time: Duration,
+    /// True if the user has paused the consumer.
+    pub(super) is_paused: bool,
 }
 
 /// Error while draining pods.
@@ -224,6 +226,7 @@ impl Drains {
             consuming_clients: &[],
             acknowledges_early: false,
             idle_time: Duration::ZERO,
+            is_paused: false,
         };
         if let Err(error) = self.check(&pods, broker, queues, resize).await {
             warn!(namespace = pods.namespace, workload = %pods.target, %error, "cannot end the drains of pods; they expire");
@@ -249,10 +252,14 @@ impl Drains {
         let terminating = terminating_to_drain(&pods, &drained);
         let is_rolling_out = target.is_rolling_out(&pods, resize).await?;
         let first_ordinal = target.first_ordinal(&pods, resize.current).await?;
-        let mut leaving = if is_rolling_out {
-            Vec::new()
-        } else {
+        let during_rollout = replicas_during_rollout(resize, queues);
+        let mut leaving = if !is_rolling_out {
             pods_to_remove(&pods, resize, first_ordinal, queues, &drained)
+        } else if during_rollout < resize.current {
+            // The controller spreads a scale-in over its ReplicaSets, so any pod could go.
+            alive(&pods)
+        } else {
+            Vec::new()
         };
         let leaving_max = DRAINED_PODS_MAX.saturating_sub(terminating.len());
         leaving.truncate(leaving_max);
@@ -260,13 +267,23 @@ impl Drains {
         let unacked = self.drain(broker, &all, queues.selectors).await?;
         let mut candidates = candidates(&leaving, &unacked, &pods, statistics);
         self.await_hidden_jobs(&mut candidates, queues);
-        let removable = removable(&candidates, &pods);
+        let removable = if is_rolling_out {
+            Vec::new()
+        } else {
+            removable(&candidates, &pods)
+        };
         // The costs come first: a pod that is still the cheapest to delete must not get new
         // messages.
         target.set_costs(&alive(&pods), &removable).await?;
         self.end_other_drains(broker, &all).await?;
         if is_rolling_out {
-            return Ok(DesiredReplicas::new(resize.current, Reason::RollingOut));
+            let idle = candidates.iter().filter(|it| it.is_idle).count();
+            let replicas = if idle == alive(&pods).len() {
+                during_rollout
+            } else {
+                resize.current
+            };
+            return Ok(DesiredReplicas::new(replicas, Reason::RollingOut));
         }
         Ok(remaining(&candidates, &pods, first_ordinal))
     }
@@ -335,6 +352,19 @@ impl Drains {
             drained.remove(&client);
         }
         Ok(())
+    }
+}
+
+/// Returns how far a target may scale in during a rollout, once all its pods are idle.
+fn replicas_during_rollout(resize: Resize, queues: ScaledQueues<'_>) -> u32 {
+    if queues.is_paused {
+        resize.desired
+    } else if queues.statistics.depth() > 0 {
+        // Draining every pod would hold up the queue.
+        resize.current
+    } else {
+        // From zero, a Deployment starts only its new version. The last pod keeps the old one in case the rollout fails.
+        resize.desired.max(1).min(resize.current)
     }
 }
 

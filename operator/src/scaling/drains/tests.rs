@@ -422,6 +422,7 @@ impl World {
             consuming_clients: &[statistics.consuming_clients(), self.second_queue.clone()],
             acknowledges_early: self.acknowledges_early,
             idle_time: Duration::ZERO,
+            is_paused: false,
         };
         // The clock of the machine differs from that of the simulation.
         self.drains.make_due();

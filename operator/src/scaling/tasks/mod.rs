@@ -77,8 +77,7 @@ pub(super) struct ScalingContext {
     pub(super) changed: UnboundedSender<ObjectRef<QueueMeta>>,
     pub(super) claims: Claims,
     pub(super) streams: StatisticsStreams,
-    /// `None`: the consumers have no metrics.
-    pub(super) metrics: Option<ConsumerMetrics>,
+    pub(super) metrics: ConsumerMetrics,
     /// True if the tasks report their consumers to the broker.
     pub(super) reports_to_broker: bool,
 }
@@ -136,7 +135,7 @@ impl ScalingTasks {
                 changed,
                 claims: Claims::default(),
                 streams: StatisticsStreams::default(),
-                metrics: Some(metrics),
+                metrics,
                 reports_to_broker: true,
             },
             tasks: Mutex::default(),
@@ -150,22 +149,10 @@ impl ScalingTasks {
         self
     }
 
-    /// Shares the streams of statistics with other sets, so that many sets need few connections to a broker.
-    pub(crate) fn with_streams(mut self, streams: StatisticsStreams) -> Self {
-        self.context.streams = streams;
-        self
-    }
-
     /// Makes the tasks send no reports to brokers. A broker keeps only the last report, which must be
     /// that of its MessageQueue.
     pub(crate) fn without_reports(mut self) -> Self {
         self.context.reports_to_broker = false;
-        self
-    }
-
-    /// Makes the tasks record no metrics. All pods of the cluster can read the names in them.
-    pub(crate) fn without_metrics(mut self) -> Self {
-        self.context.metrics = None;
         self
     }
 

@@ -101,6 +101,7 @@ async fn broker(waiting: &Numbers, interval: Duration) -> Endpoint {
                         "ready": ready, "unacked": 0, "published": ready, "delivered": 0, "redelivered": 0, "completed": 0,
                         "unacked_message_ms": 0, "single_active_consumer": false, "stream": false, "paused": false, "peers": [],
                         "no_ack_consumers": 0, "immediate_first_settlements": 0, "later_first_settlements": 0, "consumer_timeouts": 0,
+                        "oldest_redeliveries": 0,
                     });
                     lines += &format!("{line}\n");
                 }
@@ -117,6 +118,7 @@ async fn broker(waiting: &Numbers, interval: Duration) -> Endpoint {
     tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
     Endpoint {
         address,
+        server_name: None,
         ca_certificates: None,
         credentials: Credentials {
             username: "u".into(),
@@ -209,10 +211,10 @@ async fn consumers_of_330_namespaces_scale_with_one_broker() {
     let sizes = Numbers::default();
     let waiting = Numbers::default();
     let endpoint = broker(&waiting, Duration::from_secs(1)).await;
-    let streams = StatisticsStreams::default();
     let metrics = ConsumerMetrics::new().unwrap();
+    let tasks =
+        ScalingTasks::new(cluster(&sizes), unbounded_channel().0, metrics).without_reports();
     let mut expected = BTreeMap::new();
-    let mut tenants = Vec::new();
     for tenant in 0..330 {
         // The first stream reaches the limit of queues, and the long names exceed the length of one request.
         let padding = if tenant < 257 { 0 } else { 240 };
@@ -220,10 +222,6 @@ async fn consumers_of_330_namespaces_scale_with_one_broker() {
         let pods = 1 + tenant % 7;
         waiting.lock().unwrap().insert(name.clone(), 100 * pods);
         expected.insert(name.clone(), pods);
-        let tasks = ScalingTasks::new(cluster(&sizes), unbounded_channel().0, metrics.clone())
-            .with_streams(streams.clone())
-            .without_reports()
-            .without_metrics();
         let spec = ScalingSpec {
             endpoint: endpoint.clone(),
             is_ready: true,
@@ -235,7 +233,6 @@ async fn consumers_of_330_namespaces_scale_with_one_broker() {
             spec,
             &[],
         );
-        tenants.push(tasks);
     }
     let scaled = async {
         while *sizes.lock().unwrap() != expected {

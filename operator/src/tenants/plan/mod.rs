@@ -21,7 +21,7 @@ use crate::message_queue::shared_brokers::BrokerSettings;
 use permissions::Grants;
 pub(super) use permissions::PATTERN_LENGTH_MAX;
 use subscriptions::LocalBindings;
-use warren_crds::names::FIELD_MANAGER;
+use warren_crds::names::{FIELD_MANAGER, QueueRef};
 use warren_crds::{
     Consumer, DeletionPolicy, Exchange, NamespaceExchange, NamespaceQueue, ObjectProblem,
     ObjectReason, Queue, QueueAccess, QueueBinding, QueueSettings, QueueType,
@@ -106,6 +106,7 @@ impl TenantPlan {
             desired: DesiredNamespace {
                 state: DesiredState::empty(),
                 limits: broker.limits.clone(),
+                deleted: input.deleted_stores(),
                 ..DesiredNamespace::default()
             },
             consumers: Vec::new(),
@@ -148,7 +149,8 @@ impl TenantPlan {
         for queue in &queues {
             let problem = plan
                 .missing_exchange(queue)
-                .or_else(|| plan.unbound_dead_letter_exchange(queue));
+                .or_else(|| plan.unbound_dead_letter_exchange(queue))
+                .or_else(|| input.accessed_instead.as_ref().map(unreachable));
             if let Some(problem) = problem {
                 plan.add_problem(queue, problem);
             }
@@ -194,7 +196,6 @@ impl TenantPlan {
         input: &TenantInput,
     ) -> ObjectPlan {
         let name = queue.queue_name();
-        self.desired.protected.extend(message_stores(queue));
         if let Some(owner) = self.owners.get(&name) {
             let message =
                 format!("Queue {owner} owns the queue {name}: delete one of both objects");
@@ -238,7 +239,7 @@ impl TenantPlan {
                 .chain(delayed_exchanges(queue));
             self.desired.disposable.extend(stores);
         }
-        self.consumers.extend(consumer(&self.vhost, queue));
+        self.consumers.extend(queue.consumers());
         let topology = &mut self.desired.state.topology;
         topology.queues.append(&mut own.topology.queues);
         topology.policies.append(&mut own.topology.policies);
@@ -568,6 +569,15 @@ fn delayed_exchanges(queue: &NamespaceQueue) -> impl Iterator<Item = MessageStor
     delayed.map(|it| MessageStore::Exchange(it.name.clone()))
 }
 
+/// Returns the verdict for a Queue that no application of its namespace can use, as after a move to `other`.
+fn unreachable(other: &QueueRef) -> Verdict {
+    let message = format!(
+        "The applications in this namespace use MessageQueue {other}, so they can't reach this queue. Recreate the Queue \
+         there, or add a QueueAccess for this MessageQueue."
+    );
+    Verdict::accepted(Reason::QueueAccessMissing, message)
+}
+
 fn exchange_missing(name: &str) -> Verdict {
     let message =
         format!("no Queue of this namespace declares exchange {name}: add it to spec.exchanges");
@@ -634,18 +644,6 @@ fn exchange(vhost: &str, exchange: &NamespaceExchange) -> Exchange {
         internal: false,
         arguments: exchange.arguments.clone(),
     }
-}
-
-fn consumer(vhost: &str, queue: &NamespaceQueue) -> Option<Consumer> {
-    let consumers = queue.spec.consumers.clone()?;
-    Some(Consumer {
-        name: queue.name_any(),
-        vhost: vhost.to_owned(),
-        queue: Some(queue.queue_name()),
-        queues: Vec::new(),
-        target: Some(consumers.target),
-        scaling: consumers.scaling,
-    })
 }
 
 #[cfg(test)]

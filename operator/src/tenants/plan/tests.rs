@@ -247,8 +247,7 @@ fn long_specification_is_not_cached_and_deletes_nothing() {
         [reason(&plan, "long"), reason(&plan, "short")],
         [Reason::TooLong, Reason::Declared]
     );
-    let queue = MessageStore::Queue("q".into());
-    assert!(plan.desired.keeps_topology && plan.desired.protected.contains(&queue));
+    assert!(plan.desired.keeps_topology);
 }
 
 #[test]
@@ -279,8 +278,7 @@ fn queues_beyond_the_limit_are_refused_and_nothing_is_deleted() {
         [reason(&plan, "q0"), reason(&plan, "q29")],
         [Reason::Declared, Reason::TooLong]
     );
-    let last = MessageStore::Queue("q29".into());
-    assert!(plan.desired.keeps_topology && plan.desired.protected.contains(&last));
+    assert!(plan.desired.keeps_topology);
 }
 
 #[test]
@@ -503,4 +501,28 @@ fn producer_reaches_a_queue_that_its_worker_declares() {
             "{write}"
         );
     }
+}
+
+#[test]
+fn deleted_queue_keeps_what_another_queue_declares() {
+    let input = TenantInput {
+        queues: vec![object("new", 2, json!({"name": "renamed"}))],
+        deleting: ["renamed", "gone"]
+            .map(|name| object(name, 1, json!({})))
+            .into(),
+        ..TenantInput::default()
+    };
+    let expected = ["gone", "gone.dead-letters"].map(|name| MessageStore::Queue(name.into()));
+    assert_eq!(input.deleted_stores(), expected.into());
+}
+
+#[test]
+fn queue_is_not_ready_in_a_broker_that_its_namespace_has_left() {
+    let input = TenantInput {
+        queues: vec![object("q", 1, json!({}))],
+        accessed_instead: Some(QueueRef::new("platform", "new")),
+        ..TenantInput::default()
+    };
+    let plan = TenantPlan::new(&tenant(), &BrokerSettings::default(), &input);
+    assert_eq!(reason(&plan, "q"), Reason::QueueAccessMissing);
 }

@@ -191,7 +191,8 @@ fn with_manifests(intruder: Tenant<'_>, victim: Tenant<'_>) -> Result<usize> {
     let account = "serviceAccount must be the name of a ServiceAccount in this namespace";
     let target =
         json!({"kind": "Deployment", "name": format!("../../{}/deployments/worker", victim.name)});
-    let consumers = json!({"target": target, "maxReplicas": 1, "depthPerReplica": 1});
+    let consumers =
+        json!([{"name": "worker", "target": target, "maxReplicas": 1, "depthPerReplica": 1}]);
     let binding =
         json!({"exchange": "orders", "namespace": format!("{}/../{}", intruder.name, victim.name)});
     let attempts = [

@@ -124,7 +124,7 @@ pub(crate) fn check_moving_shop(kubernetes: &Kubernetes) -> Result<()> {
     start([old, new], 3)?;
     step("the shop is deployed", || {
         shop.create()?;
-        let consumers = json!({"target": {"kind": "Deployment", "name": "worker"}, "maxReplicas": 3, "drainWithin": "30s"});
+        let consumers = json!([{"name": "worker", "target": {"kind": "Deployment", "name": "worker"}, "maxReplicas": 3, "drainWithin": "30s"}]);
         let access = json!({"serviceAccount": "shop", "declare": ["*"]});
         shop.apply(&old.object("QueueAccess", "shop", access))?;
         for name in ["receipts", "invoices"] {

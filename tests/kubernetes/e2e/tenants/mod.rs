@@ -4,6 +4,7 @@
 mod disasters;
 mod isolation;
 mod migration;
+mod outage;
 mod scale;
 mod shops;
 mod subscriptions;
@@ -15,11 +16,14 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 pub(crate) use disasters::check_disasters;
 pub(crate) use migration::{check_migration, check_moving_shop};
+pub(crate) use outage::check_outage;
 pub(crate) use scale::measure;
 use serde_json::{Value, json};
 pub(crate) use shops::check_shops;
+use warren_testkit::applications::client::PortForward;
 use warren_testkit::applications::client::{Program, Sidecar, sidecar_template};
 use warren_testkit::command::output_of;
+use warren_testkit::http_request;
 use warren_testkit::installation::{self, KUBERNETES_HANG, TIMEOUT, state_of, wait_until_ready};
 use warren_testkit::kubernetes::Kubernetes;
 use warren_testkit::machine::process::retry;
@@ -317,17 +321,34 @@ fn operator_metrics(kubernetes: &Kubernetes) -> Result<String> {
     Ok(metrics)
 }
 
-/// Waits for the metric of the alert `TenantsWithoutBroker`.
-fn wait_for_tenants_without_broker(
-    kubernetes: &Kubernetes,
-    reason: &str,
-    count: u32,
-) -> Result<()> {
-    let expected =
-        format!(r#"warren_operator_tenants_without_broker{{reason="{reason}"}} {count}"#);
+/// Waits until the metric of the alert `TenantWithoutBroker` has this reason for `tenant`, or is absent.
+fn wait_for_missing_broker(tenant: Tenant<'_>, reason: Option<&str>) -> Result<()> {
+    let operator = |arguments: &[&str]| {
+        tenant
+            .kubernetes
+            .kubectl_in(installation::NAMESPACE, arguments)
+    };
+    let token = "go-template={{.data.token | base64decode}}";
+    let token = operator(&["get", "secret/warren-metrics", "-o", token])?;
+    let start = format!(
+        r#"warren_operator_tenant_without_broker{{messagequeue="shared.platform",namespace="{}""#,
+        tenant.name
+    );
+    let expected = reason.map(|reason| format!(r#"{start},reason="{reason}"}} 1"#));
     retry(KUBERNETES_HANG, || {
-        let metrics = operator_metrics(kubernetes)?;
-        ensure!(metrics.lines().any(|line| line == expected), "{metrics}");
+        let leader = operator(&[
+            "get",
+            "lease/warren",
+            "-o",
+            "jsonpath={.spec.holderIdentity}",
+        ])?;
+        let pod = format!("pod/{leader}");
+        let forward =
+            PortForward::to_object(tenant.kubernetes, installation::NAMESPACE, &pod, 8080)?;
+        let address = forward.address.parse()?;
+        let metrics = http_request(address, "GET /metrics", &format!("Bearer {token}"), "")?;
+        let found = metrics.lines().find(|line| line.starts_with(&start));
+        ensure!(found == expected.as_deref(), "{metrics}");
         Ok(())
     })
 }
@@ -342,7 +363,7 @@ fn refused_queue_recovers(tenant: Tenant<'_>) -> Result<()> {
     let access = json!({"serviceAccount": "default", "consume": ["parts"]});
     tenant.apply(&object("QueueAccess", "parts", access))?;
     tenant.wait_for("queue/parts", "MessageQueueMissing")?;
-    wait_for_tenants_without_broker(tenant.kubernetes, "MessageQueueMissing", 1)?;
+    wait_for_missing_broker(tenant, Some("MessageQueueMissing"))?;
     tenant.check_health("queue/parts", "InProgress Progressing")?;
     let limits = json!({"queues": 3, "connections": 20, "storedBytes": "8Gi", "publishedBytesPerSecond": 20_000_000});
     apply_broker(tenant.kubernetes, &limits)?;
@@ -357,9 +378,9 @@ fn refused_queue_recovers(tenant: Tenant<'_>) -> Result<()> {
     let message = tenant.wait_for("queue/parts", "NotAllowed")?;
     ensure!(message.contains("must match messaging=yes"), "{message}");
     tenant.check_health("queue/parts", "Failed Degraded")?;
-    wait_for_tenants_without_broker(tenant.kubernetes, "NotAllowed", 1)?;
+    wait_for_missing_broker(tenant, Some("NotAllowed"))?;
     tenant.set_allowed(true)?;
-    wait_for_tenants_without_broker(tenant.kubernetes, "NotAllowed", 0)?;
+    wait_for_missing_broker(tenant, None)?;
     for object in ["queue/parts", "queueaccess/parts"] {
         tenant.wait_for(object, "Declared")?;
         tenant.check_health(object, "Current Healthy")?;
@@ -573,10 +594,10 @@ fn consumers_are_scaled(tenant: Tenant<'_>) -> Result<()> {
         "metadata": {"name": "worker"},
         "spec": {"replicas": 0, "selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod}},
     }))?;
-    let consumers = json!({"target": {"kind": "Deployment", "name": "worker"}, "maxReplicas": 1, "depthPerReplica": 1});
+    let consumers = json!([{"name": "worker", "target": {"kind": "Deployment", "name": "worker"}, "maxReplicas": 1, "depthPerReplica": 1}]);
     let paused = json!({"consumers": consumers, "paused": true});
     tenant.patch("queue/invoices", &paused)?;
-    let needs_no_pod = "--for=jsonpath={.status.consumers.reason}=Paused";
+    let needs_no_pod = "--for=jsonpath={.status.consumers[0].reason}=Paused";
     tenant.kubectl(&["wait", needs_no_pod, "queue/invoices", TIMEOUT])?;
     tenant.patch("queue/invoices", &json!({"paused": null}))?;
     tenant.kubectl(&[
@@ -585,7 +606,7 @@ fn consumers_are_scaled(tenant: Tenant<'_>) -> Result<()> {
         "deployment/worker",
         TIMEOUT,
     ])?;
-    let reported = "--for=jsonpath={.status.consumers.currentReplicas}=1";
+    let reported = "--for=jsonpath={.status.consumers[0].currentReplicas}=1";
     tenant.kubectl(&["wait", reported, "queue/invoices", TIMEOUT])?;
     isolation::operator_reports_no_names(tenant)
 }

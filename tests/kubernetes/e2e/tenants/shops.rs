@@ -84,7 +84,7 @@ pub(crate) fn check_shops(kubernetes: &Kubernetes) -> Result<()> {
 
 fn deploy(tenant: Tenant<'_>, other: Tenant<'_>) -> Result<()> {
     tenant.create()?;
-    let consumers = json!({"target": {"kind": "Deployment", "name": "worker"}, "maxReplicas": 3, "drainWithin": "30s"});
+    let consumers = json!([{"name": "worker", "target": {"kind": "Deployment", "name": "worker"}, "maxReplicas": 3, "drainWithin": "30s"}]);
     let audit = json!({
         "exchanges": [{"name": "events", "subscribers": [other.name]}],
         "bindings": [{"exchange": "events", "routingKey": "#"}],

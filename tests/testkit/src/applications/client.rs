@@ -523,10 +523,23 @@ impl PortForward {
     /// # Errors
     /// kubectl does not listen.
     pub fn to(kubernetes: &Kubernetes, namespace: &str, service: &str, port: u16) -> Result<Self> {
+        Self::to_object(kubernetes, namespace, &format!("service/{service}"), port)
+    }
+
+    /// Like [`Self::to`], for an `object` such as `pod/orders-0`.
+    ///
+    /// # Errors
+    /// kubectl does not listen.
+    pub fn to_object(
+        kubernetes: &Kubernetes,
+        namespace: &str,
+        object: &str,
+        port: u16,
+    ) -> Result<Self> {
         let mut kubectl = kubernetes
             .client("kubectl")
             .args(["-n", namespace, "port-forward", "--address=127.0.0.1"])
-            .args([format!("service/{service}"), format!(":{port}")])
+            .args([object, &format!(":{port}")])
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             // kubectl reports each connection that a client drops without closing it.

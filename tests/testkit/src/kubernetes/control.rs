@@ -38,11 +38,17 @@ pub(super) struct ControlPlane<'a> {
 }
 
 impl ControlPlane<'_> {
-    /// Starts etcd and the API server, which also gets `further_flags`.
-    pub(super) fn start_apiserver(&self, further_flags: &[&str]) -> Result<()> {
+    /// Starts etcd and the API server. `mutating_policies` enables an API that is off by default before Kubernetes 1.36.
+    pub(super) fn start_apiserver(&self, mutating_policies: bool) -> Result<()> {
         self.spawn("etcd", self.etcd_flags())?;
         let mut flags = self.apiserver_flags()?;
-        flags.extend(further_flags.iter().map(ToString::to_string));
+        if mutating_policies {
+            flags.push(flag("feature-gates", "MutatingAdmissionPolicy=true"));
+            flags.push(flag(
+                "runtime-config",
+                "admissionregistration.k8s.io/v1beta1=true",
+            ));
+        }
         self.spawn("kube-apiserver", flags)
     }
 

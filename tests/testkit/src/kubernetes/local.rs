@@ -44,7 +44,6 @@ pub(super) struct LocalKubernetes {
     directory: PathBuf,
     plan: AddressPlan,
     nodes: u8,
-    source: Source,
 }
 
 /// Maximum of nodes in a local cluster.
@@ -93,7 +92,7 @@ impl LocalKubernetes {
             Err(_) => {}
         }
         let kubernetes = Self::claim(directory, options, source)?;
-        kubernetes.start(programs).with_context(|| {
+        kubernetes.start(programs, options).with_context(|| {
             format!(
                 "start the cluster {name}; its logs are in {}",
                 directory.display()
@@ -111,7 +110,6 @@ impl LocalKubernetes {
             directory: directory.to_owned(),
             plan: state.plan()?,
             nodes: state.nodes,
-            source: state.source,
         };
         let check = |directory: PathBuf, programs: &[&str]| {
             let namespace =
@@ -190,11 +188,10 @@ impl LocalKubernetes {
             directory: directory.to_owned(),
             plan,
             nodes: options.nodes,
-            source,
         })
     }
 
-    fn start(&self, programs: &Programs) -> Result<()> {
+    fn start(&self, programs: &Programs, options: &Options) -> Result<()> {
         let pki = Pki::create(&self.directory.join("pki"))?;
         let admin = Subject {
             user: "kubernetes-admin",
@@ -215,7 +212,7 @@ impl LocalKubernetes {
             programs,
             namespace: &namespace,
         };
-        control.start_apiserver(self.source.apiserver_flags())?;
+        control.start_apiserver(options.mutating_policies)?;
         self.start_nodes(&namespace, &pki, programs, &pause_image)?;
         control.wait_until_ready(|arguments| self.kubectl(programs, arguments))?;
         control.start_controller_manager()?;

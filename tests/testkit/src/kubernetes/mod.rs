@@ -58,6 +58,8 @@ pub struct Options {
     pub provider: Option<Provider>,
     /// The origin of Kubernetes for the local provider. `None` selects [`Source::preferred`]. An existing cluster keeps its own.
     pub source: Option<Source>,
+    /// Enables the beta API of mutating admission policies, for the local provider. Otherwise the API server has its default flags.
+    pub mutating_policies: bool,
 }
 
 impl Default for Options {
@@ -67,6 +69,7 @@ impl Default for Options {
             nodes: 1,
             provider: None,
             source: None,
+            mutating_policies: false,
         }
     }
 }

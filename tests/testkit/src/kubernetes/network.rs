@@ -187,6 +187,8 @@ pub(super) fn connect_node(
     ip(&["route", "add", &plan.pods_of(number), "via", &address])?;
     if number == 1 {
         ip(&["route", "add", &plan.services(), "via", &address])?;
+        // The API server calls webhooks at the address of their Service.
+        control.ip(&["route", "add", &plan.services(), "via", &address])?;
     }
     Ok(())
 }

@@ -45,16 +45,4 @@ impl Source {
             Self::CondaForge => Programs::kubernetes_of_conda_forge(),
         }
     }
-
-    /// Returns the further flags of the API server.
-    pub(super) fn apiserver_flags(self) -> &'static [&'static str] {
-        match self {
-            Self::Compiled => &[],
-            // A policy of this kind adds the sidecar to pods. It is beta before Kubernetes 1.36.
-            Self::CondaForge => &[
-                "--feature-gates=MutatingAdmissionPolicy=true",
-                "--runtime-config=admissionregistration.k8s.io/v1beta1=true",
-            ],
-        }
-    }
 }

@@ -413,3 +413,93 @@ fn messages_behind_a_terminating_pod_get_one_more_pod() {
         assert_eq!(scaled.desired(1).replicas, pods);
     }
 }
+
+/// One pod with this prefetch count, which has held `unacked` messages since [`T0`].
+fn holding(scaled: &Scaled, prefetch: u64, unacked: u64) -> Statistics {
+    let peer = Peer {
+        client: "pod".into(),
+        consumers: 1,
+        prefetch,
+        unacked,
+    };
+    Statistics {
+        at_ms: scaled.now_ms,
+        unacked,
+        unacked_message_ms: (scaled.now_ms - T0) * unacked,
+        oldest_arrival_ms: Some(T0),
+        peers: vec![peer],
+        ..Statistics::default()
+    }
+}
+
+fn queue_a(statistics: Statistics) -> Line {
+    Line::Queue {
+        vhost: "/".into(),
+        name: "a".into(),
+        statistics: Some(statistics),
+    }
+}
+
+#[test]
+fn prefetched_backlog_warns_once_it_misses_the_goal() {
+    for (held, seconds, pods, warns) in [
+        (8, 101, 1, true),
+        (8, 99, 1, false),
+        (2, 101, 1, false),
+        (8, 101, 500, false),
+    ] {
+        let mut scaled = Scaled::by_time(&["a"]);
+        scaled.record(&[queue_a(holding(&scaled, 8, held))]);
+        scaled.desired_after(seconds, pods);
+        let expected = Vec::from_iter(warns.then_some("PrefetchHidesBacklog"));
+        assert_eq!(scaled.warnings(3_600), expected, "{held} {seconds} {pods}");
+    }
+}
+
+#[test]
+fn long_jobs_get_more_pods_while_another_message_loops() {
+    // If both of the pod's messages loop, more pods would only fail faster.
+    for (looping, scales_out) in [(1, true), (2, false)] {
+        let mut scaled = Scaled::by_time(&["a"]);
+        scaled.desired(1);
+        for second in 0..60 {
+            scaled.record(&[queue_a(Statistics {
+                ready: 50,
+                delivered: second * 20 * looping,
+                redelivered: second * 20 * looping,
+                oldest_redeliveries: second * 20,
+                ..holding(&scaled, 2, 2)
+            })]);
+            scaled.now_ms += 1_000;
+        }
+        assert_eq!(scaled.desired(1).replicas > 1, scales_out, "{looping}");
+    }
+}
+
+#[test]
+fn paused_consumer_needs_no_pods_whatever_its_load_and_minimum() {
+    let entry = json!({"queue": "a", "minReplicas": 2, "maxReplicas": 9, "depthPerReplica": 1, "paused": true});
+    let mut scaled = Scaled::of(&[entry]);
+    assert_eq!(scaled.desired(0), is(0, Reason::StatisticsMissing));
+    assert_eq!(scaled.desired(3), is(3, Reason::StatisticsMissing));
+    scaled.record(&[waiting("a", 500)]);
+    assert_eq!(scaled.desired(3), is(0, Reason::Paused));
+}
+
+#[test]
+fn jobs_that_a_worker_postpones_are_not_long_jobs() {
+    let warnings = |prefetch_counts: [u64; 3]| {
+        let mut scaled = Scaled::by_time(&["a"]);
+        for (prefetch, seconds) in prefetch_counts.into_iter().zip([1, 200, 1]) {
+            for _ in 0..seconds {
+                scaled.record(&[queue_a(holding(&scaled, prefetch, 4))]);
+                scaled.now_ms += 1_000;
+            }
+        }
+        scaled.warnings(30)
+    };
+    let of_long_jobs = ["GracePeriodTooShort", "PrefetchHidesBacklog"];
+    assert_eq!(warnings([8, 8, 8]), of_long_jobs);
+    assert_eq!(warnings([8, 12, 12]), [""; 0]);
+    assert_eq!(warnings([12, 12, 11]), [""; 0]);
+}

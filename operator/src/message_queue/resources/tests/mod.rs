@@ -85,6 +85,7 @@ fn plan_of(manifest: &str) -> Plan {
         objects: Objects::default(),
         volume_claim: None,
         default_user,
+        lacks_default_user: false,
         broker_names,
         tls,
         issuer_config_maps,

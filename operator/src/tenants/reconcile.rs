@@ -1,34 +1,31 @@
-//! The worker of one tenant: keeps its objects in the broker, and writes their statuses.
+//! One reconcile of a tenant: finalizers, then the broker, then the statuses.
 //!
-//! It synchronizes at once when a specification changes, and otherwise at least once a minute. That
-//! check costs three calls to the broker while the broker's topology is unchanged.
+//! The broker is synchronized at once when a specification changes, and otherwise at least once a minute. While its topology
+//! is unchanged, that check costs four calls.
 
 use std::collections::{BTreeSet, HashMap};
-use std::hash::{BuildHasher, RandomState};
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Namespace, ServiceAccount};
 use k8s_openapi::jiff::Timestamp;
-use kube::api::{ObjectMeta, Patch, PatchParams};
+use kube::api::ObjectMeta;
 use kube::core::PartialObjectMeta;
-use kube::runtime::reflector::ObjectRef;
 use kube::{Api, Resource, ResourceExt};
-use serde_json::json;
-use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 use tracing::{debug, info, warn};
+use warren_client::BrokerError;
+use warren_crds::{DeletionPolicy, MessageQueue};
 
-use super::health::{MigrationRole, VhostHealth};
+use super::health::{MigrationRole, VhostHealth, queue_depths};
 use super::hold::{Hold, has_departing_object};
 use super::pending_move::PendingMove;
 use super::placement::Migration;
 use super::plan::{TenantPlan, admit};
-use super::retained::RetainedQueues;
-use super::status::{Reason, StatusInput, Verdict, is_same};
-use super::{Tenant, TenantInput, TenantsOptions, ca};
+use super::status::{Reason, Verdict, previous_state};
+use super::status_writer::{Findings, Outcome, StatusWriter};
+use super::{Tenant, TenantInput, TenantsOptions, ca, finalizer};
 use crate::declarations::object::BrokerObject;
 use crate::declarations::sync::namespace::{
     DesiredNamespace, NamespaceSync, OWNER_TAG, VhostOwner,
@@ -37,50 +34,39 @@ use crate::declarations::sync::{SyncCache, SyncReport};
 use crate::message_queue::events;
 use crate::message_queue::shared_brokers::SharedBroker;
 use crate::platform::api_server::{REQUEST_TIMEOUT, error_message, with_timeout};
-use crate::platform::backoff::Retry;
+use crate::platform::backoff::jittered;
 use crate::scaling::tasks::{ScalingSpec, ScalingTasks, declared_queues};
-use warren_client::BrokerError;
-use warren_crds::names::{FIELD_MANAGER, QueueRef};
-use warren_crds::{Location, MessageQueue, MessageQueueRef, QueueMeta, QueueStatus, TenantObject};
 
-/// Shortest time between two checks. Each check waits up to twice as long, so that those of all
-/// tenants spread out.
-const CHECK_PERIOD: Duration = Duration::from_secs(30);
+/// Longest time between two checks.
+const CHECK_PERIOD: Duration = Duration::from_secs(55);
 
 /// Time between two checks while the tenant is part of a migration.
 const MIGRATION_CHECK_PERIOD: Duration = Duration::from_secs(10);
 
-/// Longest delay after an error.
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
+/// Time until the next check while the tenant waits for something that no watch reports.
+const RECHECK_PERIOD: Duration = Duration::from_secs(5);
 
 /// Duration of an outage after which the statuses of unchanged objects report it.
 const OUTAGE_GRACE: Duration = Duration::from_secs(30);
 
-/// Result of a synchronization.
-enum Outcome {
-    /// Verdicts by the UIDs of the objects.
-    Applied(HashMap<String, Verdict>),
-    /// One verdict for all objects.
-    Refused(Verdict),
-    /// The state of the broker is unknown.
-    Unavailable { message: String, is_lasting: bool },
-    /// The worker has left the queues as they are.
-    Held(Hold),
-    /// The tenant has no objects, and the broker has none of it.
-    Finished,
-}
-
-/// Error of a synchronization, which the worker repeats.
+/// Why a reconcile failed. The controller retries it.
 #[derive(Debug, thiserror::Error)]
-enum SyncError {
+pub(super) enum SyncError {
     #[error(transparent)]
     Broker(#[from] BrokerError),
-    #[error("the operator cannot read the namespace or the MessageQueue: {}", error_message(.0))]
+    #[error("a request to the API server failed: {}", error_message(.0))]
     ApiServer(#[from] kube::Error),
     #[error(
         "it is paused or has no broker yet, so the operator declares no queues and scales no consumers"
     )]
     Unmanaged,
+}
+
+impl SyncError {
+    /// Returns whether the tenant is only waiting for its broker, which is not worth a log line.
+    pub(super) fn is_expected(&self) -> bool {
+        matches!(self, Self::Broker(BrokerError::NotReady) | Self::Unmanaged)
+    }
 }
 
 /// A synchronization without problems.
@@ -92,96 +78,88 @@ struct Synced {
     desired: DesiredNamespace,
 }
 
-pub(super) struct Worker {
+/// Reconciles one tenant, and remembers what lets later reconciles skip work.
+pub(super) struct Reconciler {
     options: TenantsOptions,
     tenant: Tenant,
+    scaling: Arc<ScalingTasks>,
+    statuses: StatusWriter,
     cache: SyncCache,
-    retained: RetainedQueues,
     synced: Option<Synced>,
-    /// Inherited objects at the last report about them.
+    /// The input of the last synchronization and its outcome, unless it failed.
+    last: Option<(Arc<TenantInput>, Outcome)>,
+    findings: Findings,
+    /// The inherited objects that the last Event reported.
     inherited: Vec<BrokerObject>,
-    scaling: ScalingTasks,
-    /// Receives an item when the status of a consumer changes.
-    scaled: UnboundedReceiver<ObjectRef<QueueMeta>>,
     next_check: Instant,
-    retry: Retry,
     /// Time of the first of consecutive errors.
     failing_since: Option<Instant>,
-    /// Resource versions whose status this worker has replaced, by UID. The watch reports the new
-    /// version later.
-    replaced: HashMap<String, Option<String>>,
 }
 
-impl Worker {
-    pub(super) fn new(options: TenantsOptions, tenant: Tenant, retained: RetainedQueues) -> Self {
-        let (changed, scaled) = unbounded_channel();
-        let metrics = options.metrics.consumers.clone();
+impl Reconciler {
+    pub(super) fn new(options: TenantsOptions, tenant: Tenant, scaling: Arc<ScalingTasks>) -> Self {
         Self {
-            scaling: ScalingTasks::new(options.client.clone(), changed, metrics)
-                .with_claims(options.claims.clone())
-                .with_streams(options.streams.clone())
-                .without_reports()
-                .without_metrics(),
-            retained,
-            scaled,
+            statuses: StatusWriter::new(options.clone(), tenant.clone(), scaling.clone()),
             options,
             tenant,
+            scaling,
             cache: SyncCache::default(),
             synced: None,
+            last: None,
+            findings: Findings::default(),
             inherited: Vec::new(),
             next_check: Instant::now(),
-            retry: Retry::at_least_every(RETRY_DELAY_MAX),
             failing_since: None,
-            replaced: HashMap::new(),
         }
     }
 
-    /// Runs until the tenant has no objects in the cluster or in the broker.
-    pub(super) async fn run(mut self, mut inputs: watch::Receiver<TenantInput>) {
-        let mut input = inputs.borrow_and_update().clone();
-        let mut outcome = self.synchronize(&input).await;
-        while !matches!(outcome, Outcome::Finished) {
-            self.write_statuses(&input, &outcome).await;
-            tokio::select! {
-                result = inputs.changed() => if result.is_err() {
-                    return;
-                },
-                Some(_) = self.scaled.recv() => {}
-                () = sleep_until(self.next_check) => {}
-            }
-            while self.scaled.try_recv().is_ok() {}
-            let previous = std::mem::replace(&mut input, inputs.borrow_and_update().clone());
-            if !input.has_same_specs(&previous) || self.next_check <= Instant::now() {
-                outcome = self.synchronize(&input).await;
-            }
+    /// Returns the time until the next reconcile, or `None` if neither Kubernetes nor the broker has objects of the tenant.
+    pub(super) async fn reconcile(
+        &mut self,
+        input: &Arc<TenantInput>,
+    ) -> Result<Option<Duration>, SyncError> {
+        // This needs no broker, so a change to Retain always takes effect.
+        for queue in &input.queues {
+            let deletes = queue.spec.deletion_policy == DeletionPolicy::Delete;
+            finalizer::set(&self.options.client, queue, deletes).await?;
         }
+        // Most triggers are status changes, which don't concern the broker.
+        let outcome = match self.last.take() {
+            Some((last, outcome))
+                if input.has_same_specs(&last) && Instant::now() < self.next_check =>
+            {
+                outcome
+            }
+            _ => self.synchronize(input).await?,
+        };
+        for queue in &input.deleting {
+            finalizer::set(&self.options.client, queue, false).await?;
+        }
+        if matches!(outcome, Outcome::Finished) {
+            return Ok(None);
+        }
+        let written = self.statuses.write(input, &outcome, &self.findings).await;
+        self.last = Some((input.clone(), outcome));
+        written?;
+        Ok(Some(self.next_check.duration_since(Instant::now())))
     }
 
-    /// Synchronizes the broker, and sets the time of the next check.
-    async fn synchronize(&mut self, input: &TenantInput) -> Outcome {
+    /// Synchronizes the broker, and sets the time of the next check. A failure is also written to the statuses.
+    async fn synchronize(&mut self, input: &TenantInput) -> Result<Outcome, SyncError> {
         let now = Instant::now();
-        let spread = RandomState::new().hash_one(&self.tenant) % 1_000;
-        self.next_check = now + CHECK_PERIOD + CHECK_PERIOD.mul_f64(spread as f64 / 1_000.0);
+        self.next_check = now + jittered(CHECK_PERIOD);
         let error = match self.try_synchronize(input).await {
             Ok(outcome) => {
-                self.retry.succeeded();
                 self.failing_since = None;
                 let is_locked_out = matches!(&outcome, Outcome::Refused(verdict) if verdict.reason == Reason::VirtualHostTaken);
                 let Tenant { queue, namespace } = &self.tenant;
                 self.options
                     .brokers
                     .set_locked_out(queue, namespace, is_locked_out);
-                return outcome;
+                return Ok(outcome);
             }
             Err(error) => error,
         };
-        self.next_check = Instant::now() + self.retry.failed(now);
-        if !matches!(
-            error,
-            SyncError::Broker(BrokerError::NotReady) | SyncError::Unmanaged
-        ) {
-            warn!(tenant = %self.tenant, %error, "cannot synchronize the Queues and QueueAccesses of a namespace; trying again");
-        }
         let is_lasting = self.failing_since.get_or_insert(now).elapsed() >= OUTAGE_GRACE;
         let mut outcome = Outcome::Unavailable {
             message: format!("MessageQueue {}: {error}", self.tenant.queue),
@@ -194,7 +172,8 @@ impl Worker {
         {
             debug!(tenant = %self.tenant, %error, "cannot record that the objects of a namespace are not ready");
         }
-        outcome
+        self.statuses.write(input, &outcome, &self.findings).await?;
+        Err(error)
     }
 
     async fn try_synchronize(&mut self, input: &TenantInput) -> Result<Outcome, SyncError> {
@@ -206,11 +185,11 @@ impl Worker {
     /// Declares the tenant's objects, or ends its access.
     async fn apply(&mut self, input: &TenantInput) -> Result<Outcome, SyncError> {
         let Some(broker) = &input.broker else {
-            self.scaling.remove(&self.scaling_key());
+            self.scaling.remove(&self.tenant.key());
             return self.without_broker(input).await;
         };
         if input.is_empty() {
-            self.scaling.remove(&self.scaling_key());
+            self.scaling.remove(&self.tenant.key());
         }
         if input.has_left() {
             return match self.check_migration(broker, input).await? {
@@ -241,8 +220,8 @@ impl Worker {
         }
         let mut plan = TenantPlan::new(&self.tenant, &broker.settings, input);
         if role.is_some() {
-            // The other broker does not learn of a change from Delete to Retain, and may get the messages again.
-            plan.desired.disposable.clear();
+            // A migration may still move these messages, in either direction.
+            plan.desired.deleted.clear();
         }
         if input
             .migration
@@ -252,15 +231,13 @@ impl Worker {
             // A retained queue looks empty before its messages arrive, and would be deleted with its policy and its routes.
             plan.desired.keeps_topology = true;
         }
-        let retained = self.retained.snapshot(&self.tenant);
-        plan.desired.protected.extend(retained.stores());
         plan.desired.home = home_uid(&self.options, &self.tenant).await?;
         let report = match self.declare(broker, uid.clone(), &plan).await? {
             Ok(report) => report,
             Err(verdict) => return self.refuse(broker, uid, verdict).await,
         };
-        self.retained.forget(retained, input);
-        self.scale(broker, &plan);
+        self.report_retained(&report.retained).await;
+        self.scale(broker, &plan, input);
         let mut verdicts = plan.verdicts(&report);
         if let Some(problem) = ca_problem {
             let verdict = Verdict::accepted(Reason::CaNotCopied, problem);
@@ -285,22 +262,18 @@ impl Worker {
         let Some(hold) = Hold::of(&self.tenant, input, &vhost) else {
             return Ok(Continue(vhost.migration_role()));
         };
-        self.scaling.remove(&self.scaling_key());
+        self.scaling.remove(&self.tenant.key());
         self.synced = None;
         if !input.is_empty() {
             self.retry_soon();
         }
-        let mut sync = NamespaceSync::new(
-            &api,
-            &broker.settings.uid,
-            &self.tenant.namespace,
-            &mut self.cache,
-        );
-        sync.forget_disposable().await?;
         if hold == Hold::Abandoned {
+            let namespace = &self.tenant.namespace;
+            let mut sync =
+                NamespaceSync::new(&api, &broker.settings.uid, namespace, &mut self.cache);
             sync.revoke().await?;
+            log_changes(&self.tenant, &sync.into_report());
         }
-        log_changes(&self.tenant, &sync.into_report());
         Ok(Break(hold))
     }
 
@@ -360,6 +333,9 @@ impl Worker {
         let Outcome::Applied(verdicts) = outcome else {
             return Ok(health.record_readiness(&api, input.is_empty()).await?);
         };
+        if !input.queues.is_empty() {
+            self.findings.depths = queue_depths(&api, &self.tenant.namespace).await;
+        }
         for queue in &input.queues {
             if let Some(verdict) = health.of_queue(queue, &broker.settings.limits) {
                 replace_ready(verdicts, std::slice::from_ref(queue), &verdict);
@@ -381,7 +357,7 @@ impl Worker {
 
     /// Handles a MessageQueue that is missing, paused, or not reconciled yet.
     async fn without_broker(&self, input: &TenantInput) -> Result<Outcome, SyncError> {
-        if input.is_empty() {
+        if input.is_empty() && input.deleting.is_empty() {
             return Ok(finished_if(true, input));
         }
         let queue = &self.tenant.queue;
@@ -413,7 +389,6 @@ impl Worker {
         input: &TenantInput,
     ) -> Result<Outcome, SyncError> {
         let api = broker.api()?;
-        let retained = self.retained.snapshot(&self.tenant);
         let mut sync = NamespaceSync::new(
             &api,
             &broker.settings.uid,
@@ -423,7 +398,9 @@ impl Worker {
         let owner = sync.owner().await?;
         let is_finished = match owner {
             VhostOwner::Other => sync.revoke().await.map(|()| true)?,
-            VhostOwner::None | VhostOwner::Namespace(_) => sync.release(&retained.stores()).await?,
+            VhostOwner::None | VhostOwner::Namespace(_) => {
+                sync.release(&input.deleted_stores()).await?
+            }
         };
         if !is_finished || sync.has_inherited_users() {
             let namespace = find_namespace(&self.options, &self.tenant.namespace).await?;
@@ -445,10 +422,10 @@ impl Worker {
                 sync.lock_out().await?;
             }
         }
-        self.retained.forget(retained, input);
         let report = sync.into_report();
         log_changes(&self.tenant, &report);
         self.report_inherited(broker, &report.inherited).await;
+        self.report_retained(&report.retained).await;
         Ok(finished_if(is_finished, input))
     }
 
@@ -473,6 +450,25 @@ impl Worker {
         events::publish(&self.options.recorder, &regarding, &[event]).await;
     }
 
+    /// Remembers the retained queues for the statuses, and publishes an Event in the tenant's namespace if there are new ones.
+    async fn report_retained(&mut self, queues: &[String]) {
+        let mut queues = queues.to_vec();
+        queues.sort();
+        let has_new = queues.iter().any(|it| !self.findings.retained.contains(it));
+        if has_new {
+            // The Queue is gone, and the tenant may have no other object.
+            let key = self.tenant.key();
+            let regarding = events::regarding(&ObjectMeta {
+                namespace: Some(key.namespace),
+                name: Some(key.name),
+                ..ObjectMeta::default()
+            });
+            let event = events::retained(&queues);
+            events::publish(&self.options.recorder, &regarding, &[event]).await;
+        }
+        self.findings.retained = queues;
+    }
+
     /// Ends the access of a tenant. Its queues stay. `uid` is that of its namespace.
     async fn refuse(
         &mut self,
@@ -480,7 +476,7 @@ impl Worker {
         uid: String,
         verdict: Verdict,
     ) -> Result<Outcome, SyncError> {
-        self.scaling.remove(&self.scaling_key());
+        self.scaling.remove(&self.tenant.key());
         // The input changes when the broker becomes ready.
         if broker.settings.endpoint.is_some() {
             let api = broker.api()?;
@@ -536,7 +532,7 @@ impl Worker {
             {
                 sync.revoke().await?;
                 sync.lock_out().await?;
-                let is_gone = sync.release(&plan.desired.protected).await?;
+                let is_gone = sync.release(&BTreeSet::new()).await?;
                 if is_gone {
                     None
                 } else {
@@ -560,7 +556,8 @@ impl Worker {
         }
         self.report_inherited(broker, &report.inherited).await;
         // Without a stored state, the next call retries the objects that have a problem.
-        let is_synced = report.users.is_empty() && report.topology.is_empty();
+        let is_synced =
+            report.users.is_empty() && report.topology.is_empty() && report.retained.is_empty();
         self.synced = if is_synced { synced } else { None };
         Ok(Ok(report))
     }
@@ -572,12 +569,12 @@ impl Worker {
         if accesses.is_empty() {
             return None;
         }
-        let certificates = broker.settings.ca_certificates.as_ref()?;
+        let entries = broker.settings.trust_entries.as_ref()?;
         let copied = ca::copy(
             &self.options,
             &self.tenant,
             &accesses,
-            certificates,
+            entries,
             &broker.settings.image,
         )
         .await;
@@ -586,170 +583,34 @@ impl Worker {
         Some(problem)
     }
 
-    fn scale(&self, broker: &SharedBroker, plan: &TenantPlan) {
-        if let Some(endpoint) = broker.settings.endpoint.clone() {
-            let spec = ScalingSpec {
-                endpoint,
-                is_ready: true,
-                consumers: plan.consumers.clone(),
-                declared: declared_queues(&plan.desired.state.topology),
-            };
-            self.scaling.set(&self.scaling_key(), spec, &[]);
+    fn scale(&self, broker: &SharedBroker, plan: &TenantPlan, input: &TenantInput) {
+        let Some(endpoint) = broker.settings.endpoint.clone() else {
+            return;
+        };
+        let spec = ScalingSpec {
+            endpoint,
+            is_ready: true,
+            consumers: plan.consumers.clone(),
+            declared: declared_queues(&plan.desired.state.topology),
+        };
+        let mut known = Vec::new();
+        for queue in &input.queues {
+            if let Some(status) = &queue.status {
+                let consumers = queue.consumers();
+                known.extend(consumers.iter().filter_map(|it| previous_state(status, it)));
+            }
         }
-    }
-
-    /// The namespace of the targets, and the MessageQueue in log lines.
-    fn scaling_key(&self) -> QueueRef {
-        QueueRef::new(&self.tenant.namespace, &self.tenant.queue.qualified_name())
+        self.scaling.set(&self.tenant.key(), spec, &known);
     }
 
     fn retry_soon(&mut self) {
-        self.next_check = self.next_check.min(Instant::now() + RETRY_DELAY_MAX / 3);
-    }
-
-    /// Writes the statuses that have changed, and publishes an Event for each scaled target.
-    async fn write_statuses(&mut self, input: &TenantInput, outcome: &Outcome) {
-        let uids: Vec<_> = input.generations().filter_map(|(uid, _)| uid).collect();
-        self.replaced.retain(|uid, _| uids.contains(&uid.as_str()));
-        for queue in &input.queues {
-            let previous = queue.status.clone().unwrap_or_default();
-            let has_consumers = queue.spec.consumers.is_some();
-            let status = self.status(&**queue, &previous, input, outcome, has_consumers);
-            self.write_status(&**queue, &previous, status).await;
-        }
-        for access in &input.accesses {
-            let previous = QueueStatus::from(access.status.clone().unwrap_or_default());
-            let status = self.status(&**access, &previous, input, outcome, false);
-            self.write_status(&**access, &previous, status).await;
-        }
-        for change in self.scaling.take_changes_of(&self.scaling_key()) {
-            if let Some(queue) = input
-                .queues
-                .iter()
-                .find(|it| it.name_any() == change.consumer)
-            {
-                let events = events::for_scaling(&[change]);
-                events::publish(&self.options.recorder, &queue.object_ref(&()), &events).await;
-            }
-        }
-    }
-
-    async fn write_status<K: TenantObject>(
-        &mut self,
-        object: &K,
-        previous: &QueueStatus,
-        status: QueueStatus,
-    ) {
-        let uid = object.uid().unwrap_or_default();
-        let version = object.resource_version();
-        if is_same(&status, previous) || self.replaced.get(&uid) == Some(&version) {
-            return;
-        }
-        let kind = K::kind(&());
-        let name = object.name_any();
-        let patch = Patch::Apply(json!({
-            "apiVersion": K::api_version(&()),
-            "kind": kind,
-            "metadata": {"name": name, "uid": uid, "resourceVersion": version},
-            "status": status,
-        }));
-        let api: Api<K> = Api::namespaced(self.options.client.clone(), &self.tenant.namespace);
-        let parameters = PatchParams::apply(FIELD_MANAGER).force();
-        match with_timeout(
-            REQUEST_TIMEOUT,
-            api.patch_status(&name, &parameters, &patch),
-        )
-        .await
-        {
-            Ok(_) => {
-                let writes = &self.options.metrics.writes;
-                writes.with_label_values(&[&format!("{kind}Status")]).inc();
-                self.replaced.insert(uid, version);
-            }
-            Err(kube::Error::Api(error)) if [404, 409].contains(&error.code) => {
-                debug!(tenant = %self.tenant, name, "the object has changed meanwhile; the watch reports it");
-            }
-            Err(error) => {
-                warn!(tenant = %self.tenant, %kind, name, error = error_message(&error), "cannot write a status; trying again");
-                self.retry_soon();
-            }
-        }
-    }
-
-    fn status(
-        &self,
-        object: &impl TenantObject,
-        previous: &QueueStatus,
-        tenant: &TenantInput,
-        outcome: &Outcome,
-        has_consumers: bool,
-    ) -> QueueStatus {
-        let now = Timestamp::now();
-        let input = StatusInput {
-            previous,
-            generation: object.meta().generation,
-            namespace: &self.tenant.namespace,
-            now: Timestamp::from_second(now.as_second()).unwrap_or(now),
-        };
-        let verdict = match outcome {
-            Outcome::Applied(verdicts) => verdicts.get(&object.uid().unwrap_or_default()),
-            Outcome::Refused(verdict) => Some(verdict),
-            Outcome::Unavailable {
-                message,
-                is_lasting,
-            } => {
-                return input.unavailable(message, *is_lasting);
-            }
-            Outcome::Held(hold) => return self.held_status(*hold, &object.location(), &input),
-            Outcome::Finished => None,
-        };
-        let Some(verdict) = verdict else {
-            return previous.clone();
-        };
-        let mut status = input.status(verdict);
-        // An object that a later edit has made invalid moves with the others.
-        let is_in_broker = verdict.is_accepted || previous.message_queue.is_some();
-        if is_in_broker && matches!(outcome, Outcome::Applied(_)) {
-            self.record_location(&mut status, &object.location(), tenant);
-        }
-        if has_consumers && verdict.is_accepted {
-            let state = self.scaling.status(&self.scaling_key(), &object.name_any());
-            input.add_consumers(&mut status, state);
-        }
-        status
-    }
-
-    fn held_status(&self, hold: Hold, object: &Location, input: &StatusInput<'_>) -> QueueStatus {
-        let Tenant { queue, namespace } = &self.tenant;
-        let message = format!(
-            "a migration is moving namespace {namespace}, so the operator changes no queue and scales no consumer in MessageQueue \
-             {queue}: check the MessageQueue that has spec.migrateFrom"
-        );
-        let mut status = input.unchecked(Reason::Migrating, &message);
-        if hold == Hold::Departed && object.named != *queue {
-            status.message_queue = None;
-            status.moving_to = None;
-        }
-        status
-    }
-
-    /// Records the MessageQueue of a declared object. Until a migration is finished, that is its source.
-    fn record_location(&self, status: &mut QueueStatus, object: &Location, tenant: &TenantInput) {
-        let mut accepted_by = &self.tenant.queue;
-        status.moving_to = None;
-        if let Some(migration) = &tenant.migration
-            && migration.moves(object)
-        {
-            accepted_by = &migration.source;
-            status.moving_to = Some(MessageQueueRef::from(&migration.destination));
-        }
-        status.message_queue = Some(MessageQueueRef::from(accepted_by));
+        self.next_check = self.next_check.min(Instant::now() + RECHECK_PERIOD);
     }
 }
 
 /// Returns the outcome for a tenant without objects. `is_gone`: the broker has nothing of it.
 fn finished_if(is_gone: bool, input: &TenantInput) -> Outcome {
-    // The dispatcher would start the worker again at once for objects elsewhere, and for a migration.
+    // A tenant with objects elsewhere or a migration would be added again at once.
     if is_gone && input.has_left() && input.migration.is_none() {
         Outcome::Finished
     } else {
