@@ -182,7 +182,7 @@ pub(super) fn message(
             "another client also changes the number of pods of {target}. Only one autoscaler can scale a target: delete its HorizontalPodAutoscaler or ScaledObject, and remove `replicas` from its manifest in Git"
         ),
         Reason::RolloutFailed => format!(
-            "The rollout of {target} has exceeded its progress deadline. Until it completes, the workers scale in only while the queue is empty, and not to zero. Check the new pods, then fix the template or run `kubectl rollout undo`."
+            "The rollout of {target} has exceeded its progress deadline. Until it completes, the workers scale in only while the queue is empty, and to zero only if you pause the consumer. Check the new pods, then fix the template or run `kubectl rollout undo`."
         ),
         Reason::ConsumersMissing => format!(
             "messages wait in queue {queue}, and no pod of {target} consumes them: check the state and the logs of its pods. They may crash, or connect to another broker, virtual host or queue"

@@ -13,7 +13,7 @@ pub(crate) fn page(definition: &Value) -> String {
 
     let mut blocks = vec![
         format!("# {}", text(&names["kind"])),
-        "<!-- `make crds` generates this page from the types in operator/src/api. Do not edit. -->"
+        "<!-- `make crds` generates this page from the types in operator/api. Do not edit. -->"
             .to_owned(),
         prose(text(&schema["description"])),
         format!(

@@ -38,14 +38,9 @@ fn unsupported_system_is_refused_at_once() {
 }
 
 #[test]
-fn kind_that_cannot_inject_the_sidecar_is_refused_at_once() {
-    let message = refusal(&[("kind", "echo kind v0.29.0 go1.24.2 linux/amd64")]);
-    assert!(message.contains("Upgrade to kind 0.30"), "{message}");
-    let message = refusal(&[
-        ("kind", "echo kind v0.30.0 go1.24.6 linux/amd64"),
-        ("docker", "echo validatingadmissionpolicies"),
-    ]);
-    assert!(message.contains("kind delete cluster"), "{message}");
+fn kind_with_an_unsupported_kubernetes_is_refused_at_once() {
+    let message = refusal(&[("kind", "echo kind v0.27.0 go1.23.6 linux/amd64")]);
+    assert!(message.contains("Upgrade to kind 0.28"), "{message}");
 }
 
 #[test]

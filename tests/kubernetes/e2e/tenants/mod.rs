@@ -387,7 +387,7 @@ fn refused_queue_recovers(tenant: Tenant<'_>) -> Result<()> {
     }
     let table = tenant.kubectl(&["get", "queues"])?;
     let words: Vec<&str> = table.split_whitespace().collect();
-    let expected = "NAME MESSAGEQUEUE READY REASON CONSUMERS AGE parts shared True Declared";
+    let expected = "NAME MESSAGEQUEUE READY REASON MESSAGES WORKERS AGE parts shared True Declared";
     ensure!(words.join(" ").starts_with(expected), "{table}");
     Ok(())
 }

@@ -86,7 +86,7 @@ const BUNDLE_VALIDATOR: Module = Module {
 
 /// The health checks of Flux and Argo CD.
 const HEALTH_CHECKER: Module = Module {
-    directory: "tests/kubernetes/e2e/teams/health",
+    directory: "tests/kubernetes/e2e/tenants/health",
     principal: "github.com/fluxcd/cli-utils",
     sources: &["main.go"],
     minutes: 1,
