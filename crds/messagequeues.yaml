@@ -58,10 +58,10 @@ spec:
           with its volume, Services and default user.
         properties:
           spec:
-            description: Specification of a MessageQueue.
+            description: Desired state of a MessageQueue.
             properties:
               affinity:
-                description: Affinity of the broker pods to nodes and to other pods.
+                description: Node and pod affinity rules for the broker pods.
                 nullable: true
                 properties:
                   nodeAffinity:
@@ -900,9 +900,9 @@ spec:
                 type: object
               allowedNamespaces:
                 description: |-
-                  Namespaces that can use this broker with Queues and QueueAccesses. Each has a virtual host
-                  with its name. `{}` selects all namespaces. The broker restarts when the field is added or
-                  removed, unless `auth.serviceAccounts` has entries. Default: none.
+                  Selects the namespaces that may use this broker through Queue and QueueAccess resources.
+                  Each gets a virtual host named after it. `{}` selects all namespaces. Adding or removing
+                  this field restarts the broker, unless `auth.serviceAccounts` has entries. Default: none.
                 nullable: true
                 properties:
                   matchExpressions:
@@ -954,14 +954,14 @@ spec:
               auth:
                 default:
                   passwordOverlap: 1h
-                description: Users of the broker and their permissions.
+                description: Broker users and their permissions.
                 properties:
                   defaultUserSecretRef:
                     description: |-
-                      Secret in the same namespace with the default user's `username` and `password`, such as one
-                      that External Secrets fills. The operator copies them to `<name>-default-user`. A new password
-                      takes effect without a restart, and a new username restarts the brokers. Default: the
-                      operator generates both.
+                      Supplies the default user's `username` and `password` from a Secret in the same namespace,
+                      for example via External Secrets. The operator copies them to `<name>-default-user`.
+                      Changing the username restarts the brokers; changing the password doesn't. Default: both are
+                      generated.
                     nullable: true
                     properties:
                       name:
@@ -974,15 +974,13 @@ spec:
                     type: object
                   oauth:
                     description: |-
-                      Token issuers (OAuth 2, OpenID Connect), such as Keycloak or Entra ID. Clients log in with a
-                      token as the password. The broker applies changes without a restart.
+                      Trusted OAuth 2 or OpenID Connect issuers, such as Keycloak or Entra ID. Clients send a
+                      token as the password. Changes apply without a restart.
                     items:
-                      description: A token issuer (OAuth 2, OpenID Connect).
+                      description: An OAuth 2 or OpenID Connect token issuer.
                       properties:
                         additionalScopesKeys:
-                          description: >-
-                            Claims with scopes, in addition to `scope`. Nested claims are separated by a
-                            dot.
+                          description: Claims to read scopes from in addition to `scope`. Use dots for nested claims.
                           items:
                             maxLength: 253
                             minLength: 1
@@ -990,7 +988,7 @@ spec:
                           maxItems: 8
                           type: array
                         algorithms:
-                          description: "Signature algorithms that the broker accepts. Default: all."
+                          description: "Accepted signature algorithms. Default: all."
                           items:
                             description: Signature algorithm (RFC 7518, RFC 8037).
                             enum:
@@ -1007,18 +1005,18 @@ spec:
                           maxItems: 10
                           type: array
                         audience:
-                          description: Audience of tokens for this broker. The claim `aud` must contain it.
+                          description: Audience that tokens must list in their `aud` claim.
                           maxLength: 256
                           minLength: 1
                           type: string
                         caConfigMapRef:
                           description: |-
-                            ConfigMap with the CA certificates that may sign the certificate of the issuer's server, in
-                            PEM. Default: public CAs.
+                            ConfigMap with a PEM CA bundle for verifying the issuer's TLS certificate. Default: public
+                            CAs.
                           nullable: true
                           properties:
                             key:
-                              description: "Entry of the ConfigMap with the certificates. Default: ca.crt."
+                              description: "Key that holds the certificates. Default: ca.crt."
                               maxLength: 253
                               minLength: 1
                               type: string
@@ -1026,7 +1024,7 @@ spec:
                               - message: "caConfigMapRef.key must be an entry of a ConfigMap: letters, digits, -, _ and ."
                                 rule: self.matches('^[-._a-zA-Z0-9]+$')
                             name:
-                              description: Name of a ConfigMap in the namespace of the MessageQueue.
+                              description: Name of the ConfigMap, in the MessageQueue's namespace.
                               maxLength: 253
                               minLength: 1
                               type: string
@@ -1038,22 +1036,22 @@ spec:
                           type: object
                         clientId:
                           description: |-
-                            Client of the issuer for the management UI, which then offers a login with this issuer. It needs
-                            no secret.
+                            OAuth client ID that enables single sign-on to the management UI. No client secret is
+                            needed.
                           maxLength: 256
                           minLength: 1
                           nullable: true
                           type: string
                         clientScope:
-                          description: "Scopes that the management UI requests, separated by spaces. Default: openid."
+                          description: "Space-separated scopes that the management UI requests. Default: openid."
                           maxLength: 1024
                           minLength: 1
                           nullable: true
                           type: string
                         issuer:
                           description: |-
-                            URL of the issuer. It must equal the claim `iss` of its tokens exactly. The broker reads the
-                            location of the keys from `/.well-known/openid-configuration` below this URL.
+                            Issuer URL, which must match the `iss` claim exactly. The broker discovers the signing keys
+                            through `/.well-known/openid-configuration` under this URL.
                           maxLength: 512
                           minLength: 1
                           type: string
@@ -1062,7 +1060,7 @@ spec:
                             rule: >-
                               self.matches('^https://[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5]?[0-9]{1,4}))?(/[-A-Za-z0-9._~%!$&*+,;=:@/]*)?$')
                         jwksUri:
-                          description: "URL of the issuer's keys. Default: the URL in the issuer's OpenID configuration."
+                          description: "URL of the issuer's signing keys. Default: found through OpenID discovery."
                           maxLength: 512
                           minLength: 1
                           nullable: true
@@ -1073,18 +1071,18 @@ spec:
                               self.matches('^https://[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5]?[0-9]{1,4}))?(/[-A-Za-z0-9._~%!$&*+,;=:@/]*)?([?][-A-Za-z0-9._~%!$&*+,;=:@/?]*)?$')
                         resourceServerType:
                           description: |-
-                            Type of the entries for this broker in the claim `authorization_details` (rich authorization
-                            requests, RFC 9396). Default: the broker ignores that claim.
+                            The `authorization_details` type that applies to this broker (rich authorization requests,
+                            RFC 9396). Default: the claim is ignored.
                           maxLength: 256
                           minLength: 1
                           nullable: true
                           type: string
                         rights:
                           description: |-
-                            Source of permissions. Scopes: the scopes of the token, such as
-                            `<audience>.read:<vhost>/<queue>`. User: the permissions of the broker's user with the same
-                            name. Do not use User if people can choose their name at the issuer, because a token then
-                            replaces the password of any user. Default: Scopes.
+                            Where permissions come from. Scopes uses the token's scopes, such as
+                            `<audience>.read:<vhost>/<queue>`. User uses the broker user with the same name. Avoid User
+                            if people can choose their own name at the issuer, because they could impersonate any user.
+                            Default: Scopes.
                           enum:
                           - Scopes
                           - User
@@ -1095,19 +1093,19 @@ spec:
                               type: string
                             type: array
                           description: >-
-                            Scopes or roles that grant other scopes. The granted scopes must contain the
+                            Maps a scope or role to the scopes it grants. Granted scopes must include the
                             prefix.
                           maxProperties: 64
                           type: object
                         scopePrefix:
-                          description: "Prefix of scopes for this broker. Default: the audience and a dot."
+                          description: "Prefix that marks scopes meant for this broker. Default: the audience followed by a dot."
                           maxLength: 256
                           nullable: true
                           type: string
                         usernameClaims:
                           description: |-
-                            Claims with the name of the user. The broker uses the first one that a token contains.
-                            Nested claims are separated by a dot. Default: sub, client_id.
+                            Claims to take the username from; the first one present wins. Use dots for nested claims.
+                            Default: sub, client_id.
                           items:
                             maxLength: 253
                             minLength: 1
@@ -1132,8 +1130,8 @@ spec:
                   passwordOverlap:
                     default: 1h
                     description: |-
-                      Time for which the broker accepts the previous password after a change, so that clients can
-                      read the new one. 0s rejects previous passwords immediately. At most 24h. Default: 1h.
+                      How long the old password keeps working after a rotation, so that clients can pick up the
+                      new one. Use 0s to revoke it immediately. At most 24h. Default: 1h.
                     type: string
                     x-kubernetes-validations:
                     - message: auth.passwordOverlap must be a time of at most 24h, for example 1h
@@ -1142,9 +1140,9 @@ spec:
                         duration('24h')
                   serviceAccounts:
                     description: |-
-                      ServiceAccounts whose pods can log in with a token as the password. The audience of the
-                      tokens must be the host of the MessageQueue, `<name>.<namespace>.svc`. The broker restarts
-                      when the first entry is added or the last one is removed.
+                      ServiceAccounts whose pods can log in with a token as the password. The token audience must
+                      be the MessageQueue's host, `<name>.<namespace>.svc`. Adding the first entry or removing the
+                      last one restarts the broker.
                     items:
                       description: A ServiceAccount whose pods can log in.
                       properties:
@@ -1157,36 +1155,36 @@ spec:
                           - message: "auth.serviceAccounts: name must be the name of a ServiceAccount: lower-case letters, digits, - and ."
                             rule: self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$')
                         namespace:
-                          description: "Namespace of the ServiceAccount. Default: the namespace of the MessageQueue."
+                          description: "Namespace of the ServiceAccount. Default: the MessageQueue's namespace."
                           maxLength: 63
                           type: string
                           x-kubernetes-validations:
                           - message: "auth.serviceAccounts: namespace must be the name of a namespace: lower-case letters, digits and -"
                             rule: self.matches('^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$')
                         permissions:
-                          description: |-
-                            Permissions in virtual hosts, one entry for each. The user has no access to other virtual
+                          description: >-
+                            Permissions, one entry per virtual host. The user can't access unlisted virtual
                             hosts.
                           items:
                             description: |-
-                              Permissions in a virtual host. Each field is a regular expression for names of queues and
-                              exchanges. An empty one matches no name.
+                              Permissions in one virtual host, as regular expressions over queue and exchange names. An empty
+                              expression matches nothing.
                             properties:
                               configure:
-                                description: "Queues and exchanges that the user can declare and delete. Default: none."
+                                description: "Regex for the queues and exchanges the user can declare and delete. Default: none."
                                 maxLength: 1024
                                 type: string
                               read:
-                                description: "Queues and exchanges that the user can consume from and bind from. Default: none."
+                                description: "Regex for the queues and exchanges the user can consume from and bind from. Default: none."
                                 maxLength: 1024
                                 type: string
                               vhost:
-                                description: "Name of the virtual host. Default: /"
+                                description: "Virtual host the permission applies to. Default: /"
                                 maxLength: 128
                                 minLength: 1
                                 type: string
                               write:
-                                description: "Queues and exchanges that the user can publish to and bind to. Default: none."
+                                description: "Regex for the queues and exchanges the user can publish to and bind to. Default: none."
                                 maxLength: 1024
                                 type: string
                             type: object
@@ -1197,8 +1195,8 @@ spec:
                             rule: "self.all(a, self.exists_one(b, (has(a.vhost) ? a.vhost : '/') == (has(b.vhost) ? b.vhost : '/')))"
                         tags:
                           description: |-
-                            Tags, which give access to the management API: administrator, monitoring, policymaker,
-                            management or impersonator.
+                            Tags that grant management API access: administrator, monitoring, policymaker, management or
+                            impersonator.
                           items:
                             maxLength: 32
                             type: string
@@ -1210,30 +1208,28 @@ spec:
                               self.all(tag, tag in ['administrator', 'monitoring', 'policymaker',
                               'management', 'impersonator'])
                         topicPermissions:
-                          description: |-
-                            Permissions for routing keys of topic exchanges. Without an entry for an exchange, all
-                            routing keys are allowed.
+                          description: >-
+                            Restricts routing keys on topic exchanges. Unlisted exchanges allow all routing
+                            keys.
                           items:
-                            description: >-
-                              Permissions for routing keys of a topic exchange. Each pattern is a regular
-                              expression.
+                            description: Routing key permissions on a topic exchange, as regular expressions.
                             properties:
                               exchange:
-                                description: Name of the exchange.
+                                description: Name of the topic exchange.
                                 maxLength: 255
                                 minLength: 1
                                 type: string
                               read:
-                                description: "Routing keys that the user can bind with. Default: none."
+                                description: "Regex for the routing keys the user can bind with. Default: none."
                                 maxLength: 1024
                                 type: string
                               vhost:
-                                description: "Name of the virtual host. Default: /"
+                                description: "Virtual host the permission applies to. Default: /"
                                 maxLength: 128
                                 minLength: 1
                                 type: string
                               write:
-                                description: "Routing keys that the user can publish with. Default: none."
+                                description: "Regex for the routing keys the user can publish with. Default: none."
                                 maxLength: 1024
                                 type: string
                             required:
@@ -1254,14 +1250,13 @@ spec:
                       rule: "self.all(a, self.exists_one(b, a.name == b.name && (has(a.__namespace__) ? a.__namespace__ : '') == (has(b.__namespace__) ? b.__namespace__ : '')))"
                   users:
                     description: |-
-                      Users with a password. The operator reverts changes that are made in the broker. If a user
-                      is removed from this list, the operator deletes it in the broker, and its connections are
-                      closed.
+                      Users that log in with a password. The operator reverts changes made directly in the broker.
+                      Removing an entry deletes the user and closes their connections.
                     items:
-                      description: A user of the broker.
+                      description: A broker user that logs in with a password.
                       properties:
                         name:
-                          description: Name of the user.
+                          description: Username.
                           maxLength: 128
                           minLength: 1
                           type: string
@@ -1270,13 +1265,13 @@ spec:
                             rule: "!self.startsWith('system:serviceaccount:')"
                         passwordSecretRef:
                           description: |-
-                            Secret with the password. The broker uses a changed password within ten seconds. Open
-                            connections are not closed.
+                            Secret that holds the password. A new password takes effect within ten seconds and doesn't
+                            close open connections.
                           properties:
                             key:
                               description: |-
-                                Entry of the Secret with the password. A line break at its end is part of the password.
-                                Default: password.
+                                Key that holds the password. A trailing newline counts as part of the password. Default:
+                                password.
                               maxLength: 253
                               minLength: 1
                               type: string
@@ -1284,7 +1279,7 @@ spec:
                               - message: "auth: passwordSecretRef.key must be an entry of a Secret: letters, digits, -, _ and ."
                                 rule: self.matches('^[-._a-zA-Z0-9]+$')
                             name:
-                              description: Name of a Secret in the namespace of the MessageQueue.
+                              description: Name of the Secret, in the MessageQueue's namespace.
                               maxLength: 253
                               minLength: 1
                               type: string
@@ -1295,29 +1290,29 @@ spec:
                           - name
                           type: object
                         permissions:
-                          description: |-
-                            Permissions in virtual hosts, one entry for each. The user has no access to other virtual
+                          description: >-
+                            Permissions, one entry per virtual host. The user can't access unlisted virtual
                             hosts.
                           items:
                             description: |-
-                              Permissions in a virtual host. Each field is a regular expression for names of queues and
-                              exchanges. An empty one matches no name.
+                              Permissions in one virtual host, as regular expressions over queue and exchange names. An empty
+                              expression matches nothing.
                             properties:
                               configure:
-                                description: "Queues and exchanges that the user can declare and delete. Default: none."
+                                description: "Regex for the queues and exchanges the user can declare and delete. Default: none."
                                 maxLength: 1024
                                 type: string
                               read:
-                                description: "Queues and exchanges that the user can consume from and bind from. Default: none."
+                                description: "Regex for the queues and exchanges the user can consume from and bind from. Default: none."
                                 maxLength: 1024
                                 type: string
                               vhost:
-                                description: "Name of the virtual host. Default: /"
+                                description: "Virtual host the permission applies to. Default: /"
                                 maxLength: 128
                                 minLength: 1
                                 type: string
                               write:
-                                description: "Queues and exchanges that the user can publish to and bind to. Default: none."
+                                description: "Regex for the queues and exchanges the user can publish to and bind to. Default: none."
                                 maxLength: 1024
                                 type: string
                             type: object
@@ -1328,8 +1323,8 @@ spec:
                             rule: "self.all(a, self.exists_one(b, (has(a.vhost) ? a.vhost : '/') == (has(b.vhost) ? b.vhost : '/')))"
                         tags:
                           description: |-
-                            Tags, which give access to the management API: administrator, monitoring, policymaker,
-                            management or impersonator.
+                            Tags that grant management API access: administrator, monitoring, policymaker, management or
+                            impersonator.
                           items:
                             maxLength: 32
                             type: string
@@ -1341,30 +1336,28 @@ spec:
                               self.all(tag, tag in ['administrator', 'monitoring', 'policymaker',
                               'management', 'impersonator'])
                         topicPermissions:
-                          description: |-
-                            Permissions for routing keys of topic exchanges. Without an entry for an exchange, all
-                            routing keys are allowed.
+                          description: >-
+                            Restricts routing keys on topic exchanges. Unlisted exchanges allow all routing
+                            keys.
                           items:
-                            description: >-
-                              Permissions for routing keys of a topic exchange. Each pattern is a regular
-                              expression.
+                            description: Routing key permissions on a topic exchange, as regular expressions.
                             properties:
                               exchange:
-                                description: Name of the exchange.
+                                description: Name of the topic exchange.
                                 maxLength: 255
                                 minLength: 1
                                 type: string
                               read:
-                                description: "Routing keys that the user can bind with. Default: none."
+                                description: "Regex for the routing keys the user can bind with. Default: none."
                                 maxLength: 1024
                                 type: string
                               vhost:
-                                description: "Name of the virtual host. Default: /"
+                                description: "Virtual host the permission applies to. Default: /"
                                 maxLength: 128
                                 minLength: 1
                                 type: string
                               write:
-                                description: "Routing keys that the user can publish with. Default: none."
+                                description: "Regex for the routing keys the user can publish with. Default: none."
                                 maxLength: 1024
                                 type: string
                             required:
@@ -1386,13 +1379,14 @@ spec:
                     x-kubernetes-list-type: map
                 type: object
               backup:
-                description: "A continuous backup of messages, users and topology in an object store. Default: none."
+                description: "Continuously backs up messages, users and topology to an object store. Default: none."
                 nullable: true
                 properties:
                   credentialsSecretRef:
                     description: |-
-                      Secret in the same namespace with the settings of the store, such as AWS_ACCESS_KEY_ID,
-                      AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL. Default: the identity of the pod or its node.
+                      Secret in the same namespace with object store settings, such as AWS_ACCESS_KEY_ID,
+                      AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL. Default: use the pod's or node's
+                      identity.
                     nullable: true
                     properties:
                       name:
@@ -1405,14 +1399,15 @@ spec:
                     type: object
                   demoted:
                     description: |-
-                      true: the broker refuses all clients, completes its backup, and reports
-                      status.backup.demotionToken for a standby. false: it serves clients again. Default: no change.
+                      Set to true to begin a switchover: the broker refuses all clients, completes the backup and
+                      reports status.backup.demotionToken for the standby. Set to false to serve clients again.
+                      Default: no change.
                     nullable: true
                     type: boolean
                   destination:
                     description: |-
-                      s3://bucket/path, gs://bucket/path or az://container/path. Each MessageQueue needs its own path,
-                      also a restored one.
+                      Where to store the backup: s3://bucket/path, gs://bucket/path or az://container/path. Give
+                      every MessageQueue its own path, even a restored one.
                     maxLength: 512
                     type: string
                     x-kubernetes-validations:
@@ -1420,29 +1415,32 @@ spec:
                         backup.destination must be s3://bucket/path, gs://bucket/path or
                         az://container/path
                       rule: self.matches('^(s3|gs|az)://[-A-Za-z0-9._]+(/[-A-Za-z0-9_][-A-Za-z0-9._]*)*/?$')
-                  fullCopyInterval:
+                  fullBackupInterval:
                     description: |-
-                      Time between two full copies, in which the broker uploads its whole log again. Later moments need
-                      none of the earlier objects. Default: 168h (7 days).
+                      How often to take a full backup of the message log. Recovery points after a full backup
+                      don't depend on older objects. Default: 168h (7 days).
                     maxLength: 32
                     nullable: true
                     type: string
                     x-kubernetes-validations:
-                    - message: backup.fullCopyInterval must be a time from 1m to 87600h, for example 168h
+                    - message: backup.fullBackupInterval must be a time from 1m to 87600h, for example 168h
                       rule: >-
                         self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1m') &&
                         duration(self) <= duration('87600h')
                   ifExists:
                     description: |-
-                      Action of a broker with an empty volume that finds a backup at the destination, for example after
-                      the loss of the Kubernetes cluster. Wait: it serves no clients. Restore: it restores the latest
-                      moment once the writer of that backup is silent, and continues the backup. Default: Wait.
+                      What a broker with an empty volume does if the destination already holds a backup, such as
+                      after losing the Kubernetes cluster. Wait serves no clients. Restore waits until the old
+                      broker stops writing, restores the last recovery point and resumes the backup. Default:
+                      Wait.
                     enum:
                     - Wait
                     - Restore
                     type: string
                   interval:
-                    description: "Time within which a confirmed message is in the backup. Default: 10s."
+                    description: |-
+                      How soon a confirmed message reaches the backup (the recovery point objective). Default:
+                      10s.
                     maxLength: 32
                     nullable: true
                     type: string
@@ -1451,20 +1449,20 @@ spec:
                       rule: >-
                         self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1s') &&
                         duration(self) <= duration('1h')
-                  keep:
-                    description: "Each moment of this period can be restored. Default: 336h (14 days)."
+                  retention:
+                    description: "How far back you can restore to any point in time. Default: 336h (14 days)."
                     maxLength: 32
                     nullable: true
                     type: string
                     x-kubernetes-validations:
-                    - message: backup.keep must be a time from 1m to 87600h, for example 336h
+                    - message: backup.retention must be a time from 1m to 87600h, for example 336h
                       rule: >-
                         self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1m') &&
                         duration(self) <= duration('87600h')
                   verifyInterval:
                     description: |-
-                      Time between two verifications, in which the broker downloads all objects and checks
-                      their checksums. Default: no verification.
+                      How often the broker verifies the backup by downloading every object and checking its
+                      checksum. Default: never.
                     maxLength: 32
                     nullable: true
                     type: string
@@ -1477,21 +1475,21 @@ spec:
                 - destination
                 type: object
               config:
-                description: Settings of the broker.
+                description: Broker configuration.
                 properties:
                   accept:
-                    description: Limits for new connections.
+                    description: Rate limits and PROXY protocol for new connections.
                     nullable: true
                     properties:
                       perSecond:
-                        description: "New connections per second on a port. Default: 500."
+                        description: "Maximum new connections per second on each port. Default: 500."
                         format: int64
                         maximum: 1000000.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       perSecondAndSource:
-                        description: "New connections per second from one address. Default: 150."
+                        description: "Maximum new connections per second from one IP address. Default: 150."
                         format: int64
                         maximum: 1000000.0
                         minimum: 1.0
@@ -1499,8 +1497,8 @@ spec:
                         type: integer
                       proxySources:
                         description: |-
-                          Networks of load balancers that use the PROXY protocol, for example 10.1.0.0/24. AMQP
-                          connections from these networks must begin with its header. Default: none.
+                          CIDR ranges of load balancers that use the PROXY protocol, such as 10.1.0.0/24. AMQP
+                          connections from these ranges must send a PROXY header. Default: none.
                         items:
                           maxLength: 64
                           type: string
@@ -1511,7 +1509,9 @@ spec:
                         - message: config.accept.proxySources must be networks, for example 10.1.0.0/24
                           rule: self.all(network, isCIDR(network))
                       unlimitedSources:
-                        description: "Networks without the limit per address, for example 10.0.0.0/8. Default: loopback addresses."
+                        description: |-
+                          CIDR ranges exempt from the per-address limit, such as 10.0.0.0/8. Default: loopback
+                          addresses.
                         items:
                           maxLength: 64
                           type: string
@@ -1523,19 +1523,20 @@ spec:
                           rule: self.all(network, isCIDR(network))
                     type: object
                   cluster:
-                    description: Connections between the brokers of a MessageQueue with several replicas.
+                    description: Replication and leader election, for multiple replicas.
                     nullable: true
                     properties:
                       compression:
                         description: |-
-                          True to compress the records that brokers copy. This saves traffic between zones, and needs CPU time.
-                          Default: false.
+                          Compresses replication traffic, trading CPU time for less cross-zone traffic. Default:
+                          false.
                         nullable: true
                         type: boolean
                       electionTimeoutSeconds:
                         description: |-
-                          Seconds for which the brokers wait for a silent leader before they elect another one. Clients keep their connections
-                          during a shorter stall. At least 1, because a silent leader can serve clients for that long. Default: 5.
+                          Seconds to wait for an unresponsive leader before electing a new one. Clients stay connected
+                          through shorter stalls. The minimum is 1, because an isolated leader can keep serving
+                          clients that long. Default: 5.
                         format: int32
                         maximum: 30.0
                         minimum: 1.0
@@ -1550,31 +1551,25 @@ spec:
                         type: boolean
                     type: object
                   heartbeatSeconds:
-                    description: |-
-                      Heartbeat interval that the broker proposes to clients, in seconds. 0 proposes no heartbeats.
-                      Default: 60.
+                    description: "Heartbeat interval proposed to clients, in seconds. 0 proposes no heartbeats. Default: 60."
                     format: int64
                     maximum: 65535.0
                     minimum: 0.0
                     nullable: true
                     type: integer
                   limits:
-                    description: >-
-                      Limits for users and virtual hosts without a limit of their own, and numbers of
-                      objects.
+                    description: Default limits for users and virtual hosts, and caps on object counts.
                     nullable: true
                     properties:
                       exchangeBindings:
-                        description: |-
-                          Maximum number of bindings of one exchange. At a direct exchange, it applies to each binding
-                          key. Default: 50000.
+                        description: "Maximum bindings per exchange, or per binding key on a direct exchange. Default: 50000."
                         format: int64
                         maximum: 100000000.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       permissions:
-                        description: "Maximum number of permissions and topic permissions of all users. Default: 200000."
+                        description: "Maximum permissions and topic permissions across all users. Default: 200000."
                         format: int64
                         maximum: 100000000.0
                         minimum: 1.0
@@ -1582,7 +1577,7 @@ spec:
                         type: integer
                       topologyBytes:
                         description: |-
-                          Maximum memory for all exchanges, queues and bindings in bytes, as estimated by the broker.
+                          Memory budget in bytes for all exchanges, queues and bindings, as estimated by the broker.
                           Default: a quarter of the broker's memory limit.
                         format: int64
                         maximum: 1000000000000.0
@@ -1590,21 +1585,21 @@ spec:
                         nullable: true
                         type: integer
                       userBytesPerSecond:
-                        description: "Bytes per second that all connections of one user may send. Default: no limit."
+                        description: "Maximum bytes per second a user can send across all connections. Default: unlimited."
                         format: int64
                         maximum: 1000000000000.0
                         minimum: 65536.0
                         nullable: true
                         type: integer
                       userChannels:
-                        description: "Channels of one user. Default: 100000."
+                        description: "Maximum channels per user. Default: 100000."
                         format: int64
                         maximum: 10000000.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       userConnections:
-                        description: "Connections of one user. Default: 10000."
+                        description: "Maximum connections per user. Default: 10000."
                         format: int64
                         maximum: 1000000.0
                         minimum: 1.0
@@ -1618,35 +1613,35 @@ spec:
                         nullable: true
                         type: integer
                       vhostBindings:
-                        description: "Maximum number of bindings in one virtual host. Default: 1000000."
+                        description: "Maximum bindings per virtual host. Default: 1000000."
                         format: int64
                         maximum: 100000000.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       vhostConnections:
-                        description: "Connections to one virtual host. Default: 50000."
+                        description: "Maximum connections per virtual host. Default: 50000."
                         format: int64
                         maximum: 1000000.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       vhostExchanges:
-                        description: "Maximum number of exchanges in one virtual host. Default: 50000."
+                        description: "Maximum exchanges per virtual host. Default: 50000."
                         format: int64
                         maximum: 100000000.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       vhostPolicies:
-                        description: "Maximum number of policies in one virtual host. Default: 1000."
+                        description: "Maximum policies per virtual host. Default: 1000."
                         format: int64
                         maximum: 100000000.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       vhostQueues:
-                        description: "Maximum number of queues in one virtual host. Default: 200000."
+                        description: "Maximum queues per virtual host. Default: 200000."
                         format: int64
                         maximum: 100000000.0
                         minimum: 1.0
@@ -1661,18 +1656,20 @@ spec:
                         type: integer
                     type: object
                   log:
-                    description: Layout of the message log.
+                    description: On-disk layout of the message log.
                     nullable: true
                     properties:
                       checkpointBytes:
-                        description: "Bytes written between two checkpoints. Default: 1/16 of the volume, at most 64 MiB."
+                        description: "Bytes written between checkpoints. Default: 1/16 of the volume, up to 64 MiB."
                         format: int64
                         maximum: 1000000000000.0
                         minimum: 4096.0
                         nullable: true
                         type: integer
                       segmentBytes:
-                        description: "Bytes of a segment, a multiple of 4096. Default: 1/64 of the volume, 1 to 64 MiB."
+                        description: |-
+                          Segment size in bytes, a multiple of 4096. Default: 1/64 of the volume, between 1 and 64
+                          MiB.
                         format: int64
                         maximum: 1073741824.0
                         minimum: 12288.0
@@ -1683,12 +1680,12 @@ spec:
                           rule: self % 4096 == 0
                     type: object
                   logging:
-                    description: Log lines of the broker.
+                    description: Log level and format.
                     nullable: true
                     properties:
                       filter:
                         description: |-
-                          Log level: off, error, warn, info, debug or trace, also per module, as in
+                          Log level: off, error, warn, info, debug or trace. You can set levels per module, as in
                           `warn,warren=debug`. Default: info.
                         maxLength: 512
                         nullable: true
@@ -1700,27 +1697,28 @@ spec:
                           rule: >-
                             self.matches('^([a-z_][a-z0-9_:]*=)?(off|error|warn|info|debug|trace)(,([a-z_][a-z0-9_:]*=)?(off|error|warn|info|debug|trace))*$')
                       format:
-                        description: "Format of log lines: Text or JSON. Default: Text."
+                        description: "Log format: Text or JSON. Default: Text."
                         enum:
                         - Text
                         - JSON
                         type: string
                     type: object
                   management:
-                    description: Management API.
+                    description: Management API settings.
                     nullable: true
                     properties:
                       corsOrigins:
-                        description: "Websites whose scripts may call the API (CORS), for example `https://admin.example.com`, or `*` for all. Default: none."
+                        description: |-
+                          Origins allowed to call the API from a browser (CORS), such as `https://admin.example.com`,
+                          or `*` for any. Default: none.
                         items:
                           type: string
                         nullable: true
                         type: array
                       pathPrefix:
                         description: |-
-                          Path prefix of the API and the management UI behind an Ingress, for example /rabbitmq. Paths without
-                          the prefix still work.
-                          Default: none.
+                          Path prefix for serving the management UI and API behind an Ingress, such as /rabbitmq.
+                          Unprefixed paths keep working. Default: none.
                         maxLength: 128
                         nullable: true
                         type: string
@@ -1732,7 +1730,7 @@ spec:
                             self.matches('^(/[A-Za-z0-9][A-Za-z0-9._~-]*)+$') && !(self in ['/api',
                             '/page'])
                       requestsPerSecond:
-                        description: "Requests per second of one user. The operator needs a few of them. Default: 1000."
+                        description: "Maximum requests per second per user. Leave some headroom for the operator. Default: 1000."
                         format: int64
                         maximum: 1000000.0
                         minimum: 50.0
@@ -1740,27 +1738,29 @@ spec:
                         type: integer
                     type: object
                   maxHeaderBytes:
-                    description: "Largest message headers in bytes. Default: 131072 (128 KiB), the largest frame."
+                    description: |-
+                      Maximum size of a message's headers in bytes. Default: 131072 (128 KiB), the maximum frame
+                      size.
                     format: int64
                     maximum: 131072.0
                     minimum: 4096.0
                     nullable: true
                     type: integer
                   maxMessageBytes:
-                    description: "Largest message body in bytes. Default: 16777216 (16 MiB)."
+                    description: "Maximum message body size in bytes. Default: 16777216 (16 MiB)."
                     format: int64
                     maximum: 134217728.0
                     minimum: 1.0
                     nullable: true
                     type: integer
                   memory:
-                    description: Memory alarm.
+                    description: Memory alarm settings.
                     nullable: true
                     properties:
                       highWatermark:
                         description: |-
-                          Memory in use at which publishers wait: a part of the memory limit from 0.001 to 0.8, or a
-                          number of bytes. Default: 0.6.
+                          Memory usage at which publishers are blocked, as a fraction of the memory limit (0.001 to
+                          0.8) or in bytes. Default: 0.6.
                         format: double
                         nullable: true
                         type: number
@@ -1771,20 +1771,18 @@ spec:
                           rule: self >= 0.001 && self <= 0.8 || self >= 16777216.0
                     type: object
                   rabbitmqCompatibility:
-                    description: A release of RabbitMQ.
+                    description: A RabbitMQ version to emulate.
                     enum:
                     - "3.13"
                     - "4.3"
                     nullable: true
                     type: string
                   shutdown:
-                    description: Shutdown of the broker.
+                    description: Graceful shutdown settings.
                     nullable: true
                     properties:
                       graceSeconds:
-                        description: |-
-                          Time that a broker has to close its connections and to write its data, in seconds. Default:
-                          20.
+                        description: "Seconds the broker gets to close connections and flush data on shutdown. Default: 20."
                         format: int64
                         maximum: 3600.0
                         minimum: 1.0
@@ -1792,26 +1790,26 @@ spec:
                         type: integer
                     type: object
                   telemetry:
-                    description: Traces for OpenTelemetry.
+                    description: OpenTelemetry settings.
                     nullable: true
                     properties:
                       traces:
-                        description: "Traces of messages. Default: none."
+                        description: "Exports message traces. Default: disabled."
                         nullable: true
                         properties:
                           allowHttp:
-                            description: >-
-                              Allow a URL with http://. Names of queues and exchanges then cross the network
-                              in plain text.
+                            description: Allows an http:// endpoint, which sends queue and exchange names unencrypted.
                             nullable: true
                             type: boolean
                           caConfigMapRef:
-                            description: "ConfigMap with the CA certificates of the collector. Default: the CAs of the broker's image."
+                            description: |-
+                              ConfigMap with a CA bundle for verifying the collector. Default: the CAs in the broker
+                              image.
                             nullable: true
                             properties:
                               key:
                                 default: ca.crt
-                                description: "Entry of the ConfigMap with the certificates. Default: ca.crt."
+                                description: "Key that holds the certificates. Default: ca.crt."
                                 maxLength: 253
                                 minLength: 1
                                 type: string
@@ -1819,7 +1817,7 @@ spec:
                                 - message: "caConfigMapRef.key must be an entry of a ConfigMap: letters, digits, -, _ and ."
                                   rule: self.matches('^[-._a-zA-Z0-9]+$')
                               name:
-                                description: Name of a ConfigMap in the namespace of the MessageQueue.
+                                description: Name of the ConfigMap, in the MessageQueue's namespace.
                                 maxLength: 253
                                 minLength: 1
                                 type: string
@@ -1830,7 +1828,7 @@ spec:
                             - name
                             type: object
                           endpoint:
-                            description: URL of the collector, which receives OTLP over HTTP in JSON.
+                            description: Collector URL. Traces are sent as OTLP/HTTP with JSON encoding.
                             maxLength: 1024
                             type: string
                             x-kubernetes-validations:
@@ -1840,7 +1838,7 @@ spec:
                               rule: >-
                                 self.matches('^https?://[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?(/[-A-Za-z0-9._~%!$&*+,;=:@/]*)?$')
                           oneIn:
-                            description: "Follow one of this number of sampled traces. Default: 1."
+                            description: "Records only one in this many sampled traces. Default: 1."
                             format: int64
                             maximum: 1000000.0
                             minimum: 1.0
@@ -1860,12 +1858,12 @@ spec:
                     nullable: true
                     properties:
                       caConfigMapRef:
-                        description: ConfigMap with the CA certificates that issue client certificates.
+                        description: ConfigMap with a CA bundle for verifying client certificates.
                         nullable: true
                         properties:
                           key:
                             default: ca.crt
-                            description: "Entry of the ConfigMap with the certificates. Default: ca.crt."
+                            description: "Key that holds the certificates. Default: ca.crt."
                             maxLength: 253
                             minLength: 1
                             type: string
@@ -1873,7 +1871,7 @@ spec:
                             - message: "caConfigMapRef.key must be an entry of a ConfigMap: letters, digits, -, _ and ."
                               rule: self.matches('^[-._a-zA-Z0-9]+$')
                           name:
-                            description: Name of a ConfigMap in the namespace of the MessageQueue.
+                            description: Name of the ConfigMap, in the MessageQueue's namespace.
                             maxLength: 253
                             minLength: 1
                             type: string
@@ -1884,19 +1882,19 @@ spec:
                         - name
                         type: object
                       clientCertificates:
-                        description: "Client certificates of AMQP connections: None, Optional or Required. Default: None."
+                        description: "Whether AMQP clients must present a certificate: None, Optional or Required. Default: None."
                         enum:
                         - None
                         - Optional
                         - Required
                         type: string
                       crlConfigMapRef:
-                        description: ConfigMap with revocation lists, one for each CA.
+                        description: ConfigMap with certificate revocation lists, one per CA.
                         nullable: true
                         properties:
                           key:
                             default: ca.crt
-                            description: "Entry of the ConfigMap with the certificates. Default: ca.crt."
+                            description: "Key that holds the certificates. Default: ca.crt."
                             maxLength: 253
                             minLength: 1
                             type: string
@@ -1904,7 +1902,7 @@ spec:
                             - message: "caConfigMapRef.key must be an entry of a ConfigMap: letters, digits, -, _ and ."
                               rule: self.matches('^[-._a-zA-Z0-9]+$')
                           name:
-                            description: Name of a ConfigMap in the namespace of the MessageQueue.
+                            description: Name of the ConfigMap, in the MessageQueue's namespace.
                             maxLength: 253
                             minLength: 1
                             type: string
@@ -1916,9 +1914,9 @@ spec:
                         type: object
                       loginFrom:
                         description: |-
-                          Name in the client certificate that is the user's name: SubjectAltNameURI,
-                          SubjectAltNameDNS, SubjectAltNameEmail, CommonName or DistinguishedName. Default: none, and
-                          certificates do not log in.
+                          Client certificate field to use as the username: SubjectAltNameURI, SubjectAltNameDNS,
+                          SubjectAltNameEmail, CommonName or DistinguishedName. Default: certificate login is
+                          disabled.
                         enum:
                         - SubjectAltNameURI
                         - SubjectAltNameDNS
@@ -1927,7 +1925,7 @@ spec:
                         - DistinguishedName
                         type: string
                       minVersion:
-                        description: Version of TLS.
+                        description: A TLS protocol version.
                         enum:
                         - "1.2"
                         - "1.3"
@@ -1943,14 +1941,12 @@ spec:
                       rule: has(self.caConfigMapRef) || !has(self.loginFrom) && !has(self.crlConfigMapRef)
                 type: object
               consumers:
-                description: >-
-                  Workloads that consume queues. The operator scales them by the load of their
-                  queues.
+                description: Consumer workloads to autoscale based on queue load.
                 items:
-                  description: A workload that consumes queues, scaled by their load.
+                  description: A consumer workload to autoscale based on queue load.
                   properties:
                     cooldown:
-                      description: "Time that the queue must be idle before the last pods are removed. Default: 60s."
+                      description: "How long the queue must be idle before the last pods are removed. Default: 60s."
                       maxLength: 32
                       type: string
                       x-kubernetes-validations:
@@ -1958,7 +1954,7 @@ spec:
                         rule: self.matches('^([0-9]+(h|m|s))+$') && duration(self) <= duration('24h')
                     depthPerReplica:
                       description: |-
-                        Number of messages for each pod, including unacknowledged messages. Cannot be combined with
+                        Target queue depth per pod, including unacknowledged messages. Mutually exclusive with
                         `drainWithin`.
                       format: int64
                       maximum: 1000000000.0
@@ -1967,9 +1963,8 @@ spec:
                       type: integer
                     drainWithin:
                       description: |-
-                        Time within which waiting messages must be consumed, for example 30s. The operator measures
-                        the arrival rate and the throughput of a pod, and computes the number of pods from them.
-                        Cannot be combined with `depthPerReplica`.
+                        Target time to drain the backlog, such as 30s. The operator sizes the workload from the
+                        measured arrival rate and per-pod throughput. Mutually exclusive with `depthPerReplica`.
                       maxLength: 32
                       nullable: true
                       type: string
@@ -1985,13 +1980,13 @@ spec:
                       minimum: 1.0
                       type: integer
                     minReplicas:
-                      description: "Minimum number of pods. With 0, no pod runs while the queue is empty. Default: 0."
+                      description: "Minimum number of pods. 0 scales to zero while the queue is empty. Default: 0."
                       format: int32
                       maximum: 10000.0
                       minimum: 0.0
                       type: integer
                     name:
-                      description: Name of the entry. It must be unique in the MessageQueue.
+                      description: Name for this entry, unique within the MessageQueue.
                       maxLength: 63
                       minLength: 1
                       type: string
@@ -2003,21 +1998,21 @@ spec:
                       type: boolean
                     protectBusyPods:
                       description: |-
-                        True to protect pods with unacknowledged messages from Karpenter and the Cluster Autoscaler.
-                        The operator sets `karpenter.sh/do-not-disrupt` and
-                        `cluster-autoscaler.kubernetes.io/safe-to-evict` on these pods. Default: false.
+                        Keeps Karpenter and the Cluster Autoscaler from evicting pods with unacknowledged messages,
+                        by setting `karpenter.sh/do-not-disrupt` and
+                        `cluster-autoscaler.kubernetes.io/safe-to-evict` on them. Default: false.
                       type: boolean
                     queue:
-                      description: Name of the queue. Cannot be combined with `queues`.
+                      description: Queue to scale on. Mutually exclusive with `queues`.
                       maxLength: 255
                       minLength: 1
                       nullable: true
                       type: string
                     queues:
                       description: |-
-                        Names or patterns of the queues. In a pattern, `*` stands for any characters. A pattern
-                        selects up to 256 queues, and no exclusive queue, auto-delete queue or stream. Cannot be
-                        combined with `queue`.
+                        Queue names or patterns to scale on, with `*` as a wildcard. A pattern matches up to 256
+                        queues and skips exclusive queues, auto-delete queues and streams. Mutually exclusive with
+                        `queue`.
                       items:
                         maxLength: 255
                         minLength: 1
@@ -2027,13 +2022,13 @@ spec:
                       type: array
                     target:
                       description: |-
-                        Object that the operator scales, in the same namespace. It must have a scale subresource.
-                        Several entries can name the same target, and their needs add up. Without a target, the
-                        operator only reports the desired number of pods in the status and as a metric.
+                        Workload to scale, in the same namespace. It must have a scale subresource. If entries share
+                        a target, their demand is summed. Omit it to only report the desired replica count in the
+                        status and as a metric.
                       nullable: true
                       properties:
                         apiVersion:
-                          description: "API version of the object. Default: apps/v1."
+                          description: "API version of the workload. Default: apps/v1."
                           maxLength: 317
                           minLength: 1
                           type: string
@@ -2041,7 +2036,7 @@ spec:
                           - message: "consumers: target.apiVersion must be a version, or a group and a version, for example apps/v1"
                             rule: self.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?v[0-9][a-z0-9]*$')
                         kind:
-                          description: Kind of the object, such as Deployment or StatefulSet.
+                          description: Kind of workload, such as Deployment or StatefulSet.
                           maxLength: 63
                           minLength: 1
                           type: string
@@ -2049,7 +2044,7 @@ spec:
                           - message: "consumers: target.kind must be the name of a kind, for example Deployment"
                             rule: self.matches('^[A-Za-z][A-Za-z0-9]*$')
                         name:
-                          description: Name of the object.
+                          description: Name of the workload.
                           maxLength: 253
                           minLength: 1
                           type: string
@@ -2061,7 +2056,7 @@ spec:
                       - name
                       type: object
                     vhost:
-                      description: "Virtual host of the queues. Default: /"
+                      description: "Virtual host that contains the queues. Default: /"
                       maxLength: 255
                       minLength: 1
                       type: string
@@ -2078,6 +2073,8 @@ spec:
                     rule: has(self.queue) != has(self.queues)
                   - message: "consumers: protectBusyPods needs a target"
                     rule: has(self.target) || !has(self.protectBusyPods) || !self.protectBusyPods
+                  - message: "consumers: paused needs a target"
+                    rule: has(self.target) || !has(self.paused) || !self.paused
                 maxItems: 32
                 type: array
                 x-kubernetes-list-map-keys:
@@ -2085,13 +2082,13 @@ spec:
                 x-kubernetes-list-type: map
               env:
                 description: |-
-                  Additional environment variables of the broker, for example for an object store. A change
+                  Extra environment variables for the broker, such as object store settings. Changing this
                   restarts the broker.
                 items:
-                  description: An environment variable of the broker container.
+                  description: An environment variable for the broker container.
                   properties:
                     name:
-                      description: Name of the variable.
+                      description: Variable name.
                       maxLength: 253
                       pattern: ^[A-Za-z_][A-Za-z0-9_]*$
                       type: string
@@ -2099,25 +2096,25 @@ spec:
                       - message: "env: the operator sets POD_NAME and POD_MEMORY_REQUEST, and names with WARREN_ or RABBITMQ_ are settings of the broker: use spec.config"
                         rule: "!self.startsWith('WARREN_') && !self.startsWith('RABBITMQ_') && !(self in ['POD_NAME', 'POD_MEMORY_REQUEST'])"
                     value:
-                      description: Value of the variable.
+                      description: Literal value.
                       maxLength: 4096
                       nullable: true
                       type: string
                     valueFrom:
-                      description: Source of the value. The broker reads it when it starts.
+                      description: Reads the value from a Secret or ConfigMap when the broker starts.
                       nullable: true
                       properties:
                         configMapKeyRef:
-                          description: An entry of a ConfigMap.
+                          description: Selects a key in a ConfigMap.
                           nullable: true
                           properties:
                             key:
-                              description: Key of the entry.
+                              description: Key to read.
                               maxLength: 253
                               minLength: 1
                               type: string
                             name:
-                              description: Name of the object.
+                              description: Name of the Secret or ConfigMap.
                               maxLength: 253
                               minLength: 1
                               type: string
@@ -2126,16 +2123,16 @@ spec:
                           - name
                           type: object
                         secretKeyRef:
-                          description: An entry of a Secret.
+                          description: Selects a key in a Secret.
                           nullable: true
                           properties:
                             key:
-                              description: Key of the entry.
+                              description: Key to read.
                               maxLength: 253
                               minLength: 1
                               type: string
                             name:
-                              description: Name of the object.
+                              description: Name of the Secret or ConfigMap.
                               maxLength: 253
                               minLength: 1
                               type: string
@@ -2159,13 +2156,13 @@ spec:
                 - name
                 x-kubernetes-list-type: map
               image:
-                description: "Container image of the broker. Default: the image of the operator's release."
+                description: "Broker container image. Default: the image released with the operator."
                 maxLength: 1024
                 minLength: 1
                 nullable: true
                 type: string
               imagePullPolicy:
-                description: Pull policy of an image.
+                description: When the kubelet pulls the image.
                 enum:
                 - Always
                 - IfNotPresent
@@ -2174,8 +2171,8 @@ spec:
                 type: string
               imagePullSecrets:
                 description: |-
-                  Secrets in the same namespace with credentials for the image registry. Default: those that the
-                  operator has for its default image.
+                  Secrets in the same namespace for pulling the image. Default: the pull secrets configured in
+                  the operator for the default image.
                 items:
                   description: >-
                     LocalObjectReference contains enough information to let you locate the
@@ -2190,15 +2187,15 @@ spec:
                 maxItems: 32
                 type: array
               management:
-                description: Access to the management UI and the management API from outside the cluster.
+                description: Exposes the management UI and API outside the cluster.
                 nullable: true
                 properties:
                   route:
-                    description: "Route from a Gateway of the Gateway API. Default: none."
+                    description: "Exposes the management UI through the Gateway API. Default: none."
                     nullable: true
                     properties:
                       gateway:
-                        description: Gateway that serves the management UI. It must allow routes from this namespace.
+                        description: Gateway to attach the route to. It must allow routes from this namespace.
                         properties:
                           name:
                             description: Name of the Gateway.
@@ -2206,15 +2203,15 @@ spec:
                             minLength: 1
                             type: string
                           namespace:
-                            description: "Namespace of the Gateway. Default: the namespace of the MessageQueue."
+                            description: "Namespace of the Gateway. Default: the MessageQueue's namespace."
                             maxLength: 63
                             nullable: true
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                             type: string
                           sectionName:
                             description: |-
-                              Name of its listener. Choose one with HTTPS, because requests contain passwords and tokens.
-                              Default: all listeners.
+                              Listener to attach to. Choose an HTTPS listener, because requests carry passwords and
+                              tokens. Default: all listeners.
                             maxLength: 253
                             nullable: true
                             pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
@@ -2223,7 +2220,7 @@ spec:
                         - name
                         type: object
                       hostname:
-                        description: Host name of the management UI, for example mq.example.com.
+                        description: Hostname for the management UI, such as mq.example.com.
                         maxLength: 253
                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
@@ -2233,13 +2230,13 @@ spec:
                     type: object
                 type: object
               migrateFrom:
-                description: "A running RabbitMQ whose queues move to this broker. Default: none."
+                description: "Migrates queues from a running RabbitMQ to this broker. Default: none."
                 nullable: true
                 properties:
                   amqpUri:
                     description: |-
-                      AMQP port of the source, such as amqps://old-rabbitmq:5671. Default: the port that the management
-                      API reports.
+                      The source's AMQP endpoint, such as amqps://old-rabbitmq:5671. Default: the port reported by
+                      the management API.
                     maxLength: 512
                     nullable: true
                     type: string
@@ -2250,9 +2247,9 @@ spec:
                       rule: self.matches('^amqps?://[^/@]+$')
                   managementSecretRef:
                     description: |-
-                      Secret in the same namespace with the login for the source: uri (the management API, such as
-                      http://old-rabbitmq:15672), username and password of an administrator, and optionally ca.crt with
-                      the CA certificates of the source. The uri must not use a Service in service.aliases.
+                      Secret in the same namespace with credentials for the source: uri (the management API, such
+                      as http://old-rabbitmq:15672), an administrator's username and password, and optionally
+                      ca.crt. The uri must not use a Service listed in service.aliases.
                     nullable: true
                     properties:
                       name:
@@ -2265,16 +2262,17 @@ spec:
                     type: object
                   maxPauseSeconds:
                     description: |-
-                      Seconds for which clients wait for the backlog in a switch or an undo. After that, new messages can
-                      overtake old ones. Default: 60.
+                      Maximum seconds to hold clients while the backlog transfers during Switch or Undo. After
+                      that, new messages can overtake old ones. Default: 60.
                     format: int32
                     minimum: 0.0
                     nullable: true
                     type: integer
                   messageQueue:
                     description: |-
-                      MessageQueue in the same namespace from which tenants move, instead of managementSecretRef. vhosts names their
-                      namespaces. The switch waits until their Queues, QueueAccesses and pods name this MessageQueue.
+                      MessageQueue in the same namespace to move tenants from, instead of managementSecretRef.
+                      List their namespaces in vhosts. The cutover waits until their Queues, QueueAccesses and
+                      pods refer to this MessageQueue.
                     maxLength: 52
                     nullable: true
                     pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
@@ -2282,9 +2280,10 @@ spec:
                   step:
                     default: Plan
                     description: |-
-                      Wanted step. Plan reports blockers and warnings in status.migration, and changes no broker. Prepare copies
-                      the definitions. Switch locks clients out of the source, moves the backlog, and admits them here. Undo does
-                      the reverse. Finish checks that the source is empty, and forgets its login. Default: Plan.
+                      Step to run. Plan is a dry run that reports blockers and warnings in status.migration.
+                      Prepare copies definitions. Switch locks clients out of the source, transfers the backlog
+                      and admits them here. Undo reverses that. Finish checks that the source is empty and
+                      discards its credentials. Default: Plan.
                     enum:
                     - Plan
                     - Prepare
@@ -2293,7 +2292,7 @@ spec:
                     - Finish
                     type: string
                   vhosts:
-                    description: "Virtual hosts that move. Default: all."
+                    description: "Virtual hosts to migrate. Default: all."
                     items:
                       maxLength: 255
                       minLength: 1
@@ -2316,19 +2315,19 @@ spec:
                   enabled: true
                   interval: 30s
                   queues: true
-                description: Monitoring with the Prometheus operator, if the cluster has it.
+                description: Prometheus Operator integration, used if it is installed.
                 properties:
                   alerts:
                     default: true
-                    description: "Whether the operator creates alerts. Default: true."
+                    description: "Creates alerting rules. Default: true."
                     type: boolean
                   enabled:
                     default: true
-                    description: "Whether the operator creates a ServiceMonitor and a PrometheusRule. Default: true."
+                    description: "Creates a ServiceMonitor and a PrometheusRule. Default: true."
                     type: boolean
                   interval:
                     default: 30s
-                    description: "Scrape interval, for example 15s. Default: 30s."
+                    description: "Scrape interval, such as 15s. Default: 30s."
                     maxLength: 8
                     type: string
                     x-kubernetes-validations:
@@ -2338,31 +2337,29 @@ spec:
                     additionalProperties:
                       type: string
                     description: |-
-                      Labels of both objects, for example release: prometheus. Prometheus can select its objects
-                      by labels.
+                      Labels for the ServiceMonitor and PrometheusRule. Set these to match your Prometheus
+                      selectors, such as release: prometheus.
                     type: object
                   queues:
                     default: true
                     description: |-
-                      Whether Prometheus scrapes metrics of each queue in addition to totals. Dashboards and
-                      alerts for single queues need them. Default: true.
+                      Scrapes per-queue metrics as well as totals. Per-queue dashboards and alerts need them.
+                      Default: true.
                     type: boolean
                 type: object
               namespaceLimits:
-                description: "Limits for each namespace of `allowedNamespaces`. Default: none."
+                description: "Quotas applied to each namespace in `allowedNamespaces`. Default: none."
                 nullable: true
                 properties:
                   connections:
-                    description: Number of connections.
+                    description: Maximum number of connections.
                     format: int32
                     maximum: 1000000.0
                     minimum: 0.0
                     nullable: true
                     type: integer
                   publishedBytesPerSecond:
-                    description: >-
-                      Size of the messages that all connections can publish in a second, for example
-                      20Mi.
+                    description: Maximum publish rate across all connections, in bytes per second, such as 20Mi.
                     maxLength: 32
                     nullable: true
                     x-kubernetes-int-or-string: true
@@ -2370,7 +2367,7 @@ spec:
                     - message: a limit of bytes must be a positive number, for example 10Gi
                       rule: "type(self) == int ? self > 0 : self.matches('^[1-9][0-9]{0,14}$|^[1-9][0-9]{0,5}([.][0-9]{1,3})?([KMGT]i|[kMGT])$')"
                   queues:
-                    description: Number of queues, including those for dead letters and temporary ones.
+                    description: Maximum number of queues, including dead-letter and temporary queues.
                     format: int32
                     maximum: 1000000.0
                     minimum: 0.0
@@ -2378,8 +2375,8 @@ spec:
                     type: integer
                   storedBytes:
                     description: |-
-                      Size of the messages in all queues, for example 10Gi. Above it, publishes are nacked, or
-                      blocked if they have no confirms.
+                      Maximum total size of queued messages, such as 10Gi. Over the limit, publishes are nacked,
+                      or blocked if they don't use confirms.
                     maxLength: 32
                     nullable: true
                     x-kubernetes-int-or-string: true
@@ -2389,16 +2386,16 @@ spec:
                 type: object
               networkPolicy:
                 description: |-
-                  Restriction of connections to the broker by a NetworkPolicy, if the cluster's network
-                  supports it. Default: no restriction.
+                  Restricts access to the broker with a NetworkPolicy. Requires a network plugin that enforces
+                  policies. Default: unrestricted.
                 nullable: true
                 properties:
                   clients:
                     default:
                     - podSelector: {}
                     description: |-
-                      Peers that can use AMQP. Unless the list is empty, pods with the sidecar can use it too.
-                      Default: all pods in the namespace of the MessageQueue.
+                      Peers allowed to connect over AMQP. Pods with the sidecar are also allowed, unless the list
+                      is empty. Default: all pods in the MessageQueue's namespace.
                     items:
                       description: >-
                         NetworkPolicyPeer describes a peer to allow traffic to/from. Only certain
@@ -2522,7 +2519,7 @@ spec:
                     type: array
                   management:
                     default: []
-                    description: "Peers that can use the management API. The operator can always use it. Default: none."
+                    description: "Peers allowed to use the management API. The operator always has access. Default: none."
                     items:
                       description: >-
                         NetworkPolicyPeer describes a peer to allow traffic to/from. Only certain
@@ -2647,7 +2644,7 @@ spec:
                   metrics:
                     default:
                     - namespaceSelector: {}
-                    description: "Peers that can scrape metrics. Default: all pods of the cluster."
+                    description: "Peers allowed to scrape metrics. Default: all pods in the cluster."
                     items:
                       description: >-
                         NetworkPolicyPeer describes a peer to allow traffic to/from. Only certain
@@ -2773,21 +2770,21 @@ spec:
               nodeSelector:
                 additionalProperties:
                   type: string
-                description: Labels that a node must have to run broker pods.
+                description: Schedules broker pods only on nodes with these labels.
                 type: object
               podAnnotations:
                 additionalProperties:
                   type: string
-                description: Additional annotations of the broker pods. A change restarts the broker.
+                description: Extra annotations for the broker pods. Changing this restarts the broker.
                 type: object
               podDisruptionBudget:
-                description: "Limit for voluntary evictions. Default: one broker pod at a time."
+                description: "Limits voluntary evictions. Default: one broker pod at a time."
                 nullable: true
                 properties:
                   enabled:
                     description: |-
-                      False to create no budget. A node drain can then evict all brokers at once, which stops the
-                      cluster until a majority runs again. Default: true.
+                      Set to false to skip the PodDisruptionBudget. A node drain can then evict all brokers at
+                      once, causing an outage until a majority is back. Default: true.
                     type: boolean
                 required:
                 - enabled
@@ -2796,11 +2793,11 @@ spec:
                 additionalProperties:
                   type: string
                 description: |-
-                  Additional labels of the broker pods. All other objects inherit the labels of the
-                  MessageQueue. A change restarts the broker.
+                  Extra labels for the broker pods. All other objects inherit the MessageQueue's labels.
+                  Changing this restarts the broker.
                 type: object
               priorityClassName:
-                description: "PriorityClass of the broker pods. Default: the default PriorityClass of the cluster."
+                description: "PriorityClass for the broker pods. Default: the cluster's default PriorityClass."
                 maxLength: 253
                 minLength: 1
                 nullable: true
@@ -2808,30 +2805,31 @@ spec:
               replicas:
                 default: 1
                 description: |-
-                  Number of broker pods. With 3 or 5, each pod has a copy of all messages, and another pod takes
-                  over within seconds if the leader fails. 0 stops the broker and keeps its volumes. Default: 1.
+                  Number of broker pods. Use 3 or 5 for high availability: every pod stores all messages, and
+                  a failed leader is replaced within seconds. 0 stops the broker but keeps the volumes.
+                  Default: 1.
                 format: int32
                 type: integer
                 x-kubernetes-validations:
                 - message: "replicas must be 0, 1, 3 or 5: a majority of the pods must run, so 2 pods tolerate no failure, and 4 pods only one, as 3 do"
                   rule: self in [0, 1, 3, 5]
               resources:
-                description: "CPU and memory of the broker container. Default: requests of 50m and 64Mi, and no limits."
+                description: "CPU and memory for the broker container. Default: requests of 50m and 64Mi, with no limits."
                 nullable: true
                 properties:
                   limits:
-                    description: Limits for the broker.
+                    description: Maximum resources the broker may use.
                     nullable: true
                     properties:
                       cpu:
-                        description: Number of CPUs, for example 2 or 500m.
+                        description: CPU cores, such as 2 or 500m.
                         nullable: true
                         x-kubernetes-int-or-string: true
                         x-kubernetes-validations:
                         - message: cpu must be a positive number of CPUs, for example 2 or 500m
                           rule: "type(self) == int ? self > 0 : isQuantity(self) && quantity(self).isGreaterThan(quantity('0'))"
                       memory:
-                        description: Memory in bytes, for example 512Mi.
+                        description: Memory in bytes, such as 512Mi.
                         nullable: true
                         x-kubernetes-int-or-string: true
                         x-kubernetes-validations:
@@ -2839,18 +2837,18 @@ spec:
                           rule: "type(self) == int ? self > 0 : isQuantity(self) && quantity(self).isGreaterThan(quantity('0'))"
                     type: object
                   requests:
-                    description: Resources that the node reserves for the broker.
+                    description: Resources reserved for the broker.
                     nullable: true
                     properties:
                       cpu:
-                        description: Number of CPUs, for example 2 or 500m.
+                        description: CPU cores, such as 2 or 500m.
                         nullable: true
                         x-kubernetes-int-or-string: true
                         x-kubernetes-validations:
                         - message: cpu must be a positive number of CPUs, for example 2 or 500m
                           rule: "type(self) == int ? self > 0 : isQuantity(self) && quantity(self).isGreaterThan(quantity('0'))"
                       memory:
-                        description: Memory in bytes, for example 512Mi.
+                        description: Memory in bytes, such as 512Mi.
                         nullable: true
                         x-kubernetes-int-or-string: true
                         x-kubernetes-validations:
@@ -2864,15 +2862,21 @@ spec:
                 - message: resources.requests.memory must not be above resources.limits.memory
                   rule: "!has(self.requests) || !has(self.limits) || !has(self.requests.memory) || !has(self.limits.memory) || !isQuantity(string(self.requests.memory)) || !isQuantity(string(self.limits.memory)) || quantity(string(self.requests.memory)).compareTo(quantity(string(self.limits.memory))) <= 0"
               restore:
-                description: "The backup with which a new MessageQueue begins. Remove the field afterwards. Default: none."
+                description: |-
+                  Bootstraps a new MessageQueue from a backup. Remove this field after the restore. Default:
+                  none.
                 nullable: true
                 properties:
                   acceptLoss:
-                    description: "true: the restore continues without damaged objects of the backup. The broker's log lists them."
+                    description: |-
+                      Set to true to skip corrupt backup objects and continue the restore. The broker logs what it
+                      skipped.
                     nullable: true
                     type: boolean
                   credentialsSecretRef:
-                    description: As backup.credentialsSecretRef. Read access is sufficient.
+                    description: >-
+                      Object store credentials, as in backup.credentialsSecretRef. Read-only access
+                      is enough.
                     nullable: true
                     properties:
                       name:
@@ -2884,14 +2888,14 @@ spec:
                     - name
                     type: object
                   source:
-                    description: The backup.destination of another MessageQueue.
+                    description: "Backup to restore: another MessageQueue's backup.destination."
                     maxLength: 512
                     type: string
                     x-kubernetes-validations:
                     - message: restore.source must be s3://bucket/path, gs://bucket/path or az://container/path
                       rule: self.matches('^(s3|gs|az)://[-A-Za-z0-9._]+(/[-A-Za-z0-9_][-A-Za-z0-9._]*)*/?$')
                   time:
-                    description: "The moment to restore, such as 2026-12-23T09:00:00Z. Default: the latest one."
+                    description: "Point in time to restore, such as 2026-12-23T09:00:00Z. Default: the last recovery point."
                     format: date-time
                     maxLength: 40
                     nullable: true
@@ -2900,38 +2904,38 @@ spec:
                 - source
                 type: object
               runtimeClassName:
-                description: "RuntimeClass of the broker pods. Default: the default runtime of the node."
+                description: "RuntimeClass for the broker pods. Default: the node's default runtime."
                 maxLength: 253
                 minLength: 1
                 nullable: true
                 type: string
               securityContext:
-                description: "User and groups of the broker pods. Default: 65532, or those that OpenShift assigns."
+                description: "User and group IDs for the broker pods. Default: 65532, or the IDs assigned by OpenShift."
                 nullable: true
                 properties:
                   fsGroup:
-                    description: Number of the group that owns the volume.
+                    description: ID of the group that owns the volume.
                     format: int64
                     maximum: 4294967294.0
                     minimum: 1.0
                     nullable: true
                     type: integer
                   runAsGroup:
-                    description: Number of the primary group.
+                    description: Primary group ID to run as.
                     format: int64
                     maximum: 4294967294.0
                     minimum: 1.0
                     nullable: true
                     type: integer
                   runAsUser:
-                    description: Number of the user. It cannot be 0, which is root.
+                    description: User ID to run as. Must not be 0 (root).
                     format: int64
                     maximum: 4294967294.0
                     minimum: 1.0
                     nullable: true
                     type: integer
                   supplementalGroups:
-                    description: Numbers of additional groups.
+                    description: Additional group IDs.
                     items:
                       format: int64
                       type: integer
@@ -2941,14 +2945,14 @@ spec:
               service:
                 default:
                   type: ClusterIP
-                description: Service through which clients connect.
+                description: The Service that clients connect to.
                 properties:
                   aliases:
                     description: |-
-                      Names of further Services in this namespace that lead to the AMQP ports. The operator creates missing ones
-                      with the type ClusterIP. It redirects an existing one at the switch of migrateFrom, if its annotation
-                      warrenmq.dev/redirect-to names this MessageQueue. Clients with TLS need the
-                      name in tls.dnsNames.
+                      Additional Service names in this namespace that point to the AMQP ports. Missing Services
+                      are created as ClusterIP. An existing Service is redirected at the migrateFrom cutover if
+                      its warrenmq.dev/redirect-to annotation names this MessageQueue. For TLS clients, also add
+                      the name to tls.dnsNames.
                     items:
                       maxLength: 63
                       type: string
@@ -2960,19 +2964,17 @@ spec:
                   annotations:
                     additionalProperties:
                       type: string
-                    description: >-
-                      Annotations of the Service, for example for the load balancer of a cloud
-                      provider.
+                    description: Annotations for the Service, for example to configure a cloud load balancer.
                     type: object
                   externalTrafficPolicy:
-                    description: Nodes that accept connections from outside.
+                    description: Which nodes accept external traffic.
                     enum:
                     - Cluster
                     - Local
                     nullable: true
                     type: string
                   ipFamilyPolicy:
-                    description: IP families of a Service.
+                    description: IP family policy for a Service.
                     enum:
                     - SingleStack
                     - PreferDualStack
@@ -2982,17 +2984,17 @@ spec:
                   labels:
                     additionalProperties:
                       type: string
-                    description: Additional labels of the Service.
+                    description: Extra labels for the Service.
                     type: object
                   loadBalancerClass:
-                    description: "Load balancer that serves the Service. It cannot be changed. Default: that of the cluster."
+                    description: "Load balancer implementation to use. Immutable. Default: the cluster's default."
                     maxLength: 253
                     minLength: 1
                     nullable: true
                     type: string
                   loadBalancerSourceRanges:
                     description: |-
-                      Networks from which the load balancer accepts connections, for example 192.0.2.0/24. Default:
+                      CIDR ranges allowed to connect through the load balancer, such as 192.0.2.0/24. Default:
                       all.
                     items:
                       maxLength: 64
@@ -3003,18 +3005,18 @@ spec:
                     - message: service.loadBalancerSourceRanges must be networks, for example 192.0.2.0/24
                       rule: self.all(network, isCIDR(network))
                   nodePorts:
-                    description: "Fixed ports on the nodes. Default: Kubernetes chooses them."
+                    description: "Fixed node ports. Default: assigned by Kubernetes."
                     nullable: true
                     properties:
                       amqp:
-                        description: Node port for AMQP without TLS, if the broker has that port.
+                        description: Node port for plaintext AMQP, if that port is enabled.
                         format: int32
                         maximum: 65535.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       amqps:
-                        description: Node port for AMQP with TLS.
+                        description: Node port for AMQP over TLS.
                         format: int32
                         maximum: 65535.0
                         minimum: 1.0
@@ -3024,8 +3026,8 @@ spec:
                   type:
                     default: ClusterIP
                     description: |-
-                      Type of the Service. ClusterIP is reachable only from the cluster. NodePort and LoadBalancer
-                      are also reachable from outside. Default: ClusterIP.
+                      Service type. Use NodePort or LoadBalancer to accept clients from outside the cluster.
+                      Default: ClusterIP.
                     enum:
                     - ClusterIP
                     - NodePort
@@ -3043,30 +3045,34 @@ spec:
                   rule: "!has(self.nodePorts) || self.type != 'ClusterIP'"
               serviceAccount:
                 description: |-
-                  Settings of the ServiceAccount `<name>-broker`. With this field, the broker pods always use it.
-                  A change restarts the broker.
+                  Customizes the `<name>-broker` ServiceAccount and makes the broker pods always use it.
+                  Changing this restarts the broker.
                 nullable: true
                 properties:
                   annotations:
                     additionalProperties:
                       type: string
                     description: >-
-                      Annotations of the ServiceAccount, for example for the workload identity of a
-                      cloud provider.
+                      Annotations for the ServiceAccount, for example to set up cloud workload
+                      identity.
                     type: object
                 type: object
               standbyOf:
                 description: |-
-                  The backup that a new MessageQueue follows, without serving clients until its promotion. Remove
-                  the field afterwards. Default: none.
+                  Runs a new MessageQueue as a standby that follows a backup and serves no clients until
+                  promoted. Remove this field after promotion. Default: none.
                 nullable: true
                 properties:
                   acceptLoss:
-                    description: "true: the standby takes over without a token. Messages after status.restore.time are missing."
+                    description: |-
+                      Set to true to promote the standby without a token (failover). Messages published after
+                      status.restore.time are lost.
                     nullable: true
                     type: boolean
                   credentialsSecretRef:
-                    description: As backup.credentialsSecretRef. Read access is sufficient.
+                    description: >-
+                      Object store credentials, as in backup.credentialsSecretRef. Read-only access
+                      is enough.
                     nullable: true
                     properties:
                       name:
@@ -3079,14 +3085,14 @@ spec:
                     type: object
                   promotionToken:
                     description: |-
-                      The status.backup.demotionToken of the other MessageQueue. The standby takes over with all
-                      messages.
+                      Promotes the standby without message loss (switchover). Copy the value from the primary's
+                      status.backup.demotionToken.
                     maxLength: 64
                     nullable: true
                     pattern: ^[0-9]+-[0-9a-f]+$
                     type: string
                   source:
-                    description: The backup.destination of another MessageQueue.
+                    description: "Backup to follow: the primary MessageQueue's backup.destination."
                     maxLength: 512
                     type: string
                     x-kubernetes-validations:
@@ -3104,19 +3110,19 @@ spec:
                 default:
                   deletionPolicy: Retain
                   size: 10Gi
-                description: Volume for durable queues and their messages.
+                description: Persistent storage for durable queues and messages.
                 properties:
                   annotations:
                     additionalProperties:
                       type: string
-                    description: Annotations of new volume claims. They cannot be changed.
+                    description: Annotations for new PersistentVolumeClaims. Immutable.
                     maxProperties: 32
                     type: object
                   deletionPolicy:
                     default: Retain
                     description: |-
-                      Volume after deletion of the MessageQueue. Retain keeps it, and a new MessageQueue of the
-                      same name uses it with its messages. Delete deletes it with all messages. Default: Retain.
+                      What happens to the volume when you delete the MessageQueue. Retain keeps it for a new
+                      MessageQueue with the same name. Delete removes it with all messages. Default: Retain.
                     enum:
                     - Retain
                     - Delete
@@ -3124,8 +3130,8 @@ spec:
                   size:
                     default: 10Gi
                     description: |-
-                      Size of the volume, for example 20Gi. At least 64Mi. It can be increased while the broker
-                      runs, if the StorageClass allows volume expansion. It cannot be decreased. Default: 10Gi.
+                      Volume size, such as 20Gi (minimum 64Mi). You can increase it online if the StorageClass
+                      allows volume expansion, but you can't decrease it. Default: 10Gi.
                     nullable: true
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
@@ -3135,8 +3141,8 @@ spec:
                         >= 0
                   storageClassName:
                     description: |-
-                      StorageClass of the volume. It cannot be changed once the volume exists. Default: the default
-                      StorageClass of the cluster.
+                      StorageClass for the volume. Immutable once the volume exists. Default: the cluster's
+                      default StorageClass.
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -3151,13 +3157,13 @@ spec:
                   caOverlap: 168h
                   certificateDuration: 2160h
                   mode: Managed
-                description: Encryption of connections.
+                description: TLS settings for connections to the broker.
                 properties:
                   caDuration:
                     default: 26280h
                     description: |-
-                      Mode Managed: lifetime of a CA. The operator creates the next one after two thirds of this
-                      time. Default: 26280h (three years).
+                      CA lifetime in Managed mode. The next CA is created two thirds of the way through. Default:
+                      26280h (three years).
                     type: string
                     x-kubernetes-validations:
                     - message: tls.caDuration must be a time of at least 1h, for example 26280h
@@ -3167,11 +3173,10 @@ spec:
                   caOverlap:
                     default: 168h
                     description: |-
-                      Time for which clients trust a new CA before it signs certificates, and the previous CA
-                      afterwards. Clients must read the ConfigMap with the CA certificates again within this time.
-                      A mounted ConfigMap is updated within two minutes. Modes CertManager and Secret: time for
-                      which the ConfigMap keeps a CA certificate that is no longer in the Secret. Default: 168h
-                      (one week).
+                      How long a new CA is trusted before it starts signing, and the old CA afterwards. Clients
+                      must reload the CA ConfigMap within this window; a mounted ConfigMap updates within two
+                      minutes. In CertManager and Secret modes, how long the ConfigMap keeps a CA that was removed
+                      from the Secret. Default: 168h (one week).
                     type: string
                     x-kubernetes-validations:
                     - message: tls.caOverlap must be a time of at least 5m, for example 168h
@@ -3181,8 +3186,8 @@ spec:
                   certificateDuration:
                     default: 2160h
                     description: |-
-                      Modes Managed and CertManager: lifetime of a certificate. It is renewed after two thirds of
-                      this time. Default: 2160h (90 days).
+                      Certificate lifetime in Managed and CertManager modes. Renewal happens two thirds of the way
+                      through. Default: 2160h (90 days).
                     type: string
                     x-kubernetes-validations:
                     - message: tls.certificateDuration must be a time of at least 10m, for example 2160h
@@ -3191,8 +3196,8 @@ spec:
                         duration('10m')
                   dnsNames:
                     description: |-
-                      Modes Managed and CertManager: additional DNS names in the certificate, such as the name of
-                      a load balancer.
+                      Extra DNS names for the certificate, such as a load balancer's hostname. Managed and
+                      CertManager modes only.
                     items:
                       maxLength: 253
                       type: string
@@ -3205,8 +3210,8 @@ spec:
                         name.matches('^([*][.])?[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*$'))
                   ipAddresses:
                     description: |-
-                      Modes Managed and CertManager: IP addresses in the certificate, such as the addresses of
-                      nodes.
+                      IP addresses for the certificate, such as node addresses. Managed and CertManager modes
+                      only.
                     items:
                       maxLength: 45
                       type: string
@@ -3217,13 +3222,13 @@ spec:
                       rule: self.all(address, isIP(address))
                   issuerRef:
                     description: |-
-                      Mode CertManager: issuer of the certificate. It must be able to sign names of Services, such
-                      as `<name>.<namespace>.svc`.
+                      In CertManager mode, the issuer to use. It must be able to sign Service names such as
+                      `<name>.<namespace>.svc`.
                     nullable: true
                     properties:
                       group:
                         default: cert-manager.io
-                        description: "API group of the issuer's kind. Default: cert-manager.io."
+                        description: "API group of the issuer. Default: cert-manager.io."
                         maxLength: 253
                         minLength: 1
                         type: string
@@ -3232,9 +3237,7 @@ spec:
                           rule: self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$')
                       kind:
                         default: Issuer
-                        description: |-
-                          Kind of the issuer: Issuer in the namespace of the MessageQueue, or ClusterIssuer. Default:
-                          Issuer.
+                        description: "Issuer (in the MessageQueue's namespace) or ClusterIssuer. Default: Issuer."
                         maxLength: 63
                         minLength: 1
                         type: string
@@ -3260,10 +3263,10 @@ spec:
                   mode:
                     default: Managed
                     description: |-
-                      Source of the certificate. Managed: the operator issues it with a CA for this MessageQueue,
-                      and renews it. CertManager: cert-manager issues and renews it with the issuer `issuerRef`.
-                      Secret: certificate and key are in the Secret `secretName`. Disabled: connections are not
-                      encrypted, and passwords can be read on the network. Default: Managed.
+                      Where the certificate comes from. Managed: the operator issues and renews it from a
+                      dedicated CA. CertManager: cert-manager issues and renews it through `issuerRef`. Secret:
+                      you provide it in `secretName`. Disabled: all traffic, including passwords, is unencrypted.
+                      Default: Managed.
                     enum:
                     - Managed
                     - CertManager
@@ -3272,14 +3275,14 @@ spec:
                     type: string
                   plainPort:
                     description: |-
-                      Port 5672 without encryption beside 5671, for clients that cannot use TLS yet. Their passwords can
-                      be read on the network. Default: false.
+                      Opens plaintext port 5672 alongside 5671, for clients that can't use TLS yet. Their
+                      passwords are sent unencrypted. Default: false.
                     type: boolean
                   secretName:
                     description: |-
-                      Mode Secret: Secret in the same namespace with the certificate in `tls.crt` and its key in
-                      `tls.key`. `ca.crt` contains the CA certificates that clients must trust. The broker applies
-                      a new certificate without a restart.
+                      In Secret mode, a Secret in the same namespace with the certificate (`tls.crt`), the key
+                      (`tls.key`) and the CA bundle for clients (`ca.crt`). The broker reloads certificates
+                      without a restart.
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -3310,7 +3313,7 @@ spec:
                     self.mode == 'CertManager' || duration(self.caDuration) >=
                     duration(self.certificateDuration)
               tolerations:
-                description: Tolerations of the broker pods for node taints.
+                description: Node taints that the broker pods tolerate.
                 items:
                   description: >-
                     The pod this Toleration is attached to tolerates any taint that matches the
@@ -3357,44 +3360,44 @@ spec:
               topology:
                 default:
                   deletionPolicy: Retain
-                description: Virtual hosts, exchanges, queues, bindings and policies of the broker.
+                description: Virtual hosts, exchanges, queues, bindings and policies to declare.
                 properties:
                   bindings:
                     description: |-
-                      Bindings of exchanges, and of queues that are not in `queues`. A queue in that list can also
-                      have its own `bindings`.
+                      Bindings to declare. For a queue listed in `queues`, you can use its `bindings` field
+                      instead.
                     items:
-                      description: A binding.
+                      description: A binding from an exchange to a queue or another exchange.
                       properties:
                         arguments:
-                          description: Arguments as in RabbitMQ, such as x-match for an exchange of type headers.
+                          description: RabbitMQ binding arguments, such as x-match for a headers exchange.
                           maxProperties: 64
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                         destination:
-                          description: Name of the destination.
+                          description: Queue or exchange to route to.
                           maxLength: 255
                           minLength: 1
                           type: string
                         destinationType:
-                          description: "Type of the destination: queue or exchange. Default: queue."
+                          description: "Whether the destination is a queue or an exchange. Default: queue."
                           enum:
                           - queue
                           - exchange
                           type: string
                         routingKey:
-                          description: "Routing key of the binding. Default: empty."
+                          description: "Routing key to bind with. Default: empty."
                           maxLength: 255
                           type: string
                         source:
                           description: |-
-                            Name of the source exchange. The default exchange is bound to all queues and cannot have
-                            other bindings.
+                            Exchange to route from. You can't use the default exchange, which is already bound to every
+                            queue.
                           maxLength: 255
                           minLength: 1
                           type: string
                         vhost:
-                          description: "Name of the virtual host. Default: /"
+                          description: "Virtual host that contains the binding. Default: /"
                           maxLength: 128
                           minLength: 1
                           type: string
@@ -3413,12 +3416,12 @@ spec:
                     properties:
                       key:
                         default: definitions.json
-                        description: "Entry of the ConfigMap. Default: definitions.json."
+                        description: "Key that holds the definitions. Default: definitions.json."
                         maxLength: 253
                         minLength: 1
                         type: string
                       name:
-                        description: Name of a ConfigMap in the namespace of the MessageQueue.
+                        description: Name of the ConfigMap, in the MessageQueue's namespace.
                         maxLength: 253
                         pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
                         type: string
@@ -3428,34 +3431,36 @@ spec:
                   deletionPolicy:
                     default: Retain
                     description: |-
-                      Treatment of objects that are removed from these lists. Retain keeps them in the broker.
-                      Delete deletes them, except queues with messages and virtual hosts with queues. Default:
-                      Retain.
+                      What happens to objects you remove from these lists. Retain leaves them in the broker.
+                      Delete removes them, except for non-empty queues and virtual hosts that contain queues.
+                      Default: Retain.
                     enum:
                     - Retain
                     - Delete
                     type: string
                   exchanges:
-                    description: Exchanges.
+                    description: Exchanges to declare.
                     items:
                       description: An exchange.
                       properties:
                         arguments:
-                          description: Arguments as in RabbitMQ, such as alternate-exchange.
+                          description: RabbitMQ exchange arguments, such as alternate-exchange.
                           maxProperties: 64
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                         autoDelete:
-                          description: "Whether the broker deletes the exchange with its last binding. Default: false."
+                          description: "Deletes the exchange when its last binding is removed. Default: false."
                           type: boolean
                         durable:
-                          description: "Whether applications declare the exchange as durable. Each exchange survives a restart. Default: true."
+                          description: |-
+                            Set this to match how your applications declare the exchange. Exchanges survive a restart
+                            either way. Default: true.
                           type: boolean
                         internal:
-                          description: "Whether only other exchanges can publish to the exchange. Default: false."
+                          description: "Accepts messages only from other exchanges, not from clients. Default: false."
                           type: boolean
                         name:
-                          description: Name of the exchange.
+                          description: Exchange name.
                           maxLength: 255
                           minLength: 1
                           type: string
@@ -3464,9 +3469,9 @@ spec:
                             rule: "!self.startsWith('amq.')"
                         type:
                           description: |-
-                            Type of the exchange: direct, fanout, topic, headers, x-consistent-hash, x-modulus-hash,
-                            x-random, x-local-random or x-delayed-message. The broker cannot change the type of an
-                            existing exchange. Default: direct.
+                            Exchange type: direct, fanout, topic, headers, x-consistent-hash, x-modulus-hash, x-random,
+                            x-local-random or x-delayed-message. Can't be changed once the exchange exists. Default:
+                            direct.
                           maxLength: 64
                           type: string
                           x-kubernetes-validations:
@@ -3475,7 +3480,7 @@ spec:
                               self in ['direct', 'fanout', 'topic', 'headers', 'x-consistent-hash',
                               'x-modulus-hash', 'x-random', 'x-local-random', 'x-delayed-message']
                         vhost:
-                          description: "Name of the virtual host. Default: /"
+                          description: "Virtual host that contains the exchange. Default: /"
                           maxLength: 128
                           minLength: 1
                           type: string
@@ -3488,16 +3493,18 @@ spec:
                     - message: "topology.exchanges: each name can occur once in a virtual host"
                       rule: "self.all(a, self.exists_one(b, a.name == b.name && (has(a.vhost) ? a.vhost : '/') == (has(b.vhost) ? b.vhost : '/')))"
                   policies:
-                    description: >-
-                      Policies for several queues or exchanges. A queue in `queues` can also have its
-                      own `policy`.
+                    description: |-
+                      Policies to declare. For a single queue listed in `queues`, you can use its `policy` field
+                      instead.
                     items:
-                      description: "A policy: settings for all queues or exchanges whose names match a pattern."
+                      description: >-
+                        A policy, which applies settings to every queue or exchange whose name matches
+                        a pattern.
                       properties:
                         applyTo:
                           description: |-
-                            Objects to which the policy applies: all, queues, exchanges, classic_queues, quorum_queues
-                            or streams. Default: all.
+                            What the policy applies to: all, queues, exchanges, classic_queues, quorum_queues or
+                            streams. Default: all.
                           maxLength: 32
                           type: string
                           x-kubernetes-validations:
@@ -3506,29 +3513,27 @@ spec:
                               self in ['all', 'queues', 'exchanges', 'classic_queues', 'quorum_queues',
                               'streams']
                         definition:
-                          description: Settings of the policy, such as max-length.
+                          description: Settings to apply, such as max-length.
                           maxProperties: 64
                           minProperties: 1
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                         name:
-                          description: Name of the policy.
+                          description: Policy name.
                           maxLength: 255
                           minLength: 1
                           type: string
                         pattern:
-                          description: Regular expression for names of queues and exchanges.
+                          description: Regular expression matched against queue and exchange names.
                           maxLength: 1024
                           minLength: 1
                           type: string
                         priority:
-                          description: |-
-                            Priority. If several policies match a name, only the one with the highest priority applies.
-                            Default: 0.
+                          description: "When multiple policies match, only the one with the highest priority applies. Default: 0."
                           format: int32
                           type: integer
                         vhost:
-                          description: "Name of the virtual host. Default: /"
+                          description: "Virtual host the policy applies to. Default: /"
                           maxLength: 128
                           minLength: 1
                           type: string
@@ -3543,19 +3548,17 @@ spec:
                     - message: "topology.policies: each name can occur once in a virtual host"
                       rule: "self.all(a, self.exists_one(b, a.name == b.name && (has(a.vhost) ? a.vhost : '/') == (has(b.vhost) ? b.vhost : '/')))"
                   queues:
-                    description: Queues.
+                    description: Queues to declare.
                     items:
-                      description: >-
-                        A queue. Besides its name and lifetime, it has the same settings as the kind
-                        Queue.
+                      description: A queue. Apart from name and lifetime, the settings match the Queue resource.
                       properties:
                         arguments:
                           additionalProperties:
                             maxLength: 255
                             x-kubernetes-int-or-string: true
                           description: |-
-                            Further arguments as in RabbitMQ, such as x-max-priority. Values are integers or texts; the
-                            texts true and false are booleans. An existing queue keeps its arguments.
+                            Extra RabbitMQ queue arguments, such as x-max-priority. Values are integers or strings;
+                            "true" and "false" become booleans. Can't be changed once the queue exists.
                           maxProperties: 16
                           type: object
                           x-kubernetes-validations:
@@ -3564,40 +3567,38 @@ spec:
                           - message: "arguments: use the fields type and orderingKey instead of x-queue-type and x-ordering-key"
                             rule: "!('x-queue-type' in self) && !('x-ordering-key' in self)"
                         autoDelete:
-                          description: "Whether the broker deletes the queue with its last consumer. Default: false."
+                          description: "Deletes the queue when its last consumer leaves. Default: false."
                           type: boolean
                         bindings:
-                          description: Bindings of the queue to exchanges of its virtual host.
+                          description: Binds the queue to exchanges in the same virtual host.
                           items:
-                            description: A binding of the queue to an exchange.
+                            description: Binds the queue to an exchange.
                             properties:
                               arguments:
                                 additionalProperties:
                                   maxLength: 255
                                   x-kubernetes-int-or-string: true
-                                description: Arguments as in RabbitMQ, such as x-match. Values are integers or texts.
+                                description: RabbitMQ binding arguments, such as x-match. Values are integers or strings.
                                 maxProperties: 16
                                 type: object
                                 x-kubernetes-validations:
                                 - message: keys must have at most 128 characters
                                   rule: self.all(key, size(key) <= 128)
                               exchange:
-                                description: >-
-                                  Name of a declared exchange in the same virtual host, or of a built-in one such
-                                  as amq.topic.
+                                description: "Exchange to bind to: one declared in the same virtual host, or a built-in such as amq.topic."
                                 maxLength: 255
                                 minLength: 1
                                 type: string
                               namespace:
                                 description: |-
-                                  Namespace of the exchange, whose `subscribers` must contain this namespace. Only for a Queue.
-                                  Default: this namespace.
+                                  Namespace that owns the exchange, which must list this namespace in `subscribers`. Only
+                                  valid in a Queue resource. Default: this namespace.
                                 maxLength: 63
                                 nullable: true
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               routingKey:
-                                description: "Routing key of the binding. Default: empty."
+                                description: "Routing key to bind with. Default: empty."
                                 maxLength: 255
                                 type: string
                             required:
@@ -3607,14 +3608,12 @@ spec:
                           type: array
                         deadLetters:
                           description: |-
-                            Moves rejected and expired messages to the queue `<name>.dead-letters`, which the operator
-                            declares. Default: the broker drops them.
+                            Sends rejected and expired messages to a dead-letter queue, `<name>.dead-letters`, which the
+                            operator declares. Default: they are dropped.
                           nullable: true
                           properties:
                             after:
-                              description: |-
-                                Number of failed deliveries after which a message becomes a dead letter. It needs the type
-                                quorum. Default: 21.
+                              description: "Dead-letters a message after this many failed deliveries. Quorum queues only. Default: 21."
                               format: int32
                               maximum: 1000000.0
                               minimum: 1.0
@@ -3622,12 +3621,10 @@ spec:
                               type: integer
                           type: object
                         durable:
-                          description: |-
-                            Whether the queue and its persistent messages survive a restart of the broker. Default:
-                            true.
+                          description: "Whether the queue and its persistent messages survive a broker restart. Default: true."
                           type: boolean
                         name:
-                          description: Name of the queue.
+                          description: Queue name.
                           maxLength: 255
                           minLength: 1
                           type: string
@@ -3636,18 +3633,18 @@ spec:
                             rule: "!self.startsWith('amq.')"
                         orderingKey:
                           description: |-
-                            Key whose messages are delivered in order, one at a time. An existing queue keeps its key.
-                            Default: none.
+                            Delivers messages that share a key in order, one at a time. Can't be changed once the queue
+                            exists. Default: none.
                           nullable: true
                           properties:
                             header:
-                              description: Name of the header, for example customer. Only for the type Header.
+                              description: Header to use as the key, such as customer. Only for type Header.
                               maxLength: 121
                               minLength: 1
                               nullable: true
                               type: string
                             type:
-                              description: "Source of the key: RoutingKey, or Header for the value of a message header."
+                              description: "Where the key comes from: RoutingKey, or Header to use a message header."
                               enum:
                               - RoutingKey
                               - Header
@@ -3663,9 +3660,8 @@ spec:
                             maxLength: 255
                             x-kubernetes-int-or-string: true
                           description: |-
-                            Settings that can change while the queue exists, with the keys of a policy, such as
-                            max-length and message-ttl. The operator declares them as a policy with the name of the queue
-                            and the priority 1000000.
+                            Policy settings such as max-length and message-ttl, which you can change on a live queue.
+                            They are applied as a policy named after the queue, with priority 1000000.
                           maxProperties: 16
                           type: object
                           x-kubernetes-validations:
@@ -3673,17 +3669,17 @@ spec:
                             rule: self.all(key, size(key) <= 128)
                         type:
                           description: |-
-                            Type of the queue: quorum, classic or stream. Without `deadLetters`, a quorum queue drops a
-                            message that fails more than 20 times. An existing queue keeps its type. Default: the default
-                            of the virtual host. That is quorum for the Queues of a namespace. In `spec.topology`, it is
-                            `defaultQueueType`, or else classic.
+                            Queue type: quorum, classic or stream. Can't be changed once the queue exists. Without
+                            `deadLetters`, a quorum queue drops a message that fails more than 20 times. Default: quorum
+                            for a Queue resource; in `spec.topology`, the virtual host's `defaultQueueType`, or else
+                            classic.
                           enum:
                           - quorum
                           - classic
                           - stream
                           type: string
                         vhost:
-                          description: "Name of the virtual host. Default: /"
+                          description: "Virtual host that contains the queue. Default: /"
                           maxLength: 128
                           minLength: 1
                           type: string
@@ -3708,38 +3704,36 @@ spec:
                     maxItems: 256
                     type: array
                   vhosts:
-                    description: Virtual hosts. The virtual host / always exists.
+                    description: Virtual hosts to declare. The default virtual host, /, always exists.
                     items:
                       description: A virtual host.
                       properties:
                         defaultQueueType:
                           description: |-
-                            Type of new queues that are durable, not auto-delete, and declared without a type. Default:
-                            the operator does not change it, and a new virtual host has classic queues.
+                            Type for new durable, non-auto-delete queues that are declared without one. Default: left
+                            unchanged, which means classic in a new virtual host.
                           enum:
                           - quorum
                           - classic
                           - stream
                           type: string
                         description:
-                          description: Description of the virtual host.
+                          description: Free-form description.
                           maxLength: 1024
                           type: string
                         limits:
-                          description: "Limits of the virtual host. Default: the operator does not change its limits."
+                          description: "Quotas for the virtual host. Default: existing limits are left unchanged."
                           nullable: true
                           properties:
                             connections:
-                              description: Number of connections.
+                              description: Maximum number of connections.
                               format: int32
                               maximum: 1000000.0
                               minimum: 0.0
                               nullable: true
                               type: integer
                             publishedBytesPerSecond:
-                              description: >-
-                                Size of the messages that all connections can publish in a second, for example
-                                20Mi.
+                              description: Maximum publish rate across all connections, in bytes per second, such as 20Mi.
                               maxLength: 32
                               nullable: true
                               x-kubernetes-int-or-string: true
@@ -3747,7 +3741,7 @@ spec:
                               - message: a limit of bytes must be a positive number, for example 10Gi
                                 rule: "type(self) == int ? self > 0 : self.matches('^[1-9][0-9]{0,14}$|^[1-9][0-9]{0,5}([.][0-9]{1,3})?([KMGT]i|[kMGT])$')"
                             queues:
-                              description: Number of queues, including those for dead letters and temporary ones.
+                              description: Maximum number of queues, including dead-letter and temporary queues.
                               format: int32
                               maximum: 1000000.0
                               minimum: 0.0
@@ -3755,8 +3749,8 @@ spec:
                               type: integer
                             storedBytes:
                               description: |-
-                                Size of the messages in all queues, for example 10Gi. Above it, publishes are nacked, or
-                                blocked if they have no confirms.
+                                Maximum total size of queued messages, such as 10Gi. Over the limit, publishes are nacked,
+                                or blocked if they don't use confirms.
                               maxLength: 32
                               nullable: true
                               x-kubernetes-int-or-string: true
@@ -3765,7 +3759,7 @@ spec:
                                 rule: "type(self) == int ? self > 0 : self.matches('^[1-9][0-9]{0,14}$|^[1-9][0-9]{0,5}([.][0-9]{1,3})?([KMGT]i|[kMGT])$')"
                           type: object
                         name:
-                          description: Name of the virtual host.
+                          description: Virtual host name.
                           maxLength: 128
                           minLength: 1
                           type: string
@@ -3780,9 +3774,8 @@ spec:
                 type: object
               topologySpreadConstraints:
                 description: |-
-                  Distribution of the broker pods across zones or nodes. A constraint without labelSelector
-                  applies to the pods of this MessageQueue. Default with several replicas: different zones and
-                  nodes if possible.
+                  Spreads broker pods across zones or nodes. A constraint without a labelSelector applies to
+                  this MessageQueue's pods. Default with multiple replicas: prefer different zones and nodes.
                 items:
                   description: >-
                     TopologySpreadConstraint specifies how to spread matching pods among the given
@@ -3893,21 +3886,22 @@ spec:
               upgradePolicy:
                 default: OnChange
                 description: |-
-                  Time of the broker's upgrade after an upgrade of the operator. With OnChange, the broker is
-                  upgraded when a change of the specification restarts it anyway, or when the annotation
-                  warrenmq.dev/restart gets another value. With Automatic, it is upgraded immediately.
-                  Default: OnChange.
+                  When to upgrade the broker after an operator upgrade. OnChange waits until a spec change
+                  restarts the broker anyway, or until you change the warrenmq.dev/restart annotation.
+                  Automatic upgrades immediately. Default: OnChange.
                 enum:
                 - OnChange
                 - Automatic
                 type: string
               volumes:
-                description: Additional read-only volumes of the broker. A change restarts the broker.
+                description: >-
+                  Extra read-only volumes to mount in the broker. Changing this restarts the
+                  broker.
                 items:
-                  description: A read-only volume of the broker container.
+                  description: A read-only volume mounted in the broker container.
                   properties:
                     configMap:
-                      description: A ConfigMap, with a file for each entry.
+                      description: Mounts a ConfigMap, with one file per key.
                       nullable: true
                       properties:
                         name:
@@ -3919,7 +3913,7 @@ spec:
                       - name
                       type: object
                     mountPath:
-                      description: Directory of the volume in the container.
+                      description: Where to mount the volume in the container.
                       maxLength: 255
                       pattern: ^(/[A-Za-z0-9_][-A-Za-z0-9_.]*)+$
                       type: string
@@ -3927,12 +3921,12 @@ spec:
                       - message: "volumes: mountPath would hide files of the broker; use a directory such as /mnt/NAME"
                         rule: "!self.matches('^(/etc|/var|/var/lib|/var/run|/var/run/secrets)$|^/(etc/warren|warren-|var/lib/warren|var/run/secrets/kubernetes[.]io)')"
                     name:
-                      description: Name of the volume.
+                      description: Volume name.
                       maxLength: 57
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                       type: string
                     secret:
-                      description: A Secret, with a file for each entry.
+                      description: Mounts a Secret, with one file per key.
                       nullable: true
                       properties:
                         name:
@@ -3944,7 +3938,7 @@ spec:
                       - name
                       type: object
                     secretProviderClass:
-                      description: A SecretProviderClass of the Secrets Store CSI driver.
+                      description: Mounts a SecretProviderClass through the Secrets Store CSI driver.
                       nullable: true
                       properties:
                         name:
@@ -3956,11 +3950,11 @@ spec:
                       - name
                       type: object
                     serviceAccountToken:
-                      description: A token of the broker's ServiceAccount, in the file `token`.
+                      description: Mounts a token for the broker's ServiceAccount as the file `token`.
                       nullable: true
                       properties:
                         audience:
-                          description: Audience of the token, for example sts.amazonaws.com.
+                          description: Token audience, such as sts.amazonaws.com.
                           maxLength: 253
                           minLength: 1
                           type: string
@@ -3986,88 +3980,90 @@ spec:
                     '/').startsWith(b.mountPath + '/')))
             type: object
           status:
-            description: Current state of a MessageQueue.
+            description: Observed state of a MessageQueue.
             nullable: true
             properties:
               address:
-                description: Host and port for AMQP clients in the cluster.
+                description: Host and port for in-cluster AMQP clients.
                 nullable: true
                 type: string
               backup:
-                description: State of `spec.backup`.
+                description: Status of the backup configured in `spec.backup`.
                 nullable: true
                 properties:
                   bytes:
                     default: 0
-                    description: Size of all objects in bytes.
+                    description: Total size of the backup in bytes.
                     format: int64
                     type: integer
-                  damage:
-                    description: >-
-                      Moments between earliest and latest that cannot be restored, because an object
-                      is missing or damaged.
+                  corruption:
+                    description: |-
+                      Periods between the first and last recovery points that can't be restored because an object
+                      is missing or corrupt.
                     nullable: true
                     type: string
                   demotionToken:
-                    description: >-
-                      The value for standbyOf.promotionToken, when a demoted broker has completed its
-                      backup.
+                    description: |-
+                      Token to copy to the standby's standbyOf.promotionToken. Set once a demoted broker has
+                      completed the backup.
                     nullable: true
                     type: string
-                  earliest:
-                    description: Earliest moment that can be restored.
+                  firstRecoveryPoint:
+                    description: Earliest point in time you can restore to.
                     nullable: true
                     type: string
                   lastFailure:
-                    description: Time of the last failed upload of the current leader.
+                    description: When an upload last failed on the current leader.
                     nullable: true
                     type: string
                   lastFailureReason:
-                    description: Reason of this failure.
+                    description: Why that upload failed.
+                    nullable: true
+                    type: string
+                  lastRecoveryPoint:
+                    description: >-
+                      Latest point in time you can restore to. Doesn't advance while the broker is
+                      idle.
                     nullable: true
                     type: string
                   lastVerified:
-                    description: Time of the last verification that found the latest moment intact.
-                    nullable: true
-                    type: string
-                  latest:
-                    description: Latest moment that can be restored. It does not change while the broker is idle.
+                    description: When verification last found the latest recovery point intact.
                     nullable: true
                     type: string
                 type: object
               binding:
-                description: |-
-                  Secret with address and credentials for clients, as defined by the Service Binding
-                  specification.
+                description: Secret with the address and credentials for clients, in Service Binding format.
                 nullable: true
                 properties:
                   name:
-                    description: Name of the Secret in the namespace of the MessageQueue.
+                    description: Name of the Secret, in the MessageQueue's namespace.
                     type: string
                 required:
                 - name
                 type: object
               certificateAuthority:
-                description: ConfigMap with the CA certificates that clients must trust, in `ca.crt`.
+                description: ConfigMap whose `ca.crt` key holds the CA bundle that clients should trust.
                 nullable: true
                 properties:
                   name:
-                    description: Name of the ConfigMap in the namespace of the MessageQueue.
+                    description: Name of the ConfigMap, in the MessageQueue's namespace.
                     type: string
                 required:
                 - name
                 type: object
               conditions:
                 description: |-
-                  Conditions of the MessageQueue. Ready: the broker matches the specification, and clients can
-                  connect unless spec.replicas is 0. Available: at least one broker pod is ready. Progressing: a change is being
-                  applied. Degraded: a user must solve a problem. Stalled: the operator cannot apply the
-                  specification. PublishersBlocked: an alarm of the broker blocks publishers. TLSReady: connections are encrypted with the
-                  specified certificate. UsersReady and TopologyReady: the broker matches spec.auth and
-                  spec.topology. ConsumersReady: the broker reports the load of all consumers, and their
-                  targets can be scaled. CutOver: this broker serves the virtual hosts of spec.migrateFrom, and the source is empty. Paused: the annotation warrenmq.dev/paused stops all changes.
-                  UpgradePending: the broker pods come from another release of the operator. BackupReady: the broker
-                  uploads new messages to spec.backup. Restored: the broker began with the messages of a backup.
+                  Current conditions. Ready: the broker matches the spec and, unless spec.replicas is 0,
+                  accepts clients. Available: at least one broker pod is ready. Progressing: a change is
+                  rolling out. Degraded: a problem needs your attention. Stalled: the operator can't apply the
+                  spec. PublishersBlocked: a broker alarm is blocking publishers. TLSReady: connections are
+                  encrypted with the configured certificate. UsersReady and TopologyReady: the broker matches
+                  spec.auth and spec.topology. ConsumersReady: load is reported for all consumers and their
+                  targets can be scaled. CutOver: this broker serves the virtual hosts in spec.migrateFrom and
+                  the source is empty. Paused: the warrenmq.dev/paused annotation is blocking all changes.
+                  UpgradePending: the broker pods were configured by a different operator version.
+                  BackupReady: new messages are being uploaded to spec.backup. Restored: the broker was
+                  bootstrapped from a backup.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -4122,59 +4118,59 @@ spec:
                 nullable: true
                 properties:
                   messages:
-                    description: >-
-                      Ready and unacknowledged messages in the consumed queues. Absent while the
-                      broker sends no statistics.
+                    description: |-
+                      Ready and unacknowledged messages in the consumed queues. Unset while broker statistics are
+                      unavailable.
                     format: int64
                     nullable: true
                     type: integer
                   workers:
-                    description: Worker pods that the targets request.
+                    description: Total replicas set on the targets.
                     format: int32
                     type: integer
                 required:
                 - workers
                 type: object
               consumers:
-                description: State of the entries of `spec.consumers`.
+                description: Autoscaling status for each entry in `spec.consumers`.
                 items:
-                  description: State of a consumer.
+                  description: Autoscaling status of one consumer.
                   properties:
                     arrivalsPerSecond:
-                      description: Number of messages that arrive per second.
+                      description: Messages arriving per second.
                       nullable: true
                       type: string
                     completionsPerSecond:
-                      description: Number of messages that consumers complete per second.
+                      description: Messages completed per second across all consumers.
                       nullable: true
                       type: string
                     completionsPerSecondPerPod:
                       description: |-
-                        Number of messages that one pod completes per second, as measured. The operator reads the
-                        value after a restart. Absent for an entry with several queues or a pattern.
+                        Measured throughput of one pod, in messages per second. The operator resumes from this value
+                        after a restart. Unset for entries with multiple queues or a pattern.
                       nullable: true
                       type: string
                     currentReplicas:
-                      description: Number of pods that the target requests. Without a target, the desired number.
+                      description: Replica count currently set on the target. Without a target, the desired count.
                       format: int32
                       type: integer
                     desiredReplicas:
-                      description: Desired number of pods.
+                      description: Replica count the autoscaler wants.
                       format: int32
                       type: integer
                     message:
-                      description: Problem with the consumer, and its solution.
+                      description: What is wrong and how to fix it.
                       nullable: true
                       type: string
                     messagesReady:
-                      description: |-
-                        Number of messages that wait for a consumer. While the queue has messages, the value is at
-                        most a minute old.
+                      description: >-
+                        Messages waiting for a consumer. Updated at least once a minute while the queue
+                        isn't empty.
                       format: int64
                       nullable: true
                       type: integer
                     messagesUnacked:
-                      description: Number of unacknowledged messages at the same time.
+                      description: Messages delivered but not yet acknowledged, sampled with `messagesReady`.
                       format: int64
                       nullable: true
                       type: integer
@@ -4183,28 +4179,32 @@ spec:
                       type: string
                     oldestMessageAgeSeconds:
                       description: |-
-                        Age of the oldest ready or unacknowledged message at the same time, in seconds. Absent without
-                        messages. After a restart or failover of the broker, it begins at 0.
+                        Age in seconds of the oldest ready or unacknowledged message. Unset if the queue is empty.
+                        Resets to 0 after a broker restart or failover.
                       format: int64
                       nullable: true
                       type: integer
                     reason:
                       description: |-
-                        Reason for the desired number: Idle, Paused, Depth, Backlog, Load, Unacked, Measuring, MinReplicas,
-                        MaxReplicas, DownstreamSaturated, SingleActiveConsumer, OrderingKeys, Gathering, Stabilizing,
-                        Draining, RollingOut or CoolingDown. Problems have a message: StatisticsMissing, QueueMissing, TooManyQueues,
-                        StreamQueue, TargetMissing, TargetTaken, TargetContested, RolloutFailed, ConsumersMissing or ScaleRefused.
+                        Why this replica count was chosen: Idle, Paused, Depth, Backlog, Load, Unacked, Measuring,
+                        MinReplicas, MaxReplicas, DownstreamSaturated, SingleActiveConsumer, OrderingKeys,
+                        Gathering, Stabilizing, Draining, RollingOut or CoolingDown. These reasons indicate a
+                        problem and come with a message: StatisticsMissing, QueueMissing, TooManyQueues,
+                        StreamQueue, TargetMissing, TargetTaken, TargetContested, RolloutFailed, ConsumersMissing or
+                        ScaleRefused.
                       type: string
                     warnings:
-                      description: Risks for jobs. They do not prevent scaling.
+                      description: Issues that put jobs at risk but don't block scaling.
                       items:
-                        description: A risk for the running jobs of a consumer.
+                        description: An issue that puts a consumer's running jobs at risk.
                         properties:
                           message:
-                            description: The risk, and its solution.
+                            description: What is at risk and how to fix it.
                             type: string
                           reason:
-                            description: "Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort, ConsumerTimedOut, PrefetchHidesBacklog, PodsNotConsuming, DrainFailed or ProtectionFailed."
+                            description: |-
+                              Type of warning: EarlyAcknowledgements, GracePeriodTooShort, ConsumerTimedOut,
+                              PrefetchHidesBacklog, PodsNotConsuming, DrainFailed or ProtectionFailed.
                             type: string
                         required:
                         - message
@@ -4223,24 +4223,24 @@ spec:
                 x-kubernetes-list-type: map
               joinedReplicas:
                 description: |-
-                  Number of broker pods that have joined the cluster of brokers. Absent until the first broker is
-                  ready. The operator then never creates the cluster again.
+                  Number of pods that have joined the broker cluster. Unset until the first broker is ready.
+                  Once set, the operator never bootstraps the cluster again.
                 format: int32
                 nullable: true
                 type: integer
               members:
-                description: Broker pods with a copy of the messages, if there are several.
+                description: Members of the broker cluster, when there are multiple replicas.
                 items:
-                  description: A broker pod with a copy of the messages.
+                  description: A member of the broker cluster.
                   properties:
                     name:
-                      description: Name of the pod.
+                      description: Pod name.
                       type: string
                     ready:
-                      description: True if the pod is ready.
+                      description: Whether the pod is ready.
                       type: boolean
                     role:
-                      description: Role of a broker in its cluster.
+                      description: A broker's role in the cluster.
                       enum:
                       - Leader
                       - Follower
@@ -4260,12 +4260,12 @@ spec:
                 nullable: true
                 properties:
                   blockers:
-                    description: Reasons for which the migration cannot go beyond the step Plan.
+                    description: Issues to fix before the migration can go beyond Plan.
                     items:
                       type: string
                     type: array
                   phase:
-                    description: Progress of a step. The aliases are the names in the management API.
+                    description: Migration progress. The serde aliases match the management API.
                     enum:
                     - Planned
                     - Prepared
@@ -4280,26 +4280,27 @@ spec:
                     nullable: true
                     type: string
                   queues:
-                    description: Queues of the source, unfinished ones first. At most 256.
+                    description: Progress for each source queue, unfinished ones first. Lists at most 256.
                     items:
-                      description: Progress of a queue.
+                      description: Migration progress for one queue.
                       properties:
                         messages:
-                          description: Number of messages that have not moved. Absent if the queue does not answer.
+                          description: Messages left to transfer. Unset if the queue is unresponsive.
                           format: int64
                           nullable: true
                           type: integer
                         name:
-                          description: Name of the queue.
+                          description: Queue name.
                           type: string
                         reason:
-                          description: Reason why the messages do not move.
+                          description: Why the transfer is stuck.
                           nullable: true
                           type: string
                         state:
                           description: |-
-                            Waiting: the switch has not begun, or messages are unacknowledged or delayed. Moving or Moved. Failed: see the
-                            reason. SetAside: the queue has messages that the other broker refuses. The broker tries both again.
+                            Waiting (before the cutover, or for unacknowledged or delayed messages), Moving, Moved,
+                            Failed (see reason) or SetAside (the other broker rejected some messages). Failed and
+                            SetAside are retried.
                           enum:
                           - Waiting
                           - Moving
@@ -4309,7 +4310,7 @@ spec:
                           - Unknown
                           type: string
                         vhost:
-                          description: Virtual host of the queue.
+                          description: Virtual host that contains the queue.
                           type: string
                       required:
                       - name
@@ -4318,14 +4319,14 @@ spec:
                       type: object
                     type: array
                   tenants:
-                    description: Tenants that move, with `spec.migrateFrom.messageQueue`.
+                    description: Tenants being moved, when `spec.migrateFrom.messageQueue` is set.
                     nullable: true
                     properties:
                       from:
-                        description: Name of the MessageQueue that is the source.
+                        description: Name of the source MessageQueue.
                         type: string
                       namespaces:
-                        description: Namespaces of the tenants.
+                        description: The tenants' namespaces.
                         items:
                           type: string
                         type: array
@@ -4334,13 +4335,13 @@ spec:
                     - namespaces
                     type: object
                   warnings:
-                    description: Differences that applications can notice.
+                    description: Differences that applications may notice.
                     items:
                       type: string
                     type: array
                 type: object
               observedGeneration:
-                description: Generation of the specification that this status describes.
+                description: The spec generation that this status reflects.
                 format: int64
                 nullable: true
                 type: integer
@@ -4355,48 +4356,50 @@ spec:
                 format: int32
                 type: integer
               restore:
-                description: Origin of a restored MessageQueue, or progress of a standby.
+                description: Where this MessageQueue was restored from, or how far a standby has caught up.
                 nullable: true
                 properties:
-                  damage:
-                    description: >-
-                      The first damage that acceptLoss has skipped, or a recent loss on the old
-                      broker's disk. Messages from before the restored moment may be missing.
+                  corruption:
+                    description: |-
+                      The first corruption skipped by acceptLoss, or recent data loss on the old broker's disk. If
+                      set, messages from before the recovery point may be missing.
                     nullable: true
                     type: string
                   source:
-                    description: The backup.
+                    description: URL of the source backup.
                     type: string
                   takeover:
                     description: |-
-                      Kind of the start: Restore, Automatic (backup.ifExists), Planned (with a token) or Forced (with
-                      acceptLoss). Absent before that.
+                      How the broker took over: Restore, Automatic (backup.ifExists), Switchover (with a token) or
+                      Failover (with acceptLoss). Unset until then.
                     enum:
                     - Restore
-                    - Planned
-                    - Forced
+                    - Switchover
+                    - Failover
                     - Automatic
                     type: string
                   time:
-                    description: The restored moment, or the latest one that a standby has downloaded.
+                    description: The point in time that was restored, or the latest one a standby has downloaded.
                     nullable: true
                     type: string
                 required:
                 - source
                 type: object
               topology:
-                description: Objects in the broker that differ from `spec.topology`. At most 32.
+                description: Broker objects that are out of sync with `spec.topology`. Lists at most 32.
                 items:
-                  description: An object that differs from its declaration.
+                  description: A broker object that is out of sync with the spec.
                   properties:
                     message:
-                      description: Description of the problem, and its solution.
+                      description: What is wrong and how to fix it.
                       type: string
                     object:
-                      description: Type and name of the object, such as queue orders in /.
+                      description: Type and name of the object, such as "queue orders in /".
                       type: string
                     reason:
-                      description: "Reason: Refused, ArgumentsDiffer, ExchangeMissing, NotDeleted, Inherited, TooLong or BrokerSilent."
+                      description: >-
+                        Why the object is out of sync, such as Refused, ArgumentsDiffer or
+                        ConfigMapMissing.
                       type: string
                   required:
                   - message
@@ -4406,7 +4409,7 @@ spec:
                 type: array
               volumeSize:
                 description: >-
-                  Size of the volume, or its new size during an expansion. Absent before the
+                  Current volume size, or the target size during an expansion. Unset until the
                   volume exists.
                 nullable: true
                 type: string

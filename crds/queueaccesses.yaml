@@ -51,12 +51,12 @@ spec:
           queues of its namespace in a MessageQueue.
         properties:
           spec:
-            description: Specification of a QueueAccess.
+            description: Desired state of a QueueAccess.
             properties:
               consume:
                 description: |-
-                  Queues that the pods can consume from and purge, and exchanges to which they can bind
-                  server-named queues.
+                  Queues the pods can consume from and purge, and exchanges they can bind server-named queues
+                  to.
                 items:
                   maxLength: 255
                   pattern: ^[ -~]+$
@@ -65,9 +65,9 @@ spec:
                 type: array
               declare:
                 description: |-
-                  Names of queues and exchanges that the pods can declare, bind, use and delete. `*` matches any
-                  text, so ["*"] permits all names. It also permits the default exchange, which reaches all
-                  queues of this namespace. Default: only server-named queues.
+                  Queues and exchanges the pods can declare, bind, use and delete. `*` is a wildcard, so ["*"]
+                  allows any name. This also grants the default exchange, which can reach every queue in this
+                  namespace. Default: server-named queues only.
                 items:
                   maxLength: 255
                   pattern: ^[ -~]+$
@@ -76,13 +76,14 @@ spec:
                 type: array
               management:
                 description: |-
-                  True to let tokens of the ServiceAccount use the management API and `kubectl warren`. They see
-                  all queues of this namespace, and can change what the other fields permit. Default: false.
+                  Lets the ServiceAccount use the management API and `kubectl warren`. It can see every queue
+                  in this namespace, but only change what the other fields allow. Default: false.
                 type: boolean
               messageQueue:
                 description: |-
-                  MessageQueue that the pods use. Its `spec.allowedNamespaces` must select this namespace. A change takes effect
-                  when `spec.migrateFrom` of the new MessageQueue moves the namespace.
+                  MessageQueue to grant access to. Its `spec.allowedNamespaces` must select this namespace. A
+                  change takes effect when the new MessageQueue migrates the namespace with
+                  `spec.migrateFrom`.
                 properties:
                   name:
                     description: Name of the MessageQueue.
@@ -100,8 +101,8 @@ spec:
                 type: object
               publish:
                 description: |-
-                  Exchanges and queues that the pods can publish to. A queue permits the default exchange,
-                  which reaches all queues of this namespace.
+                  Exchanges and queues the pods can publish to. Listing a queue grants the default exchange,
+                  which can reach every queue in this namespace.
                 items:
                   maxLength: 255
                   pattern: ^[ -~]+$
@@ -110,18 +111,18 @@ spec:
                 type: array
               publishTo:
                 description: |-
-                  Exchanges of other namespaces that the pods can publish to, on a connection to the virtual
-                  host of that namespace. A Queue there must have this namespace in `exchanges[].openTo`.
+                  Exchanges in other namespaces that the pods can publish to, by connecting to that
+                  namespace's virtual host. A Queue there must list this namespace in `exchanges[].openTo`.
                 items:
-                  description: An exchange of another namespace.
+                  description: An exchange in another namespace.
                   properties:
                     exchange:
-                      description: Name of the exchange.
+                      description: Exchange name.
                       maxLength: 200
                       minLength: 1
                       type: string
                     namespace:
-                      description: Namespace of the exchange.
+                      description: Namespace that owns the exchange.
                       maxLength: 63
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                       type: string
@@ -132,9 +133,9 @@ spec:
                 maxItems: 16
                 type: array
               serviceAccount:
-                description: >-
-                  Name of a ServiceAccount in this namespace. It has the permissions of all its
-                  QueueAccesses.
+                description: |-
+                  ServiceAccount in this namespace to grant access to. Grants from multiple QueueAccesses are
+                  combined.
                 maxLength: 128
                 minLength: 1
                 type: string
@@ -148,13 +149,13 @@ spec:
           status:
             default:
               observedGeneration: -1
-            description: State of a QueueAccess.
+            description: Observed state of a QueueAccess.
             nullable: true
             properties:
               conditions:
                 description: |-
-                  Conditions of the object. Ready: the broker matches the specification. Reconciling: the
-                  operator waits for the broker or for another object. Stalled: a user must solve a problem.
+                  Current conditions. Ready: the broker matches the spec. Reconciling: the operator is waiting
+                  for the broker or another object. Stalled: a problem needs your attention.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -205,9 +206,7 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               messageQueue:
-                description: >-
-                  MessageQueue that has accepted this object. It changes when a migration is
-                  finished.
+                description: MessageQueue that accepted this object. Changes when a migration finishes.
                 nullable: true
                 properties:
                   name:
@@ -225,7 +224,7 @@ spec:
                 - namespace
                 type: object
               movingTo:
-                description: Destination of the unfinished migration that moves this object.
+                description: MessageQueue this object is moving to, while a migration is in progress.
                 nullable: true
                 properties:
                   name:
@@ -243,9 +242,7 @@ spec:
                 - namespace
                 type: object
               observedGeneration:
-                description: >-
-                  Generation of the specification that this status describes, or -1 before the
-                  first status.
+                description: The spec generation that this status reflects, or -1 until first reconciled.
                 format: int64
                 nullable: true
                 type: integer
@@ -257,9 +254,7 @@ spec:
                   type: string
                 type: array
               virtualHost:
-                description: >-
-                  Virtual host of the namespace. Absent until the MessageQueue has accepted this
-                  object.
+                description: The namespace's virtual host. Unset until the MessageQueue accepts this object.
                 nullable: true
                 type: string
             type: object

@@ -55,15 +55,15 @@ spec:
           virtual host of its namespace in a MessageQueue.
         properties:
           spec:
-            description: Specification of a Queue.
+            description: Desired state of a Queue.
             properties:
               arguments:
                 additionalProperties:
                   maxLength: 255
                   x-kubernetes-int-or-string: true
                 description: |-
-                  Further arguments as in RabbitMQ, such as x-max-priority. Values are integers or texts; the
-                  texts true and false are booleans. An existing queue keeps its arguments.
+                  Extra RabbitMQ queue arguments, such as x-max-priority. Values are integers or strings;
+                  "true" and "false" become booleans. Can't be changed once the queue exists.
                 maxProperties: 16
                 type: object
                 x-kubernetes-validations:
@@ -72,37 +72,35 @@ spec:
                 - message: "arguments: use the fields type and orderingKey instead of x-queue-type and x-ordering-key"
                   rule: "!('x-queue-type' in self) && !('x-ordering-key' in self)"
               bindings:
-                description: Bindings of the queue to exchanges of its virtual host.
+                description: Binds the queue to exchanges in the same virtual host.
                 items:
-                  description: A binding of the queue to an exchange.
+                  description: Binds the queue to an exchange.
                   properties:
                     arguments:
                       additionalProperties:
                         maxLength: 255
                         x-kubernetes-int-or-string: true
-                      description: Arguments as in RabbitMQ, such as x-match. Values are integers or texts.
+                      description: RabbitMQ binding arguments, such as x-match. Values are integers or strings.
                       maxProperties: 16
                       type: object
                       x-kubernetes-validations:
                       - message: keys must have at most 128 characters
                         rule: self.all(key, size(key) <= 128)
                     exchange:
-                      description: >-
-                        Name of a declared exchange in the same virtual host, or of a built-in one such
-                        as amq.topic.
+                      description: "Exchange to bind to: one declared in the same virtual host, or a built-in such as amq.topic."
                       maxLength: 255
                       minLength: 1
                       type: string
                     namespace:
                       description: |-
-                        Namespace of the exchange, whose `subscribers` must contain this namespace. Only for a Queue.
-                        Default: this namespace.
+                        Namespace that owns the exchange, which must list this namespace in `subscribers`. Only
+                        valid in a Queue resource. Default: this namespace.
                       maxLength: 63
                       nullable: true
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                       type: string
                     routingKey:
-                      description: "Routing key of the binding. Default: empty."
+                      description: "Routing key to bind with. Default: empty."
                       maxLength: 255
                       type: string
                   required:
@@ -115,10 +113,10 @@ spec:
                   Workloads to scale with this queue's load. The entries are the same as in a MessageQueue,
                   without `queue` and `vhost`.
                 items:
-                  description: A workload that consumes the queue.
+                  description: A consumer workload to autoscale based on this queue's load.
                   properties:
                     cooldown:
-                      description: "Time that the queue must be idle before the last pods are removed. Default: 60s."
+                      description: "How long the queue must be idle before the last pods are removed. Default: 60s."
                       maxLength: 32
                       type: string
                       x-kubernetes-validations:
@@ -126,7 +124,7 @@ spec:
                         rule: self.matches('^([0-9]+(h|m|s))+$') && duration(self) <= duration('24h')
                     depthPerReplica:
                       description: |-
-                        Number of messages for each pod, including unacknowledged messages. Cannot be combined with
+                        Target queue depth per pod, including unacknowledged messages. Mutually exclusive with
                         `drainWithin`.
                       format: int64
                       maximum: 1000000000.0
@@ -135,9 +133,8 @@ spec:
                       type: integer
                     drainWithin:
                       description: |-
-                        Time within which waiting messages must be consumed, for example 30s. The operator measures
-                        the arrival rate and the throughput of a pod, and computes the number of pods from them.
-                        Cannot be combined with `depthPerReplica`.
+                        Target time to drain the backlog, such as 30s. The operator sizes the workload from the
+                        measured arrival rate and per-pod throughput. Mutually exclusive with `depthPerReplica`.
                       maxLength: 32
                       nullable: true
                       type: string
@@ -153,13 +150,13 @@ spec:
                       minimum: 1.0
                       type: integer
                     minReplicas:
-                      description: "Minimum number of pods. With 0, no pod runs while the queue is empty. Default: 0."
+                      description: "Minimum number of pods. 0 scales to zero while the queue is empty. Default: 0."
                       format: int32
                       maximum: 10000.0
                       minimum: 0.0
                       type: integer
                     name:
-                      description: Name of the entry. It must be unique in the Queue.
+                      description: Name for this entry, unique within the Queue.
                       maxLength: 63
                       minLength: 1
                       type: string
@@ -171,17 +168,17 @@ spec:
                       type: boolean
                     protectBusyPods:
                       description: |-
-                        True to protect pods with unacknowledged messages from Karpenter and the Cluster Autoscaler.
-                        The operator sets `karpenter.sh/do-not-disrupt` and
-                        `cluster-autoscaler.kubernetes.io/safe-to-evict` on these pods. Default: false.
+                        Keeps Karpenter and the Cluster Autoscaler from evicting pods with unacknowledged messages,
+                        by setting `karpenter.sh/do-not-disrupt` and
+                        `cluster-autoscaler.kubernetes.io/safe-to-evict` on them. Default: false.
                       type: boolean
                     target:
                       description: |-
-                        Object that the operator scales, in this namespace. It must have a scale subresource.
-                        Several Queues can name the same target, and their needs add up.
+                        Workload to scale, in this namespace. It must have a scale subresource. If Queues share a
+                        target, their demand is summed.
                       properties:
                         apiVersion:
-                          description: "API version of the object. Default: apps/v1."
+                          description: "API version of the workload. Default: apps/v1."
                           maxLength: 317
                           minLength: 1
                           type: string
@@ -189,7 +186,7 @@ spec:
                           - message: "consumers: target.apiVersion must be a version, or a group and a version, for example apps/v1"
                             rule: self.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?v[0-9][a-z0-9]*$')
                         kind:
-                          description: Kind of the object, such as Deployment or StatefulSet.
+                          description: Kind of workload, such as Deployment or StatefulSet.
                           maxLength: 63
                           minLength: 1
                           type: string
@@ -197,7 +194,7 @@ spec:
                           - message: "consumers: target.kind must be the name of a kind, for example Deployment"
                             rule: self.matches('^[A-Za-z][A-Za-z0-9]*$')
                         name:
-                          description: Name of the object.
+                          description: Name of the workload.
                           maxLength: 253
                           minLength: 1
                           type: string
@@ -225,14 +222,12 @@ spec:
                 x-kubernetes-list-type: map
               deadLetters:
                 description: |-
-                  Moves rejected and expired messages to the queue `<name>.dead-letters`, which the operator
-                  declares. Default: the broker drops them.
+                  Sends rejected and expired messages to a dead-letter queue, `<name>.dead-letters`, which the
+                  operator declares. Default: they are dropped.
                 nullable: true
                 properties:
                   after:
-                    description: |-
-                      Number of failed deliveries after which a message becomes a dead letter. It needs the type
-                      quorum. Default: 21.
+                    description: "Dead-letters a message after this many failed deliveries. Quorum queues only. Default: 21."
                     format: int32
                     maximum: 1000000.0
                     minimum: 1.0
@@ -243,13 +238,16 @@ spec:
                 description: |-
                   What happens to the messages when you delete this object. Retain keeps the queue until it has
                   neither messages nor consumers. Delete removes it with its messages, dead letters and delayed
-                  exchanges, and a finalizer holds the object until the broker has done so. Default: Retain.
+                  exchanges, and a finalizer holds the object until the broker has done so. Messages always stay
+                  during a migration, or while the MessageQueue refuses this namespace. Default: Retain.
                 enum:
                 - Retain
                 - Delete
                 type: string
               exchanges:
-                description: Exchanges of this namespace. Several Queues can declare the same exchange.
+                description: >-
+                  Exchanges to declare for this namespace. Multiple Queues can declare the same
+                  exchange.
                 items:
                   description: A durable exchange.
                   properties:
@@ -258,15 +256,15 @@ spec:
                         maxLength: 255
                         x-kubernetes-int-or-string: true
                       description: >-
-                        Arguments as in RabbitMQ, such as alternate-exchange. Values are integers or
-                        texts.
+                        RabbitMQ exchange arguments, such as alternate-exchange. Values are integers or
+                        strings.
                       maxProperties: 16
                       type: object
                       x-kubernetes-validations:
                       - message: keys must have at most 128 characters
                         rule: self.all(key, size(key) <= 128)
                     name:
-                      description: Name of the exchange.
+                      description: Exchange name.
                       maxLength: 200
                       minLength: 1
                       type: string
@@ -275,7 +273,7 @@ spec:
                         rule: self.matches('^[!-~]([ -~]*[!-~])?$') && !self.startsWith('amq.')
                     openTo:
                       description: |-
-                        Other namespaces that can publish to the exchange, with `publishTo` in a QueueAccess.
+                        Other namespaces allowed to publish to this exchange, using `publishTo` in a QueueAccess.
                         Default: none.
                       items:
                         maxLength: 63
@@ -285,7 +283,7 @@ spec:
                       type: array
                     subscribers:
                       description: |-
-                        Other namespaces that can bind their Queues to the exchange, and get a copy of each matching
+                        Other namespaces allowed to bind Queues to this exchange and receive a copy of each matching
                         message. Default: none.
                       items:
                         maxLength: 63
@@ -295,8 +293,8 @@ spec:
                       type: array
                     type:
                       description: |-
-                        Type of the exchange: topic, direct, fanout, headers, x-consistent-hash, x-modulus-hash,
-                        x-random, x-local-random or x-delayed-message. An existing exchange keeps its type. Default:
+                        Exchange type: topic, direct, fanout, headers, x-consistent-hash, x-modulus-hash, x-random,
+                        x-local-random or x-delayed-message. Can't be changed once the exchange exists. Default:
                         topic.
                       maxLength: 64
                       type: string
@@ -318,8 +316,9 @@ spec:
                 x-kubernetes-list-type: map
               messageQueue:
                 description: |-
-                  MessageQueue that stores the queue. Its `spec.allowedNamespaces` must select this namespace. After a change, the
-                  queue stays where it is until `spec.migrateFrom` of the new MessageQueue moves the namespace.
+                  MessageQueue that hosts the queue. Its `spec.allowedNamespaces` must select this namespace.
+                  If you change this, the queue stays put until the new MessageQueue migrates the namespace
+                  with `spec.migrateFrom`.
                 properties:
                   name:
                     description: Name of the MessageQueue.
@@ -336,7 +335,7 @@ spec:
                 - namespace
                 type: object
               name:
-                description: "Name of the queue in the broker. It cannot be changed. Default: the name of this object."
+                description: "Queue name in the broker. Immutable. Default: `metadata.name`."
                 maxLength: 200
                 minLength: 1
                 nullable: true
@@ -346,18 +345,18 @@ spec:
                   rule: self.matches('^[!-~]([ -~]*[!-~])?$') && !self.startsWith('amq.')
               orderingKey:
                 description: |-
-                  Key whose messages are delivered in order, one at a time. An existing queue keeps its key.
-                  Default: none.
+                  Delivers messages that share a key in order, one at a time. Can't be changed once the queue
+                  exists. Default: none.
                 nullable: true
                 properties:
                   header:
-                    description: Name of the header, for example customer. Only for the type Header.
+                    description: Header to use as the key, such as customer. Only for type Header.
                     maxLength: 121
                     minLength: 1
                     nullable: true
                     type: string
                   type:
-                    description: "Source of the key: RoutingKey, or Header for the value of a message header."
+                    description: "Where the key comes from: RoutingKey, or Header to use a message header."
                     enum:
                     - RoutingKey
                     - Header
@@ -370,17 +369,16 @@ spec:
                   rule: has(self.header) == (self.type == 'Header')
               paused:
                 description: |-
-                  True to pause deliveries to all consumers of the queue. Running jobs continue, and the queue still
-                  accepts messages. They start no pods. Default: false.
+                  Pauses delivery to all consumers. Running jobs continue and the queue still accepts
+                  messages, but the backlog doesn't start new pods. Default: false.
                 type: boolean
               policy:
                 additionalProperties:
                   maxLength: 255
                   x-kubernetes-int-or-string: true
                 description: |-
-                  Settings that can change while the queue exists, with the keys of a policy, such as
-                  max-length and message-ttl. The operator declares them as a policy with the name of the queue
-                  and the priority 1000000.
+                  Policy settings such as max-length and message-ttl, which you can change on a live queue.
+                  They are applied as a policy named after the queue, with priority 1000000.
                 maxProperties: 16
                 type: object
                 x-kubernetes-validations:
@@ -388,10 +386,10 @@ spec:
                   rule: self.all(key, size(key) <= 128)
               type:
                 description: |-
-                  Type of the queue: quorum, classic or stream. Without `deadLetters`, a quorum queue drops a
-                  message that fails more than 20 times. An existing queue keeps its type. Default: the default
-                  of the virtual host. That is quorum for the Queues of a namespace. In `spec.topology`, it is
-                  `defaultQueueType`, or else classic.
+                  Queue type: quorum, classic or stream. Can't be changed once the queue exists. Without
+                  `deadLetters`, a quorum queue drops a message that fails more than 20 times. Default: quorum
+                  for a Queue resource; in `spec.topology`, the virtual host's `defaultQueueType`, or else
+                  classic.
                 enum:
                 - quorum
                 - classic
@@ -434,9 +432,9 @@ spec:
             properties:
               conditions:
                 description: |-
-                  Conditions of the object. Ready: the broker matches the specification. Reconciling: the
-                  operator waits for the broker or for another object. Stalled: a user must solve a problem.
-                  ConsumersReady: the operator can scale `spec.consumers`.
+                  Current conditions. Ready: the broker matches the spec. Reconciling: the operator is waiting
+                  for the broker or another object. Stalled: a problem needs your attention. ConsumersReady:
+                  the operator can scale `spec.consumers`.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -487,45 +485,45 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               consumers:
-                description: State of the entries of `spec.consumers`.
+                description: Autoscaling status for each entry in `spec.consumers`.
                 items:
-                  description: State of a consumer.
+                  description: Autoscaling status of one consumer.
                   properties:
                     arrivalsPerSecond:
-                      description: Number of messages that arrive per second.
+                      description: Messages arriving per second.
                       nullable: true
                       type: string
                     completionsPerSecond:
-                      description: Number of messages that consumers complete per second.
+                      description: Messages completed per second across all consumers.
                       nullable: true
                       type: string
                     completionsPerSecondPerPod:
                       description: |-
-                        Number of messages that one pod completes per second, as measured. The operator reads the
-                        value after a restart. Absent for an entry with several queues or a pattern.
+                        Measured throughput of one pod, in messages per second. The operator resumes from this value
+                        after a restart. Unset for entries with multiple queues or a pattern.
                       nullable: true
                       type: string
                     currentReplicas:
-                      description: Number of pods that the target requests. Without a target, the desired number.
+                      description: Replica count currently set on the target. Without a target, the desired count.
                       format: int32
                       type: integer
                     desiredReplicas:
-                      description: Desired number of pods.
+                      description: Replica count the autoscaler wants.
                       format: int32
                       type: integer
                     message:
-                      description: Problem with the consumer, and its solution.
+                      description: What is wrong and how to fix it.
                       nullable: true
                       type: string
                     messagesReady:
-                      description: |-
-                        Number of messages that wait for a consumer. While the queue has messages, the value is at
-                        most a minute old.
+                      description: >-
+                        Messages waiting for a consumer. Updated at least once a minute while the queue
+                        isn't empty.
                       format: int64
                       nullable: true
                       type: integer
                     messagesUnacked:
-                      description: Number of unacknowledged messages at the same time.
+                      description: Messages delivered but not yet acknowledged, sampled with `messagesReady`.
                       format: int64
                       nullable: true
                       type: integer
@@ -534,28 +532,32 @@ spec:
                       type: string
                     oldestMessageAgeSeconds:
                       description: |-
-                        Age of the oldest ready or unacknowledged message at the same time, in seconds. Absent without
-                        messages. After a restart or failover of the broker, it begins at 0.
+                        Age in seconds of the oldest ready or unacknowledged message. Unset if the queue is empty.
+                        Resets to 0 after a broker restart or failover.
                       format: int64
                       nullable: true
                       type: integer
                     reason:
                       description: |-
-                        Reason for the desired number: Idle, Paused, Depth, Backlog, Load, Unacked, Measuring, MinReplicas,
-                        MaxReplicas, DownstreamSaturated, SingleActiveConsumer, OrderingKeys, Gathering, Stabilizing,
-                        Draining, RollingOut or CoolingDown. Problems have a message: StatisticsMissing, QueueMissing, TooManyQueues,
-                        StreamQueue, TargetMissing, TargetTaken, TargetContested, RolloutFailed, ConsumersMissing or ScaleRefused.
+                        Why this replica count was chosen: Idle, Paused, Depth, Backlog, Load, Unacked, Measuring,
+                        MinReplicas, MaxReplicas, DownstreamSaturated, SingleActiveConsumer, OrderingKeys,
+                        Gathering, Stabilizing, Draining, RollingOut or CoolingDown. These reasons indicate a
+                        problem and come with a message: StatisticsMissing, QueueMissing, TooManyQueues,
+                        StreamQueue, TargetMissing, TargetTaken, TargetContested, RolloutFailed, ConsumersMissing or
+                        ScaleRefused.
                       type: string
                     warnings:
-                      description: Risks for jobs. They do not prevent scaling.
+                      description: Issues that put jobs at risk but don't block scaling.
                       items:
-                        description: A risk for the running jobs of a consumer.
+                        description: An issue that puts a consumer's running jobs at risk.
                         properties:
                           message:
-                            description: The risk, and its solution.
+                            description: What is at risk and how to fix it.
                             type: string
                           reason:
-                            description: "Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort, ConsumerTimedOut, PrefetchHidesBacklog, PodsNotConsuming, DrainFailed or ProtectionFailed."
+                            description: |-
+                              Type of warning: EarlyAcknowledgements, GracePeriodTooShort, ConsumerTimedOut,
+                              PrefetchHidesBacklog, PodsNotConsuming, DrainFailed or ProtectionFailed.
                             type: string
                         required:
                         - message
@@ -573,9 +575,7 @@ spec:
                 - name
                 x-kubernetes-list-type: map
               messageQueue:
-                description: >-
-                  MessageQueue that has accepted this object. It changes when a migration is
-                  finished.
+                description: MessageQueue that accepted this object. Changes when a migration finishes.
                 nullable: true
                 properties:
                   name:
@@ -593,12 +593,12 @@ spec:
                 - namespace
                 type: object
               messages:
-                description: Ready and unacknowledged messages in the queue, at most a minute ago.
+                description: Ready and unacknowledged messages in the queue. Can lag by up to a minute.
                 format: int64
                 nullable: true
                 type: integer
               movingTo:
-                description: Destination of the unfinished migration that moves this object.
+                description: MessageQueue this object is moving to, while a migration is in progress.
                 nullable: true
                 properties:
                   name:
@@ -616,20 +616,16 @@ spec:
                 - namespace
                 type: object
               observedGeneration:
-                description: >-
-                  Generation of the specification that this status describes, or -1 before the
-                  first status.
+                description: The spec generation that this status reflects, or -1 until first reconciled.
                 format: int64
                 nullable: true
                 type: integer
               virtualHost:
-                description: >-
-                  Virtual host of the namespace. Absent until the MessageQueue has accepted this
-                  object.
+                description: The namespace's virtual host. Unset until the MessageQueue accepts this object.
                 nullable: true
                 type: string
               workers:
-                description: Worker pods that the targets of `spec.consumers` request.
+                description: Total replicas set on the targets in `spec.consumers`.
                 format: int32
                 nullable: true
                 type: integer

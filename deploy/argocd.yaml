@@ -1,6 +1,13 @@
 # Health checks of Argo CD for the kinds of Warren. Add them to its ConfigMap:
 #
 #   kubectl patch configmap argocd-cm --namespace argocd --type merge --patch-file deploy/argocd.yaml
+#
+# If the chart installs its sidecar webhook, the operator rotates the caBundle. Ignore it in the chart's Application:
+#
+#   ignoreDifferences:
+#     - group: admissionregistration.k8s.io
+#       kind: MutatingWebhookConfiguration
+#       jsonPointers: [/webhooks/0/clientConfig/caBundle]
 data:
   resource.customizations.health.warrenmq.dev_MessageQueue: &health |
     local status = obj.status or {}

@@ -167,9 +167,9 @@ spec:
     destination: s3://company-backups/orders-2         # also gs:// and az://
     credentialsSecretRef: {name: backup-credentials}   # AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and more
     interval: 10s
-    keep: 336h
+    retention: 336h
     verifyInterval: 24h        # default: no verification
-    fullCopyInterval: 72h      # default: 168h
+    fullBackupInterval: 72h    # default: 168h
     ifExists: Restore          # default: Wait
     demoted: false             # true: refuse clients, and report the token for a standby
   restore:                     # the backup with which a new MessageQueue begins

@@ -1,4 +1,4 @@
-//! Prometheus metrics of the operator.
+//! The operator's Prometheus metrics. Controllers update [`Metrics`], and `/metrics` serves [`Metrics::encode`].
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,7 +13,7 @@ use prometheus::{
 use tokio::time::Instant;
 
 use crate::scaling::metrics::ConsumerMetrics;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 
 /// Result of a reconcile whose MessageQueue does not exist.
 pub(crate) const GONE: &str = "gone";
@@ -41,11 +41,11 @@ pub struct Metrics {
     /// MessageQueues, by the `result` of their last reconcile.
     queues: IntGaugeVec,
     /// Result of the last reconcile of each MessageQueue.
-    results: Mutex<HashMap<QueueRef, &'static str>>,
+    results: Mutex<HashMap<MessageQueueKey, &'static str>>,
     /// 1 for each degraded MessageQueue, with the reason.
     degraded: IntGaugeVec,
     /// The reasons in `degraded`.
-    degradations: Mutex<HashMap<QueueRef, String>>,
+    degradations: Mutex<HashMap<MessageQueueKey, String>>,
     last_reconcile: Mutex<Instant>,
 }
 
@@ -120,7 +120,7 @@ impl Metrics {
     }
 
     /// Records that a reconcile of `queue` ended with `result`.
-    pub(crate) fn record_reconcile(&self, queue: &QueueRef, result: &'static str) {
+    pub(crate) fn record_reconcile(&self, queue: &MessageQueueKey, result: &'static str) {
         self.reconciles.with_label_values(&[result]).inc();
         *self
             .last_reconcile
@@ -143,7 +143,7 @@ impl Metrics {
     }
 
     /// Records the reason why a MessageQueue is degraded, or that it is not.
-    pub(crate) fn record_degradation(&self, queue: &QueueRef, reason: Option<&str>) {
+    pub(crate) fn record_degradation(&self, queue: &MessageQueueKey, reason: Option<&str>) {
         if self.degradations().get(queue).map(String::as_str) == reason {
             return;
         }
@@ -156,16 +156,16 @@ impl Metrics {
         }
     }
 
-    fn retain_degradations(&self, stays: impl Fn(&QueueRef) -> bool) {
+    fn retain_degradations(&self, stays: impl Fn(&MessageQueueKey) -> bool) {
         for (queue, reason) in self.degradations().extract_if(|queue, _| !stays(queue)) {
-            // Each entry has its series.
+            // Can't fail: every entry has a series.
             let _ = self
                 .degraded
                 .remove_label_values(&[&queue.namespace, &queue.name, &reason]);
         }
     }
 
-    fn degradations(&self) -> MutexGuard<'_, HashMap<QueueRef, String>> {
+    fn degradations(&self) -> MutexGuard<'_, HashMap<MessageQueueKey, String>> {
         self.degradations
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -182,8 +182,8 @@ impl Metrics {
             .elapsed()
     }
 
-    /// Forgets all MessageQueues that do not exist.
-    pub fn retain(&self, exists: impl Fn(&QueueRef) -> bool) {
+    /// Drops every MessageQueue for which `exists` returns false.
+    pub fn retain(&self, exists: impl Fn(&MessageQueueKey) -> bool) {
         self.retain_degradations(&exists);
         self.results().retain(|queue, result| {
             let exists = exists(queue);
@@ -194,7 +194,7 @@ impl Metrics {
         });
     }
 
-    /// Records that another operator is the leader. Its metrics contain the MessageQueues.
+    /// Records that this replica is a standby, and clears the per-MessageQueue gauges, which the leader reports.
     pub(crate) fn set_standby(&self) {
         self.leader.set(0);
         self.tenant_without_broker.reset();
@@ -221,12 +221,12 @@ impl Metrics {
         Ok(text)
     }
 
-    fn results(&self) -> MutexGuard<'_, HashMap<QueueRef, &'static str>> {
+    fn results(&self) -> MutexGuard<'_, HashMap<MessageQueueKey, &'static str>> {
         self.results.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Returns whether a series is about a tenant. Only tenants name their MessageQueue with its namespace, after a dot.
+/// Returns whether a series belongs to a tenant. Only those have a `NAME.NAMESPACE` value in the `messagequeue` label.
 fn names_tenant(series: &Metric) -> bool {
     let mut labels = series.get_label().iter();
     labels.any(|label| label.name() == "messagequeue" && label.value().contains('.'))
@@ -243,12 +243,12 @@ where
 #[cfg(test)]
 mod tests {
     use super::{GONE, Metrics};
-    use warren_crds::names::QueueRef;
+    use warren_crds::names::MessageQueueKey;
 
     #[test]
     fn degraded_message_queue_has_one_series_until_it_recovers_or_is_gone() {
         let metrics = Metrics::new().unwrap();
-        let queue = QueueRef::new("shop", "orders");
+        let queue = MessageQueueKey::new("shop", "orders");
         let series = || {
             let page = String::from_utf8(metrics.encode(true).unwrap()).unwrap();
             let lines = page
@@ -272,7 +272,7 @@ mod tests {
     #[test]
     fn every_series_has_a_unique_name_and_is_encoded() {
         let metrics = Metrics::new().unwrap();
-        metrics.record_reconcile(&QueueRef::new("a", "b"), "settled");
+        metrics.record_reconcile(&MessageQueueKey::new("a", "b"), "settled");
         metrics.reconcile_errors.with_label_values(&["apply"]).inc();
         metrics.writes.with_label_values(&["Service"]).inc();
         metrics.watch_errors.inc();
@@ -307,13 +307,13 @@ mod tests {
     fn each_queue_counts_once_under_its_last_result() {
         let metrics = Metrics::new().unwrap();
         let count = |result: &str| metrics.queues.with_label_values(&[result]).get();
-        metrics.record_reconcile(&QueueRef::new("a", "b"), "progressing");
-        metrics.record_reconcile(&QueueRef::new("a", "b"), "settled");
-        metrics.record_reconcile(&QueueRef::new("a", "c"), "settled");
-        metrics.record_reconcile(&QueueRef::new("a", "c"), "settled");
+        metrics.record_reconcile(&MessageQueueKey::new("a", "b"), "progressing");
+        metrics.record_reconcile(&MessageQueueKey::new("a", "b"), "settled");
+        metrics.record_reconcile(&MessageQueueKey::new("a", "c"), "settled");
+        metrics.record_reconcile(&MessageQueueKey::new("a", "c"), "settled");
         assert_eq!((count("progressing"), count("settled")), (0, 2));
-        metrics.record_reconcile(&QueueRef::new("a", "b"), GONE);
-        metrics.record_reconcile(&QueueRef::new("a", "never seen"), GONE);
+        metrics.record_reconcile(&MessageQueueKey::new("a", "b"), GONE);
+        metrics.record_reconcile(&MessageQueueKey::new("a", "never seen"), GONE);
         assert_eq!((count("settled"), count(GONE)), (1, 0));
         metrics.set_standby();
         assert_eq!(count("settled"), 0);

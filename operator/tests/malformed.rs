@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::sync::watch;
 use tower::service_fn;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 use warren_operator::declarations::tasks::DeclarationTasks;
 use warren_operator::message_queue::apply::applied_objects::AppliedObjects;
 use warren_operator::message_queue::auth::token_reviews::TokenReviews;
@@ -88,7 +88,7 @@ async fn a_message_queue_of_another_definition_is_reported_and_left_alone() {
         metrics,
         client,
     };
-    let error = reconcile(&context, &QueueRef::new("default", "hello"))
+    let error = reconcile(&context, &MessageQueueKey::new("default", "hello"))
         .await
         .unwrap_err();
     assert!(

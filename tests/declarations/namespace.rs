@@ -82,7 +82,7 @@ async fn leftovers_count_against_the_limit_but_stop_no_user() -> Result<()> {
     let report = managed.declare(&desired).await?;
     assert_eq!(
         reasons(&report.topology),
-        [("queue q in shop", ObjectReason::TooLong)]
+        [("queue q in shop", ObjectReason::SizeLimitExceeded)]
     );
     assert!(!managed.exists("/api/queues/shop/q").await?);
     assert!(managed.exists("/api/users/app").await?);

@@ -13,7 +13,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::{sleep, timeout};
 use tower::service_fn;
 use warren_client::credentials::NextPassword;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 use warren_crds::{Auth, MessageQueue, MessageQueueSpec, ObjectReason, Topology};
 use warren_operator::declarations::backup::BackupSpec;
 use warren_operator::declarations::password::is_hash_of;
@@ -127,8 +127,8 @@ fn spec(managed: &ManagedBroker, auth: Value) -> Result<DeclarationSpec> {
     })
 }
 
-fn hello_ref() -> QueueRef {
-    QueueRef::new("default", "hello")
+fn hello_ref() -> MessageQueueKey {
+    MessageQueueKey::new("default", "hello")
 }
 
 fn hello() -> MessageQueue {
@@ -279,9 +279,9 @@ async fn unreachable_broker_is_reported() -> Result<()> {
     });
     tasks.set(&hello_ref(), spec);
     let is_reported = async || {
-        tasks
-            .status(&hello())
-            .is_some_and(|state| reasons(&state.users) == [("broker", ObjectReason::BrokerSilent)])
+        tasks.status(&hello()).is_some_and(|state| {
+            reasons(&state.users) == [("broker", ObjectReason::BrokerUnresponsive)]
+        })
     };
     wait_for("the unreachable broker is reported", is_reported).await?;
     let state = tasks.status(&hello()).context("it was there")?;

@@ -575,7 +575,7 @@ async fn binding_that_is_too_long_does_not_stop_others() -> Result<()> {
         (found.written, reasons(&found.topology).len()),
         (vec!["queue q in /".to_owned()], 1)
     );
-    assert_eq!(found.topology[0].reason, ObjectReason::TooLong);
+    assert_eq!(found.topology[0].reason, ObjectReason::SizeLimitExceeded);
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! `spec.auth`: users of the broker and their permissions.
+//! Broker users and permissions (`spec.auth`).
 
 #![expect(
     unreachable_pub,
@@ -16,38 +16,36 @@ use super::issuer::Issuer;
 use super::migration::SecretRef;
 use super::without_defaults;
 
-/// Users of the broker and their permissions. The default user always exists and has all
-/// permissions.
+/// Broker users and their permissions. The default user always exists and has full access.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct Auth {
-    /// Time for which the broker accepts the previous password after a change, so that clients can
-    /// read the new one. 0s rejects previous passwords immediately. At most 24h. Default: 1h.
+    /// How long the old password keeps working after a rotation, so that clients can pick up the
+    /// new one. Use 0s to revoke it immediately. At most 24h. Default: 1h.
     #[serde(default = "default_password_overlap")]
     #[x_kube(validation = Rule::new("self.matches('^([0-9]+(h|m|s))+$') && self.size() <= 32 && duration(self) <= duration('24h')").message(
         "auth.passwordOverlap must be a time of at most 24h, for example 1h"
     ))]
     pub password_overlap: String,
 
-    /// Secret in the same namespace with the default user's `username` and `password`, such as one
-    /// that External Secrets fills. The operator copies them to `<name>-default-user`. A new password
-    /// takes effect without a restart, and a new username restarts the brokers. Default: the
-    /// operator generates both.
+    /// Supplies the default user's `username` and `password` from a Secret in the same namespace,
+    /// for example via External Secrets. The operator copies them to `<name>-default-user`.
+    /// Changing the username restarts the brokers; changing the password doesn't. Default: both are
+    /// generated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default_user_secret_ref: Option<SecretRef>,
 
-    /// Users with a password. The operator reverts changes that are made in the broker. If a user
-    /// is removed from this list, the operator deletes it in the broker, and its connections are
-    /// closed.
+    /// Users that log in with a password. The operator reverts changes made directly in the broker.
+    /// Removing an entry deletes the user and closes their connections.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     #[schemars(transform = without_defaults)]
     pub users: Vec<User>,
 
-    /// ServiceAccounts whose pods can log in with a token as the password. The audience of the
-    /// tokens must be the host of the MessageQueue, `<name>.<namespace>.svc`. The broker restarts
-    /// when the first entry is added or the last one is removed.
+    /// ServiceAccounts whose pods can log in with a token as the password. The token audience must
+    /// be the MessageQueue's host, `<name>.<namespace>.svc`. Adding the first entry or removing the
+    /// last one restarts the broker.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     #[x_kube(validation = Rule::new("self.all(a, self.exists_one(b, a.name == b.name && (has(a.__namespace__) ? a.__namespace__ : '') == (has(b.__namespace__) ? b.__namespace__ : '')))").message(
@@ -56,8 +54,8 @@ pub struct Auth {
     #[schemars(transform = without_defaults)]
     pub service_accounts: Vec<ServiceAccount>,
 
-    /// Token issuers (OAuth 2, OpenID Connect), such as Keycloak or Entra ID. Clients log in with a
-    /// token as the password. The broker applies changes without a restart.
+    /// Trusted OAuth 2 or OpenID Connect issuers, such as Keycloak or Entra ID. Clients send a
+    /// token as the password. Changes apply without a restart.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["issuer".into(), "audience".into()]))]
@@ -81,28 +79,28 @@ impl Default for Auth {
 }
 
 impl Auth {
-    /// Parses `passwordOverlap`, which the API server has validated.
+    /// Returns `passwordOverlap` as a duration. The API server has already validated it.
     pub fn password_overlap(&self) -> Duration {
         Duration::from_secs(seconds(&self.password_overlap).unwrap_or_default())
     }
 }
 
-/// A user of the broker.
+/// A broker user that logs in with a password.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct User {
-    /// Name of the user.
+    /// Username.
     #[schemars(length(min = 1, max = 128))]
     #[x_kube(validation = Rule::new("!self.startsWith('system:serviceaccount:')").message(
         "auth.users: names that begin with system:serviceaccount: are reserved for ServiceAccounts, which have no password"
     ))]
     pub name: String,
 
-    /// Secret with the password. The broker uses a changed password within ten seconds. Open
-    /// connections are not closed.
+    /// Secret that holds the password. A new password takes effect within ten seconds and doesn't
+    /// close open connections.
     pub password_secret_ref: SecretKey,
 
-    /// Permissions of the user.
+    /// The user's tags and permissions.
     #[serde(flatten)]
     pub rights: Rights,
 }
@@ -118,7 +116,7 @@ pub struct ServiceAccount {
     ))]
     pub name: String,
 
-    /// Namespace of the ServiceAccount. Default: the namespace of the MessageQueue.
+    /// Namespace of the ServiceAccount. Default: the MessageQueue's namespace.
     #[serde(default)]
     #[schemars(length(max = 63))]
     #[x_kube(validation = Rule::new("self.matches('^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$')").message(
@@ -126,14 +124,13 @@ pub struct ServiceAccount {
     ))]
     pub namespace: String,
 
-    /// Permissions of its pods.
+    /// Tags and permissions granted to the pods.
     #[serde(flatten)]
     pub rights: Rights,
 }
 
 impl ServiceAccount {
-    /// Name of its user in the broker, in the format of Kubernetes. `home` is the namespace of the
-    /// MessageQueue.
+    /// Returns the broker username, in Kubernetes format. `home` is the MessageQueue's namespace.
     pub fn user(&self, home: &str) -> String {
         format!(
             "system:serviceaccount:{}:{}",
@@ -142,7 +139,7 @@ impl ServiceAccount {
         )
     }
 
-    /// Returns the namespace of the account, which is `home` by default.
+    /// Returns the account's namespace, or `home` if none is set.
     pub fn namespace_or<'a>(&'a self, home: &'a str) -> &'a str {
         if self.namespace.is_empty() {
             home
@@ -152,12 +149,12 @@ impl ServiceAccount {
     }
 }
 
-/// Permissions of a user.
+/// A user's tags and permissions.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct Rights {
-    /// Tags, which give access to the management API: administrator, monitoring, policymaker,
-    /// management or impersonator.
+    /// Tags that grant management API access: administrator, monitoring, policymaker, management or
+    /// impersonator.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 5), inner(length(max = 32)))]
     #[x_kube(validation = Rule::new("self.all(tag, tag in ['administrator', 'monitoring', 'policymaker', 'management', 'impersonator'])").message(
@@ -165,8 +162,7 @@ pub struct Rights {
     ))]
     pub tags: Vec<String>,
 
-    /// Permissions in virtual hosts, one entry for each. The user has no access to other virtual
-    /// hosts.
+    /// Permissions, one entry per virtual host. The user can't access unlisted virtual hosts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     #[x_kube(validation = Rule::new("self.all(a, self.exists_one(b, (has(a.vhost) ? a.vhost : '/') == (has(b.vhost) ? b.vhost : '/')))").message(
@@ -174,8 +170,7 @@ pub struct Rights {
     ))]
     pub permissions: Vec<Permission>,
 
-    /// Permissions for routing keys of topic exchanges. Without an entry for an exchange, all
-    /// routing keys are allowed.
+    /// Restricts routing keys on topic exchanges. Unlisted exchanges allow all routing keys.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     #[x_kube(validation = Rule::new("self.all(a, self.exists_one(b, a.exchange == b.exchange && (has(a.vhost) ? a.vhost : '/') == (has(b.vhost) ? b.vhost : '/')))").message(
@@ -184,19 +179,19 @@ pub struct Rights {
     pub topic_permissions: Vec<TopicPermission>,
 }
 
-/// An entry of a Secret.
+/// Selects a key in a Secret.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq, Hash)]
 #[serde(rename_all = "camelCase")]
 pub struct SecretKey {
-    /// Name of a Secret in the namespace of the MessageQueue.
+    /// Name of the Secret, in the MessageQueue's namespace.
     #[schemars(length(min = 1, max = 253))]
     #[x_kube(validation = Rule::new("self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$')").message(
         "auth: passwordSecretRef.name must be the name of a Secret: lower-case letters, digits, - and ."
     ))]
     pub name: String,
 
-    /// Entry of the Secret with the password. A line break at its end is part of the password.
-    /// Default: password.
+    /// Key that holds the password. A trailing newline counts as part of the password. Default:
+    /// password.
     #[serde(default = "default_key")]
     #[schemars(length(min = 1, max = 253))]
     #[x_kube(validation = Rule::new("self.matches('^[-._a-zA-Z0-9]+$')").message(
@@ -205,51 +200,51 @@ pub struct SecretKey {
     pub key: String,
 }
 
-/// Permissions in a virtual host. Each field is a regular expression for names of queues and
-/// exchanges. An empty one matches no name.
+/// Permissions in one virtual host, as regular expressions over queue and exchange names. An empty
+/// expression matches nothing.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct Permission {
-    /// Name of the virtual host. Default: /
+    /// Virtual host the permission applies to. Default: /
     #[serde(default = "default_vhost")]
     #[schemars(length(min = 1, max = 128))]
     pub vhost: String,
 
-    /// Queues and exchanges that the user can declare and delete. Default: none.
+    /// Regex for the queues and exchanges the user can declare and delete. Default: none.
     #[serde(default)]
     #[schemars(length(max = 1024))]
     pub configure: String,
 
-    /// Queues and exchanges that the user can publish to and bind to. Default: none.
+    /// Regex for the queues and exchanges the user can publish to and bind to. Default: none.
     #[serde(default)]
     #[schemars(length(max = 1024))]
     pub write: String,
 
-    /// Queues and exchanges that the user can consume from and bind from. Default: none.
+    /// Regex for the queues and exchanges the user can consume from and bind from. Default: none.
     #[serde(default)]
     #[schemars(length(max = 1024))]
     pub read: String,
 }
 
-/// Permissions for routing keys of a topic exchange. Each pattern is a regular expression.
+/// Routing key permissions on a topic exchange, as regular expressions.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct TopicPermission {
-    /// Name of the virtual host. Default: /
+    /// Virtual host the permission applies to. Default: /
     #[serde(default = "default_vhost")]
     #[schemars(length(min = 1, max = 128))]
     pub vhost: String,
 
-    /// Name of the exchange.
+    /// Name of the topic exchange.
     #[schemars(length(min = 1, max = 255))]
     pub exchange: String,
 
-    /// Routing keys that the user can publish with. Default: none.
+    /// Regex for the routing keys the user can publish with. Default: none.
     #[serde(default)]
     #[schemars(length(max = 1024))]
     pub write: String,
 
-    /// Routing keys that the user can bind with. Default: none.
+    /// Regex for the routing keys the user can bind with. Default: none.
     #[serde(default)]
     #[schemars(length(max = 1024))]
     pub read: String,

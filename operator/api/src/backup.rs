@@ -1,4 +1,4 @@
-//! `spec.backup`, `spec.restore` and `spec.standbyOf`: a copy of all messages in an object store.
+//! Backup, restore and disaster recovery: `spec.backup`, `spec.restore` and `spec.standbyOf`.
 
 #![expect(
     unreachable_pub,
@@ -12,24 +12,26 @@ use serde::{Deserialize, Serialize};
 use super::duration::seconds;
 use super::{MessageQueueSpec, SecretRef};
 
-/// A continuous backup of messages, users and topology in an object store.
+/// Continuous backup of messages, users and topology to an object store.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct Backup {
-    /// s3://bucket/path, gs://bucket/path or az://container/path. Each MessageQueue needs its own path,
-    /// also a restored one.
+    /// Where to store the backup: s3://bucket/path, gs://bucket/path or az://container/path. Give
+    /// every MessageQueue its own path, even a restored one.
     #[schemars(length(max = 512))]
     #[x_kube(validation = Rule::new("self.matches('^(s3|gs|az)://[-A-Za-z0-9._]+(/[-A-Za-z0-9_][-A-Za-z0-9._]*)*/?$')").message(
         "backup.destination must be s3://bucket/path, gs://bucket/path or az://container/path"
     ))]
     pub destination: String,
 
-    /// Secret in the same namespace with the settings of the store, such as AWS_ACCESS_KEY_ID,
-    /// AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL. Default: the identity of the pod or its node.
+    /// Secret in the same namespace with object store settings, such as AWS_ACCESS_KEY_ID,
+    /// AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL. Default: use the pod's or node's
+    /// identity.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_secret_ref: Option<SecretRef>,
 
-    /// Time within which a confirmed message is in the backup. Default: 10s.
+    /// How soon a confirmed message reaches the backup (the recovery point objective). Default:
+    /// 10s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     #[x_kube(validation = Rule::new("self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1s') && duration(self) <= duration('1h')").message(
@@ -37,16 +39,16 @@ pub struct Backup {
     ))]
     pub interval: Option<String>,
 
-    /// Each moment of this period can be restored. Default: 336h (14 days).
+    /// How far back you can restore to any point in time. Default: 336h (14 days).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     #[x_kube(validation = Rule::new("self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1m') && duration(self) <= duration('87600h')").message(
-        "backup.keep must be a time from 1m to 87600h, for example 336h"
+        "backup.retention must be a time from 1m to 87600h, for example 336h"
     ))]
-    pub keep: Option<String>,
+    pub retention: Option<String>,
 
-    /// Time between two verifications, in which the broker downloads all objects and checks
-    /// their checksums. Default: no verification.
+    /// How often the broker verifies the backup by downloading every object and checking its
+    /// checksum. Default: never.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     #[x_kube(validation = Rule::new("self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1m') && duration(self) <= duration('87600h')").message(
@@ -54,45 +56,47 @@ pub struct Backup {
     ))]
     pub verify_interval: Option<String>,
 
-    /// Time between two full copies, in which the broker uploads its whole log again. Later moments need
-    /// none of the earlier objects. Default: 168h (7 days).
+    /// How often to take a full backup of the message log. Recovery points after a full backup
+    /// don't depend on older objects. Default: 168h (7 days).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     #[x_kube(validation = Rule::new("self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1m') && duration(self) <= duration('87600h')").message(
-        "backup.fullCopyInterval must be a time from 1m to 87600h, for example 168h"
+        "backup.fullBackupInterval must be a time from 1m to 87600h, for example 168h"
     ))]
-    pub full_copy_interval: Option<String>,
+    pub full_backup_interval: Option<String>,
 
-    /// Action of a broker with an empty volume that finds a backup at the destination, for example after
-    /// the loss of the Kubernetes cluster. Wait: it serves no clients. Restore: it restores the latest
-    /// moment once the writer of that backup is silent, and continues the backup. Default: Wait.
+    /// What a broker with an empty volume does if the destination already holds a backup, such as
+    /// after losing the Kubernetes cluster. Wait serves no clients. Restore waits until the old
+    /// broker stops writing, restores the last recovery point and resumes the backup. Default:
+    /// Wait.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "IfExists")]
     pub if_exists: Option<IfExists>,
 
-    /// true: the broker refuses all clients, completes its backup, and reports
-    /// status.backup.demotionToken for a standby. false: it serves clients again. Default: no change.
+    /// Set to true to begin a switchover: the broker refuses all clients, completes the backup and
+    /// reports status.backup.demotionToken for the standby. Set to false to serve clients again.
+    /// Default: no change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub demoted: Option<bool>,
 }
 
-/// Action of a new broker that finds a backup at its destination.
+/// What a new broker does if the destination already holds a backup.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IfExists {
-    /// The broker serves no clients until an administrator decides.
+    /// Serve no clients until an administrator intervenes.
     Wait,
-    /// The broker restores the backup once its writer is silent.
+    /// Restore the backup once the old broker stops writing to it.
     Restore,
 }
 
 impl Backup {
-    /// Returns the periods in seconds, by their names in the broker's configuration.
+    /// Returns the configured durations in seconds, keyed by broker setting name.
     pub fn periods(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let periods = [
             ("interval_seconds", &self.interval),
-            ("keep_seconds", &self.keep),
+            ("keep_seconds", &self.retention),
             ("verify_seconds", &self.verify_interval),
-            ("full_copy_seconds", &self.full_copy_interval),
+            ("full_copy_seconds", &self.full_backup_interval),
         ];
         periods
             .into_iter()
@@ -100,69 +104,71 @@ impl Backup {
     }
 }
 
-/// The backup with which a new MessageQueue begins.
+/// Bootstraps a new MessageQueue from a backup.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct Restore {
-    /// The backup.destination of another MessageQueue.
+    /// Backup to restore: another MessageQueue's backup.destination.
     #[schemars(length(max = 512))]
     #[x_kube(validation = Rule::new("self.matches('^(s3|gs|az)://[-A-Za-z0-9._]+(/[-A-Za-z0-9_][-A-Za-z0-9._]*)*/?$')").message(
         "restore.source must be s3://bucket/path, gs://bucket/path or az://container/path"
     ))]
     pub source: String,
 
-    /// As backup.credentialsSecretRef. Read access is sufficient.
+    /// Object store credentials, as in backup.credentialsSecretRef. Read-only access is enough.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_secret_ref: Option<SecretRef>,
 
-    /// The moment to restore, such as 2026-12-23T09:00:00Z. Default: the latest one.
+    /// Point in time to restore, such as 2026-12-23T09:00:00Z. Default: the last recovery point.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 40), extend("format" = "date-time"))]
     pub time: Option<String>,
 
-    /// true: the restore continues without damaged objects of the backup. The broker's log lists them.
+    /// Set to true to skip corrupt backup objects and continue the restore. The broker logs what it
+    /// skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accept_loss: Option<bool>,
 }
 
-/// The backup that a new MessageQueue follows. It serves no clients until its promotion.
+/// Runs a new MessageQueue as a standby that follows a backup and serves no clients until promoted.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("!has(self.promotionToken) || !has(self.acceptLoss) || !self.acceptLoss").message(
     "standbyOf.acceptLoss is for a promotion without a token: remove one of them"
 ))]
 pub struct StandbyOf {
-    /// The backup.destination of another MessageQueue.
+    /// Backup to follow: the primary MessageQueue's backup.destination.
     #[schemars(length(max = 512))]
     #[x_kube(validation = Rule::new("self.matches('^(s3|gs|az)://[-A-Za-z0-9._]+(/[-A-Za-z0-9_][-A-Za-z0-9._]*)*/?$')").message(
         "standbyOf.source must be s3://bucket/path, gs://bucket/path or az://container/path"
     ))]
     pub source: String,
 
-    /// As backup.credentialsSecretRef. Read access is sufficient.
+    /// Object store credentials, as in backup.credentialsSecretRef. Read-only access is enough.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_secret_ref: Option<SecretRef>,
 
-    /// The status.backup.demotionToken of the other MessageQueue. The standby takes over with all
-    /// messages.
+    /// Promotes the standby without message loss (switchover). Copy the value from the primary's
+    /// status.backup.demotionToken.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64), regex(pattern = "^[0-9]+-[0-9a-f]+$"))]
     pub promotion_token: Option<String>,
 
-    /// true: the standby takes over without a token. Messages after status.restore.time are missing.
+    /// Set to true to promote the standby without a token (failover). Messages published after
+    /// status.restore.time are lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accept_loss: Option<bool>,
 }
 
 impl StandbyOf {
-    /// Returns whether the standby should take over.
+    /// Returns whether promotion has been requested.
     pub fn is_promoted(&self) -> bool {
         self.promotion_token.is_some() || self.accept_loss == Some(true)
     }
 }
 
 impl MessageQueueSpec {
-    /// Returns the backup with which the broker begins.
+    /// Returns the URL of the backup to bootstrap from, if any.
     pub fn restore_source(&self) -> Option<&str> {
         match (&self.standby_of, &self.restore) {
             (Some(standby), _) => Some(&standby.source),
@@ -171,77 +177,80 @@ impl MessageQueueSpec {
     }
 }
 
-/// State of `spec.backup`. Times and the size are up to a minute old.
+/// Backup status. Timestamps and size can lag by up to a minute.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupStatus {
-    /// Earliest moment that can be restored.
+    /// Earliest point in time you can restore to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub earliest: Option<String>,
+    pub first_recovery_point: Option<String>,
 
-    /// Latest moment that can be restored. It does not change while the broker is idle.
+    /// Latest point in time you can restore to. Doesn't advance while the broker is idle.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub latest: Option<String>,
+    pub last_recovery_point: Option<String>,
 
-    /// Size of all objects in bytes.
+    /// Total size of the backup in bytes.
     #[serde(default)]
     pub bytes: i64,
 
-    /// Time of the last failed upload of the current leader.
+    /// When an upload last failed on the current leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failure: Option<String>,
 
-    /// Reason of this failure.
+    /// Why that upload failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failure_reason: Option<String>,
 
-    /// Moments between earliest and latest that cannot be restored, because an object is missing or damaged.
+    /// Periods between the first and last recovery points that can't be restored because an object
+    /// is missing or corrupt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub damage: Option<String>,
+    pub corruption: Option<String>,
 
-    /// Time of the last verification that found the latest moment intact.
+    /// When verification last found the latest recovery point intact.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_verified: Option<String>,
 
-    /// The value for standbyOf.promotionToken, when a demoted broker has completed its backup.
+    /// Token to copy to the standby's standbyOf.promotionToken. Set once a demoted broker has
+    /// completed the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub demotion_token: Option<String>,
 }
 
-/// Origin of a restored MessageQueue, or progress of a standby.
+/// Where a MessageQueue was restored from, or how far a standby has caught up.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct RestoreStatus {
-    /// The backup.
+    /// URL of the source backup.
     pub source: String,
 
-    /// The restored moment, or the latest one that a standby has downloaded.
+    /// The point in time that was restored, or the latest one a standby has downloaded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<String>,
 
-    /// Kind of the start: Restore, Automatic (backup.ifExists), Planned (with a token) or Forced (with
-    /// acceptLoss). Absent before that.
+    /// How the broker took over: Restore, Automatic (backup.ifExists), Switchover (with a token) or
+    /// Failover (with acceptLoss). Unset until then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Takeover")]
     pub takeover: Option<Takeover>,
 
-    /// The first damage that acceptLoss has skipped, or a recent loss on the old broker's disk. Messages from before the restored moment may be missing.
+    /// The first corruption skipped by acceptLoss, or recent data loss on the old broker's disk. If
+    /// set, messages from before the recovery point may be missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub damage: Option<String>,
+    pub corruption: Option<String>,
 }
 
-/// Kind of the start from a backup. The aliases are the names in the management API.
+/// How a broker took over from a backup. The serde aliases match the management API.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Takeover {
-    /// The broker has restored a moment of the backup.
+    /// Restored to a point in time.
     #[serde(alias = "restore")]
     Restore,
-    /// A standby has taken over with a token, and has all messages.
+    /// Promoted from standby with a token, without message loss.
     #[serde(alias = "planned")]
-    Planned,
-    /// A standby has taken over without a token.
+    Switchover,
+    /// Promoted from standby without a token.
     #[serde(alias = "forced")]
-    Forced,
-    /// A new broker has restored the backup at its own destination.
+    Failover,
+    /// Restored automatically from the broker's own backup destination.
     #[serde(alias = "automatic")]
     Automatic,
 }

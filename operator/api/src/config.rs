@@ -1,4 +1,4 @@
-//! `spec.config`: settings of the broker. They are those of its configuration file, in camel case.
+//! Broker settings (`spec.config`). Fields mirror the broker's configuration file, in camelCase.
 
 #![expect(
     unreachable_pub,
@@ -11,64 +11,64 @@ use serde::{Deserialize, Serialize};
 
 use super::issuer::ConfigMapKey;
 
-/// Settings of the broker. docs/configuration.md describes them. A change restarts the broker.
+/// Broker settings, described in docs/configuration.md. Changing them restarts the broker.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct BrokerConfig {
-    /// Largest message body in bytes. Default: 16777216 (16 MiB).
+    /// Maximum message body size in bytes. Default: 16777216 (16 MiB).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 134_217_728))]
     pub max_message_bytes: Option<i64>,
 
-    /// Largest message headers in bytes. Default: 131072 (128 KiB), the largest frame.
+    /// Maximum size of a message's headers in bytes. Default: 131072 (128 KiB), the maximum frame
+    /// size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 4_096, max = 131_072))]
     pub max_header_bytes: Option<i64>,
 
-    /// Heartbeat interval that the broker proposes to clients, in seconds. 0 proposes no heartbeats.
-    /// Default: 60.
+    /// Heartbeat interval proposed to clients, in seconds. 0 proposes no heartbeats. Default: 60.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 65_535))]
     pub heartbeat_seconds: Option<i64>,
 
-    /// The RabbitMQ release that AMQP clients see. With "3.13", `basic.nack` counts towards an explicit delivery limit; with
-    /// "4.3", it never does. Default: "3.13".
+    /// RabbitMQ version presented to AMQP clients. With "3.13", `basic.nack` counts towards an
+    /// explicit delivery limit; with "4.3", it never does. Default: "3.13".
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rabbitmq_compatibility: Option<RabbitMqCompatibility>,
 
-    /// Limits for new connections.
+    /// Rate limits and PROXY protocol for new connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accept: Option<AcceptConfig>,
 
-    /// Connections between the brokers of a MessageQueue with several replicas.
+    /// Replication and leader election, for multiple replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<ClusterConfig>,
 
-    /// Limits for users and virtual hosts without a limit of their own, and numbers of objects.
+    /// Default limits for users and virtual hosts, and caps on object counts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<LimitsConfig>,
 
-    /// Layout of the message log.
+    /// On-disk layout of the message log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<LogConfig>,
 
-    /// Log lines of the broker.
+    /// Log level and format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub logging: Option<LoggingConfig>,
 
-    /// Management API.
+    /// Management API settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub management: Option<ManagementConfig>,
 
-    /// Memory alarm.
+    /// Memory alarm settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<MemoryConfig>,
 
-    /// Shutdown of the broker.
+    /// Graceful shutdown settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shutdown: Option<ShutdownConfig>,
 
-    /// Traces for OpenTelemetry.
+    /// OpenTelemetry settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub telemetry: Option<TelemetryConfig>,
 
@@ -77,21 +77,22 @@ pub struct BrokerConfig {
     pub tls: Option<TlsConfig>,
 }
 
-/// Limits for new connections.
+/// Rate limits and PROXY protocol for new connections.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct AcceptConfig {
-    /// New connections per second on a port. Default: 500.
+    /// Maximum new connections per second on each port. Default: 500.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1_000_000))]
     pub per_second: Option<i64>,
 
-    /// New connections per second from one address. Default: 150.
+    /// Maximum new connections per second from one IP address. Default: 150.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1_000_000))]
     pub per_second_and_source: Option<i64>,
 
-    /// Networks without the limit per address, for example 10.0.0.0/8. Default: loopback addresses.
+    /// CIDR ranges exempt from the per-address limit, such as 10.0.0.0/8. Default: loopback
+    /// addresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64), inner(length(max = 64)))]
     #[x_kube(validation = Rule::new("self.all(network, isCIDR(network))").message(
@@ -99,8 +100,8 @@ pub struct AcceptConfig {
     ))]
     pub unlimited_sources: Option<Vec<String>>,
 
-    /// Networks of load balancers that use the PROXY protocol, for example 10.1.0.0/24. AMQP
-    /// connections from these networks must begin with its header. Default: none.
+    /// CIDR ranges of load balancers that use the PROXY protocol, such as 10.1.0.0/24. AMQP
+    /// connections from these ranges must send a PROXY header. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64), inner(length(max = 64)))]
     #[x_kube(validation = Rule::new("self.all(network, isCIDR(network))").message(
@@ -109,17 +110,18 @@ pub struct AcceptConfig {
     pub proxy_sources: Option<Vec<String>>,
 }
 
-/// Connections between the brokers of a MessageQueue with several replicas.
+/// Replication and leader election, for multiple replicas.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterConfig {
-    /// True to compress the records that brokers copy. This saves traffic between zones, and needs CPU time.
-    /// Default: false.
+    /// Compresses replication traffic, trading CPU time for less cross-zone traffic. Default:
+    /// false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compression: Option<bool>,
 
-    /// Seconds for which the brokers wait for a silent leader before they elect another one. Clients keep their connections
-    /// during a shorter stall. At least 1, because a silent leader can serve clients for that long. Default: 5.
+    /// Seconds to wait for an unresponsive leader before electing a new one. Clients stay connected
+    /// through shorter stalls. The minimum is 1, because an isolated leader can keep serving
+    /// clients that long. Default: 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 30))]
     pub election_timeout_seconds: Option<i32>,
@@ -131,26 +133,26 @@ pub struct ClusterConfig {
     pub wait_for_all_nodes: Option<bool>,
 }
 
-/// Limits for users and virtual hosts without a limit of their own, and numbers of objects.
+/// Default limits for users and virtual hosts, and caps on object counts.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct LimitsConfig {
-    /// Connections of one user. Default: 10000.
+    /// Maximum connections per user. Default: 10000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1_000_000))]
     pub user_connections: Option<i64>,
 
-    /// Channels of one user. Default: 100000.
+    /// Maximum channels per user. Default: 100000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 10_000_000))]
     pub user_channels: Option<i64>,
 
-    /// Connections to one virtual host. Default: 50000.
+    /// Maximum connections per virtual host. Default: 50000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1_000_000))]
     pub vhost_connections: Option<i64>,
 
-    /// Bytes per second that all connections of one user may send. Default: no limit.
+    /// Maximum bytes per second a user can send across all connections. Default: unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 65_536, max = 1_000_000_000_000_i64))]
     pub user_bytes_per_second: Option<i64>,
@@ -160,7 +162,7 @@ pub struct LimitsConfig {
     #[schemars(range(min = 1, max = 100_000_000))]
     pub users: Option<i64>,
 
-    /// Maximum number of permissions and topic permissions of all users. Default: 200000.
+    /// Maximum permissions and topic permissions across all users. Default: 200000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 100_000_000))]
     pub permissions: Option<i64>,
@@ -170,44 +172,44 @@ pub struct LimitsConfig {
     #[schemars(range(min = 1, max = 100_000_000))]
     pub vhosts: Option<i64>,
 
-    /// Maximum number of queues in one virtual host. Default: 200000.
+    /// Maximum queues per virtual host. Default: 200000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 100_000_000))]
     pub vhost_queues: Option<i64>,
 
-    /// Maximum number of exchanges in one virtual host. Default: 50000.
+    /// Maximum exchanges per virtual host. Default: 50000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 100_000_000))]
     pub vhost_exchanges: Option<i64>,
 
-    /// Maximum number of bindings in one virtual host. Default: 1000000.
+    /// Maximum bindings per virtual host. Default: 1000000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 100_000_000))]
     pub vhost_bindings: Option<i64>,
 
-    /// Maximum number of policies in one virtual host. Default: 1000.
+    /// Maximum policies per virtual host. Default: 1000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 100_000_000))]
     pub vhost_policies: Option<i64>,
 
-    /// Maximum number of bindings of one exchange. At a direct exchange, it applies to each binding
-    /// key. Default: 50000.
+    /// Maximum bindings per exchange, or per binding key on a direct exchange. Default: 50000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 100_000_000))]
     pub exchange_bindings: Option<i64>,
 
-    /// Maximum memory for all exchanges, queues and bindings in bytes, as estimated by the broker.
+    /// Memory budget in bytes for all exchanges, queues and bindings, as estimated by the broker.
     /// Default: a quarter of the broker's memory limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1_048_576, max = 1_000_000_000_000_i64))]
     pub topology_bytes: Option<i64>,
 }
 
-/// Layout of the message log.
+/// On-disk layout of the message log.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct LogConfig {
-    /// Bytes of a segment, a multiple of 4096. Default: 1/64 of the volume, 1 to 64 MiB.
+    /// Segment size in bytes, a multiple of 4096. Default: 1/64 of the volume, between 1 and 64
+    /// MiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 12_288, max = 1_073_741_824))]
     #[x_kube(validation = Rule::new("self % 4096 == 0").message(
@@ -215,17 +217,17 @@ pub struct LogConfig {
     ))]
     pub segment_bytes: Option<i64>,
 
-    /// Bytes written between two checkpoints. Default: 1/16 of the volume, at most 64 MiB.
+    /// Bytes written between checkpoints. Default: 1/16 of the volume, up to 64 MiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 4_096, max = 1_000_000_000_000_i64))]
     pub checkpoint_bytes: Option<i64>,
 }
 
-/// Log lines of the broker.
+/// Log level and format.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct LoggingConfig {
-    /// Log level: off, error, warn, info, debug or trace, also per module, as in
+    /// Log level: off, error, warn, info, debug or trace. You can set levels per module, as in
     /// `warn,warren=debug`. Default: info.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 512))]
@@ -234,13 +236,13 @@ pub struct LoggingConfig {
     ))]
     pub filter: Option<String>,
 
-    /// Format of log lines: Text or JSON. Default: Text.
+    /// Log format: Text or JSON. Default: Text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "LogFormat")]
     pub format: Option<LogFormat>,
 }
 
-/// Format of log lines.
+/// Log output format.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
     /// Plain text.
@@ -251,7 +253,7 @@ pub enum LogFormat {
 }
 
 impl LogFormat {
-    /// Value in the configuration file.
+    /// Returns the value used in the broker's configuration file.
     pub fn setting(self) -> &'static str {
         match self {
             Self::Text => "text",
@@ -260,18 +262,17 @@ impl LogFormat {
     }
 }
 
-/// Management API.
+/// Management API settings.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct ManagementConfig {
-    /// Requests per second of one user. The operator needs a few of them. Default: 1000.
+    /// Maximum requests per second per user. Leave some headroom for the operator. Default: 1000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 50, max = 1_000_000))]
     pub requests_per_second: Option<i64>,
 
-    /// Path prefix of the API and the management UI behind an Ingress, for example /rabbitmq. Paths without
-    /// the prefix still work.
-    /// Default: none.
+    /// Path prefix for serving the management UI and API behind an Ingress, such as /rabbitmq.
+    /// Unprefixed paths keep working. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 128))]
     #[x_kube(validation = Rule::new("self.matches('^(/[A-Za-z0-9][A-Za-z0-9._~-]*)+$') && !(self in ['/api', '/page'])").message(
@@ -279,17 +280,18 @@ pub struct ManagementConfig {
     ))]
     pub path_prefix: Option<String>,
 
-    /// Websites whose scripts may call the API (CORS), for example `https://admin.example.com`, or `*` for all. Default: none.
+    /// Origins allowed to call the API from a browser (CORS), such as `https://admin.example.com`,
+    /// or `*` for any. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cors_origins: Option<Vec<String>>,
 }
 
-/// Memory alarm.
+/// Memory alarm settings.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct MemoryConfig {
-    /// Memory in use at which publishers wait: a part of the memory limit from 0.001 to 0.8, or a
-    /// number of bytes. Default: 0.6.
+    /// Memory usage at which publishers are blocked, as a fraction of the memory limit (0.001 to
+    /// 0.8) or in bytes. Default: 0.6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self >= 0.001 && self <= 0.8 || self >= 16777216.0").message(
         "config.memory.highWatermark must be a part of the memory limit from 0.001 to 0.8, or at least 16777216 bytes"
@@ -297,49 +299,49 @@ pub struct MemoryConfig {
     pub high_watermark: Option<f64>,
 }
 
-/// Shutdown of the broker.
+/// Graceful shutdown settings.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct ShutdownConfig {
-    /// Time that a broker has to close its connections and to write its data, in seconds. Default:
-    /// 20.
+    /// Seconds the broker gets to close connections and flush data on shutdown. Default: 20.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 3_600))]
     pub grace_seconds: Option<i64>,
 }
 
-/// Data for OpenTelemetry.
+/// OpenTelemetry settings.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct TelemetryConfig {
-    /// Traces of messages. Default: none.
+    /// Exports message traces. Default: disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traces: Option<TracesConfig>,
 }
 
-/// Traces of messages.
+/// Message tracing settings.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("self.endpoint.startsWith('https://') || has(self.allowHttp) && self.allowHttp").message(
     "config.telemetry.traces.endpoint must begin with https://, unless allowHttp is true"
 ))]
 pub struct TracesConfig {
-    /// URL of the collector, which receives OTLP over HTTP in JSON.
+    /// Collector URL. Traces are sent as OTLP/HTTP with JSON encoding.
     #[schemars(length(max = 1024))]
     #[x_kube(validation = Rule::new("self.matches('^https?://[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?(/[-A-Za-z0-9._~%!$&*+,;=:@/]*)?$')").message(
         "config.telemetry.traces.endpoint must be a URL, for example https://collector.example.com:4318/v1/traces"
     ))]
     pub endpoint: String,
 
-    /// ConfigMap with the CA certificates of the collector. Default: the CAs of the broker's image.
+    /// ConfigMap with a CA bundle for verifying the collector. Default: the CAs in the broker
+    /// image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_config_map_ref: Option<ConfigMapKey>,
 
-    /// Allow a URL with http://. Names of queues and exchanges then cross the network in plain text.
+    /// Allows an http:// endpoint, which sends queue and exchange names unencrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allow_http: Option<bool>,
 
-    /// Follow one of this number of sampled traces. Default: 1.
+    /// Records only one in this many sampled traces. Default: 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1_000_000))]
     pub one_in: Option<i64>,
@@ -355,66 +357,66 @@ pub struct TracesConfig {
     "config.tls: loginFrom and crlConfigMapRef need caConfigMapRef"
 ))]
 pub struct TlsConfig {
-    /// Oldest TLS version: 1.2 or 1.3. Default: 1.2.
+    /// Minimum TLS version: 1.2 or 1.3. Default: 1.2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_version: Option<TlsVersion>,
 
-    /// Client certificates of AMQP connections: None, Optional or Required. Default: None.
+    /// Whether AMQP clients must present a certificate: None, Optional or Required. Default: None.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "ClientCertificates")]
     pub client_certificates: Option<ClientCertificates>,
 
-    /// ConfigMap with the CA certificates that issue client certificates.
+    /// ConfigMap with a CA bundle for verifying client certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_config_map_ref: Option<ConfigMapKey>,
 
-    /// ConfigMap with revocation lists, one for each CA.
+    /// ConfigMap with certificate revocation lists, one per CA.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub crl_config_map_ref: Option<ConfigMapKey>,
 
-    /// Name in the client certificate that is the user's name: SubjectAltNameURI,
-    /// SubjectAltNameDNS, SubjectAltNameEmail, CommonName or DistinguishedName. Default: none, and
-    /// certificates do not log in.
+    /// Client certificate field to use as the username: SubjectAltNameURI, SubjectAltNameDNS,
+    /// SubjectAltNameEmail, CommonName or DistinguishedName. Default: certificate login is
+    /// disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "LoginFrom")]
     pub login_from: Option<LoginFrom>,
 }
 
-/// A release of RabbitMQ.
+/// A RabbitMQ version to emulate.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RabbitMqCompatibility {
     /// Recommended for Celery.
     #[serde(rename = "3.13")]
     V3_13,
-    /// For clients that enable features such as delayed retries only from 4.3 on.
+    /// For clients that require 4.3 to enable features such as delayed retries.
     #[serde(rename = "4.3")]
     V4_3,
 }
 
-/// Version of TLS.
+/// A TLS protocol version.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TlsVersion {
-    /// RFC 5246.
+    /// TLS 1.2 (RFC 5246).
     #[serde(rename = "1.2")]
     Tls12,
-    /// RFC 8446.
+    /// TLS 1.3 (RFC 8446).
     #[serde(rename = "1.3")]
     Tls13,
 }
 
-/// Treatment of client certificates.
+/// Whether clients must present a certificate.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientCertificates {
-    /// The broker asks for none.
+    /// Don't request a certificate.
     None,
-    /// The broker verifies a certificate if the client has one.
+    /// Verify the certificate if the client presents one.
     Optional,
-    /// The broker refuses clients without a certificate.
+    /// Reject clients without a certificate.
     Required,
 }
 
 impl ClientCertificates {
-    /// Value in the configuration file.
+    /// Returns the value used in the broker's configuration file.
     pub fn setting(self) -> &'static str {
         match self {
             Self::None => "none",
@@ -424,26 +426,26 @@ impl ClientCertificates {
     }
 }
 
-/// Name in a client certificate that is the user's name.
+/// The client certificate field to use as the username.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoginFrom {
-    /// First URI of the alternative names.
+    /// The first URI subject alternative name.
     #[serde(rename = "SubjectAltNameURI")]
     SanUri,
-    /// First DNS name of the alternative names.
+    /// The first DNS subject alternative name.
     #[serde(rename = "SubjectAltNameDNS")]
     SanDns,
-    /// First e-mail address of the alternative names.
+    /// The first email subject alternative name.
     #[serde(rename = "SubjectAltNameEmail")]
     SanEmail,
-    /// Common name of the subject.
+    /// The subject's common name.
     CommonName,
-    /// Whole name of the subject.
+    /// The subject's full distinguished name.
     DistinguishedName,
 }
 
 impl LoginFrom {
-    /// Value in the configuration file.
+    /// Returns the value used in the broker's configuration file.
     pub fn setting(self) -> &'static str {
         match self {
             Self::SanUri => "san_uri",

@@ -1,4 +1,4 @@
-//! `spec.consumers`: workloads that consume queues, scaled by their load.
+//! Autoscaling for consumer workloads (`spec.consumers`).
 
 #![expect(
     unreachable_pub,
@@ -12,48 +12,50 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A workload that consumes queues, scaled by their load.
+/// A consumer workload to autoscale based on queue load.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("has(self.queue) != has(self.queues)").message(
     "consumers: set either queue or queues"
 ), validation = Rule::new("has(self.target) || !has(self.protectBusyPods) || !self.protectBusyPods").message(
     "consumers: protectBusyPods needs a target"
+), validation = Rule::new("has(self.target) || !has(self.paused) || !self.paused").message(
+    "consumers: paused needs a target"
 ))]
 pub struct Consumer {
-    /// Name of the entry. It must be unique in the MessageQueue.
+    /// Name for this entry, unique within the MessageQueue.
     #[schemars(length(min = 1, max = 63))]
     pub name: String,
 
-    /// Virtual host of the queues. Default: /
+    /// Virtual host that contains the queues. Default: /
     #[serde(default = "default_vhost")]
     #[schemars(length(min = 1, max = 255))]
     pub vhost: String,
 
-    /// Name of the queue. Cannot be combined with `queues`.
+    /// Queue to scale on. Mutually exclusive with `queues`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 255))]
     pub queue: Option<String>,
 
-    /// Names or patterns of the queues. In a pattern, `*` stands for any characters. A pattern
-    /// selects up to 256 queues, and no exclusive queue, auto-delete queue or stream. Cannot be
-    /// combined with `queue`.
+    /// Queue names or patterns to scale on, with `*` as a wildcard. A pattern matches up to 256
+    /// queues and skips exclusive queues, auto-delete queues and streams. Mutually exclusive with
+    /// `queue`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(min = 1, max = 32), inner(length(min = 1, max = 255)))]
     pub queues: Vec<String>,
 
-    /// Object that the operator scales, in the same namespace. It must have a scale subresource.
-    /// Several entries can name the same target, and their needs add up. Without a target, the
-    /// operator only reports the desired number of pods in the status and as a metric.
+    /// Workload to scale, in the same namespace. It must have a scale subresource. If entries share
+    /// a target, their demand is summed. Omit it to only report the desired replica count in the
+    /// status and as a metric.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<Target>,
 
-    /// Bounds and goal for the number of pods.
+    /// Replica bounds and scaling goal.
     #[serde(flatten)]
     pub scaling: Scaling,
 }
 
-/// Bounds and goal for the number of pods that consume a queue.
+/// Replica bounds and scaling goal.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
@@ -65,7 +67,7 @@ pub struct Consumer {
     )
 )]
 pub struct Scaling {
-    /// Minimum number of pods. With 0, no pod runs while the queue is empty. Default: 0.
+    /// Minimum number of pods. 0 scales to zero while the queue is empty. Default: 0.
     #[serde(default)]
     #[schemars(range(min = 0, max = 10_000))]
     pub min_replicas: i32,
@@ -74,15 +76,14 @@ pub struct Scaling {
     #[schemars(range(min = 1, max = 10_000))]
     pub max_replicas: i32,
 
-    /// Number of messages for each pod, including unacknowledged messages. Cannot be combined with
+    /// Target queue depth per pod, including unacknowledged messages. Mutually exclusive with
     /// `drainWithin`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1_000_000_000))]
     pub depth_per_replica: Option<i64>,
 
-    /// Time within which waiting messages must be consumed, for example 30s. The operator measures
-    /// the arrival rate and the throughput of a pod, and computes the number of pods from them.
-    /// Cannot be combined with `depthPerReplica`.
+    /// Target time to drain the backlog, such as 30s. The operator sizes the workload from the
+    /// measured arrival rate and per-pod throughput. Mutually exclusive with `depthPerReplica`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     #[x_kube(validation = Rule::new("self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1s') && duration(self) <= duration('24h')").message(
@@ -90,7 +91,7 @@ pub struct Scaling {
     ))]
     pub drain_within: Option<String>,
 
-    /// Time that the queue must be idle before the last pods are removed. Default: 60s.
+    /// How long the queue must be idle before the last pods are removed. Default: 60s.
     #[serde(default = "default_cooldown")]
     #[schemars(length(max = 32))]
     #[x_kube(validation = Rule::new("self.matches('^([0-9]+(h|m|s))+$') && duration(self) <= duration('24h')").message(
@@ -98,9 +99,9 @@ pub struct Scaling {
     ))]
     pub cooldown: String,
 
-    /// True to protect pods with unacknowledged messages from Karpenter and the Cluster Autoscaler.
-    /// The operator sets `karpenter.sh/do-not-disrupt` and
-    /// `cluster-autoscaler.kubernetes.io/safe-to-evict` on these pods. Default: false.
+    /// Keeps Karpenter and the Cluster Autoscaler from evicting pods with unacknowledged messages,
+    /// by setting `karpenter.sh/do-not-disrupt` and
+    /// `cluster-autoscaler.kubernetes.io/safe-to-evict` on them. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub protect_busy_pods: bool,
 
@@ -111,11 +112,11 @@ pub struct Scaling {
     pub paused: bool,
 }
 
-/// An object with a scale subresource.
+/// Reference to a workload with a scale subresource.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq, Hash)]
 #[serde(rename_all = "camelCase")]
 pub struct Target {
-    /// API version of the object. Default: apps/v1.
+    /// API version of the workload. Default: apps/v1.
     #[serde(default = "default_api_version")]
     #[schemars(length(min = 1, max = 317))]
     #[x_kube(validation = Rule::new("self.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?v[0-9][a-z0-9]*$')").message(
@@ -123,14 +124,14 @@ pub struct Target {
     ))]
     pub api_version: String,
 
-    /// Kind of the object, such as Deployment or StatefulSet.
+    /// Kind of workload, such as Deployment or StatefulSet.
     #[schemars(length(min = 1, max = 63))]
     #[x_kube(validation = Rule::new("self.matches('^[A-Za-z][A-Za-z0-9]*$')").message(
         "consumers: target.kind must be the name of a kind, for example Deployment"
     ))]
     pub kind: String,
 
-    /// Name of the object.
+    /// Name of the workload.
     #[schemars(length(min = 1, max = 253))]
     #[x_kube(validation = Rule::new("self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$')").message(
         "consumers: target.name must be the name of an object: lower-case letters, digits, - and ."
@@ -139,8 +140,8 @@ pub struct Target {
 }
 
 impl Target {
-    /// Returns whether the target is safe to use in a URL path. The schema checks this too, but a tenant who got past it
-    /// could scale workloads in other namespaces.
+    /// Returns whether the target is safe to use in a URL path. This duplicates the schema check on
+    /// purpose: a tenant who bypassed it could scale workloads in other namespaces.
     pub fn is_valid(&self) -> bool {
         let (group, version) = self
             .api_version
@@ -153,7 +154,7 @@ impl Target {
     }
 }
 
-/// Whether `text` consists of letters, digits and `others`, and is safe as a part of a URL path.
+/// Returns whether `text` is a safe URL path segment made of letters, digits and `others`.
 fn consists_of(text: &str, others: &str) -> bool {
     !text.is_empty()
         && !text.contains("..")
@@ -168,57 +169,58 @@ impl fmt::Display for Target {
     }
 }
 
-/// State of a consumer.
+/// Autoscaling status of one consumer.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct ConsumerStatus {
     /// Name of the entry in `spec.consumers`.
     pub name: String,
 
-    /// Number of pods that the target requests. Without a target, the desired number.
+    /// Replica count currently set on the target. Without a target, the desired count.
     pub current_replicas: i32,
 
-    /// Desired number of pods.
+    /// Replica count the autoscaler wants.
     pub desired_replicas: i32,
 
-    /// Reason for the desired number: Idle, Paused, Depth, Backlog, Load, Unacked, Measuring, MinReplicas,
-    /// MaxReplicas, DownstreamSaturated, SingleActiveConsumer, OrderingKeys, Gathering, Stabilizing,
-    /// Draining, RollingOut or CoolingDown. Problems have a message: StatisticsMissing, QueueMissing, TooManyQueues,
-    /// StreamQueue, TargetMissing, TargetTaken, TargetContested, RolloutFailed, ConsumersMissing or ScaleRefused.
+    /// Why this replica count was chosen: Idle, Paused, Depth, Backlog, Load, Unacked, Measuring,
+    /// MinReplicas, MaxReplicas, DownstreamSaturated, SingleActiveConsumer, OrderingKeys,
+    /// Gathering, Stabilizing, Draining, RollingOut or CoolingDown. These reasons indicate a
+    /// problem and come with a message: StatisticsMissing, QueueMissing, TooManyQueues,
+    /// StreamQueue, TargetMissing, TargetTaken, TargetContested, RolloutFailed, ConsumersMissing or
+    /// ScaleRefused.
     pub reason: String,
 
-    /// Problem with the consumer, and its solution.
+    /// What is wrong and how to fix it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
 
-    /// Risks for jobs. They do not prevent scaling.
+    /// Issues that put jobs at risk but don't block scaling.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<ConsumerWarning>,
 
-    /// Number of messages that wait for a consumer. While the queue has messages, the value is at
-    /// most a minute old.
+    /// Messages waiting for a consumer. Updated at least once a minute while the queue isn't empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub messages_ready: Option<i64>,
 
-    /// Number of unacknowledged messages at the same time.
+    /// Messages delivered but not yet acknowledged, sampled with `messagesReady`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub messages_unacked: Option<i64>,
 
-    /// Age of the oldest ready or unacknowledged message at the same time, in seconds. Absent without
-    /// messages. After a restart or failover of the broker, it begins at 0.
+    /// Age in seconds of the oldest ready or unacknowledged message. Unset if the queue is empty.
+    /// Resets to 0 after a broker restart or failover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_message_age_seconds: Option<i64>,
 
-    /// Number of messages that arrive per second.
+    /// Messages arriving per second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub arrivals_per_second: Option<String>,
 
-    /// Number of messages that consumers complete per second.
+    /// Messages completed per second across all consumers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub completions_per_second: Option<String>,
 
-    /// Number of messages that one pod completes per second, as measured. The operator reads the
-    /// value after a restart. Absent for an entry with several queues or a pattern.
+    /// Measured throughput of one pod, in messages per second. The operator resumes from this value
+    /// after a restart. Unset for entries with multiple queues or a pattern.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub completions_per_second_per_pod: Option<String>,
 }
@@ -226,11 +228,12 @@ pub struct ConsumerStatus {
 /// Totals over all `consumers` entries, as `kubectl get` shows them.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ConsumerTotals {
-    /// Ready and unacknowledged messages in the consumed queues. Absent while the broker sends no statistics.
+    /// Ready and unacknowledged messages in the consumed queues. Unset while broker statistics are
+    /// unavailable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub messages: Option<i64>,
 
-    /// Worker pods that the targets request.
+    /// Total replicas set on the targets.
     pub workers: i32,
 }
 
@@ -258,13 +261,14 @@ impl ConsumerTotals {
     }
 }
 
-/// A risk for the running jobs of a consumer.
+/// An issue that puts a consumer's running jobs at risk.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerWarning {
-    /// Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort, ConsumerTimedOut, PrefetchHidesBacklog, PodsNotConsuming, DrainFailed or ProtectionFailed.
+    /// Type of warning: EarlyAcknowledgements, GracePeriodTooShort, ConsumerTimedOut,
+    /// PrefetchHidesBacklog, PodsNotConsuming, DrainFailed or ProtectionFailed.
     pub reason: String,
 
-    /// The risk, and its solution.
+    /// What is at risk and how to fix it.
     pub message: String,
 }
 

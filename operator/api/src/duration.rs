@@ -1,6 +1,6 @@
-//! Durations in the notation of Kubernetes.
+//! Parses Kubernetes-style durations.
 
-/// Parses a duration such as `1h30m` into seconds. Returns `None` if it is invalid or too long.
+/// Parses a duration such as `1h30m` into seconds. Returns `None` if it is invalid or overflows.
 pub fn seconds(text: &str) -> Option<u64> {
     let mut total: u64 = 0;
     let mut rest = text;

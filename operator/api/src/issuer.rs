@@ -1,4 +1,4 @@
-//! `spec.auth.oauth`: issuers of tokens with which clients log in.
+//! OAuth 2 token issuers that clients can log in with (`spec.auth.oauth`).
 
 #![expect(
     unreachable_pub,
@@ -11,7 +11,7 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A token issuer (OAuth 2, OpenID Connect).
+/// An OAuth 2 or OpenID Connect token issuer.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new(
@@ -20,19 +20,19 @@ use serde::{Deserialize, Serialize};
     "auth.oauth: with rights User, scopes are not used: remove scopePrefix, scopeAliases, additionalScopesKeys and resourceServerType"
 ))]
 pub struct Issuer {
-    /// URL of the issuer. It must equal the claim `iss` of its tokens exactly. The broker reads the
-    /// location of the keys from `/.well-known/openid-configuration` below this URL.
+    /// Issuer URL, which must match the `iss` claim exactly. The broker discovers the signing keys
+    /// through `/.well-known/openid-configuration` under this URL.
     #[schemars(length(min = 1, max = 512))]
     #[x_kube(validation = Rule::new(url_rule("")).message(
         "auth.oauth: issuer must be a URL that begins with https:// and has no query, such as https://login.example.com/realms/shop"
     ))]
     pub issuer: String,
 
-    /// Audience of tokens for this broker. The claim `aud` must contain it.
+    /// Audience that tokens must list in their `aud` claim.
     #[schemars(length(min = 1, max = 256))]
     pub audience: String,
 
-    /// URL of the issuer's keys. Default: the URL in the issuer's OpenID configuration.
+    /// URL of the issuer's signing keys. Default: found through OpenID discovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 512))]
     #[x_kube(validation = Rule::new(url_rule("([?][-A-Za-z0-9._~%!$&*+,;=:@/?]*)?")).message(
@@ -40,74 +40,74 @@ pub struct Issuer {
     ))]
     pub jwks_uri: Option<String>,
 
-    /// ConfigMap with the CA certificates that may sign the certificate of the issuer's server, in
-    /// PEM. Default: public CAs.
+    /// ConfigMap with a PEM CA bundle for verifying the issuer's TLS certificate. Default: public
+    /// CAs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_config_map_ref: Option<ConfigMapKey>,
 
-    /// Signature algorithms that the broker accepts. Default: all.
+    /// Accepted signature algorithms. Default: all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 10))]
     pub algorithms: Vec<SignatureAlgorithm>,
 
-    /// Claims with the name of the user. The broker uses the first one that a token contains.
-    /// Nested claims are separated by a dot. Default: sub, client_id.
+    /// Claims to take the username from; the first one present wins. Use dots for nested claims.
+    /// Default: sub, client_id.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8), inner(length(min = 1, max = 253)))]
     pub username_claims: Vec<String>,
 
-    /// Source of permissions. Scopes: the scopes of the token, such as
-    /// `<audience>.read:<vhost>/<queue>`. User: the permissions of the broker's user with the same
-    /// name. Do not use User if people can choose their name at the issuer, because a token then
-    /// replaces the password of any user. Default: Scopes.
+    /// Where permissions come from. Scopes uses the token's scopes, such as
+    /// `<audience>.read:<vhost>/<queue>`. User uses the broker user with the same name. Avoid User
+    /// if people can choose their own name at the issuer, because they could impersonate any user.
+    /// Default: Scopes.
     #[serde(default)]
     pub rights: RightsFrom,
 
-    /// Claims with scopes, in addition to `scope`. Nested claims are separated by a dot.
+    /// Claims to read scopes from in addition to `scope`. Use dots for nested claims.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8), inner(length(min = 1, max = 253)))]
     pub additional_scopes_keys: Vec<String>,
 
-    /// Prefix of scopes for this broker. Default: the audience and a dot.
+    /// Prefix that marks scopes meant for this broker. Default: the audience followed by a dot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 256))]
     pub scope_prefix: Option<String>,
 
-    /// Scopes or roles that grant other scopes. The granted scopes must contain the prefix.
+    /// Maps a scope or role to the scopes it grants. Granted scopes must include the prefix.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 64))]
     pub scope_aliases: BTreeMap<String, Vec<String>>,
 
-    /// Type of the entries for this broker in the claim `authorization_details` (rich authorization
-    /// requests, RFC 9396). Default: the broker ignores that claim.
+    /// The `authorization_details` type that applies to this broker (rich authorization requests,
+    /// RFC 9396). Default: the claim is ignored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 256))]
     pub resource_server_type: Option<String>,
 
-    /// Client of the issuer for the management UI, which then offers a login with this issuer. It needs
-    /// no secret.
+    /// OAuth client ID that enables single sign-on to the management UI. No client secret is
+    /// needed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 256))]
     pub client_id: Option<String>,
 
-    /// Scopes that the management UI requests, separated by spaces. Default: openid.
+    /// Space-separated scopes that the management UI requests. Default: openid.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub client_scope: Option<String>,
 }
 
-/// An entry of a ConfigMap.
+/// Selects a key in a ConfigMap.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct ConfigMapKey {
-    /// Name of a ConfigMap in the namespace of the MessageQueue.
+    /// Name of the ConfigMap, in the MessageQueue's namespace.
     #[schemars(length(min = 1, max = 253))]
     #[x_kube(validation = Rule::new("self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$')").message(
         "caConfigMapRef.name must be the name of a ConfigMap: lower-case letters, digits, - and ."
     ))]
     pub name: String,
 
-    /// Entry of the ConfigMap with the certificates. Default: ca.crt.
+    /// Key that holds the certificates. Default: ca.crt.
     #[serde(default = "default_key")]
     #[schemars(length(min = 1, max = 253))]
     #[x_kube(validation = Rule::new("self.matches('^[-._a-zA-Z0-9]+$')").message(
@@ -131,13 +131,13 @@ pub enum SignatureAlgorithm {
     EdDSA,
 }
 
-/// Source of permissions for clients with a token.
+/// Where a token's permissions come from.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RightsFrom {
-    /// The scopes of the token.
+    /// The token's scopes.
     #[default]
     Scopes,
-    /// The broker's user with the same name.
+    /// The broker user with the same name.
     User,
 }
 
@@ -145,8 +145,8 @@ fn default_key() -> String {
     "ca.crt".into()
 }
 
-/// Validation rule for a URL. `query` is a pattern for the part after the path. A broker does not
-/// start with other URLs.
+/// Builds a CEL rule that rejects URLs the broker would fail to start with. `query` is the regex
+/// for whatever follows the path.
 fn url_rule(query: &str) -> String {
     let host = "[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?";
     let port = "6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5]?[0-9]{1,4}";

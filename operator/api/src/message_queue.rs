@@ -1,6 +1,6 @@
-//! Kind `MessageQueue`: an AMQP 0-9-1 broker with its volume, users and topology.
+//! The `MessageQueue` resource: an AMQP 0-9-1 broker with its storage, users and topology.
 //!
-//! `kubectl explain` prints the doc comments of the fields, so they address authors of manifests.
+//! Field doc comments end up in `kubectl explain`, so write them for someone editing a manifest.
 
 #![expect(
     unreachable_pub,
@@ -34,7 +34,7 @@ use super::topology::Topology;
 use super::vhost_limits::VhostLimits;
 use super::without_defaults;
 
-/// Specification of a MessageQueue.
+/// Desired state of a MessageQueue.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
     group = "warrenmq.dev",
@@ -126,145 +126,146 @@ use super::without_defaults;
 )]
 #[serde(rename_all = "camelCase")]
 pub struct MessageQueueSpec {
-    /// Number of broker pods. With 3 or 5, each pod has a copy of all messages, and another pod takes
-    /// over within seconds if the leader fails. 0 stops the broker and keeps its volumes. Default: 1.
+    /// Number of broker pods. Use 3 or 5 for high availability: every pod stores all messages, and
+    /// a failed leader is replaced within seconds. 0 stops the broker but keeps the volumes.
+    /// Default: 1.
     #[serde(default = "default_replicas")]
     #[x_kube(validation = Rule::new("self in [0, 1, 3, 5]").message(
         "replicas must be 0, 1, 3 or 5: a majority of the pods must run, so 2 pods tolerate no failure, and 4 pods only one, as 3 do"
     ))]
     pub replicas: i32,
 
-    /// Container image of the broker. Default: the image of the operator's release.
+    /// Broker container image. Default: the image released with the operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub image: Option<String>,
 
-    /// Pull policy of the image: Always, IfNotPresent or Never. Default: Always for the tag
-    /// `latest`, otherwise IfNotPresent.
+    /// Image pull policy: Always, IfNotPresent or Never. Default: Always for the `latest` tag,
+    /// otherwise IfNotPresent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image_pull_policy: Option<ImagePullPolicy>,
 
-    /// Secrets in the same namespace with credentials for the image registry. Default: those that the
-    /// operator has for its default image.
+    /// Secrets in the same namespace for pulling the image. Default: the pull secrets configured in
+    /// the operator for the default image.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub image_pull_secrets: Vec<LocalObjectReference>,
 
-    /// Time of the broker's upgrade after an upgrade of the operator. With OnChange, the broker is
-    /// upgraded when a change of the specification restarts it anyway, or when the annotation
-    /// warrenmq.dev/restart gets another value. With Automatic, it is upgraded immediately.
-    /// Default: OnChange.
+    /// When to upgrade the broker after an operator upgrade. OnChange waits until a spec change
+    /// restarts the broker anyway, or until you change the warrenmq.dev/restart annotation.
+    /// Automatic upgrades immediately. Default: OnChange.
     #[serde(default)]
     pub upgrade_policy: UpgradePolicy,
 
-    /// Volume for durable queues and their messages.
+    /// Persistent storage for durable queues and messages.
     #[serde(default)]
     pub storage: Storage,
 
-    /// Service through which clients connect.
+    /// The Service that clients connect to.
     #[serde(default)]
     pub service: Service,
 
-    /// Access to the management UI and the management API from outside the cluster.
+    /// Exposes the management UI and API outside the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub management: Option<Management>,
 
-    /// Encryption of connections.
+    /// TLS settings for connections to the broker.
     #[serde(default)]
     pub tls: Tls,
 
-    /// Users of the broker and their permissions.
+    /// Broker users and their permissions.
     #[serde(default)]
     pub auth: Auth,
 
-    /// Virtual hosts, exchanges, queues, bindings and policies of the broker.
+    /// Virtual hosts, exchanges, queues, bindings and policies to declare.
     #[serde(default)]
     pub topology: Topology,
 
-    /// Namespaces that can use this broker with Queues and QueueAccesses. Each has a virtual host
-    /// with its name. `{}` selects all namespaces. The broker restarts when the field is added or
-    /// removed, unless `auth.serviceAccounts` has entries. Default: none.
+    /// Selects the namespaces that may use this broker through Queue and QueueAccess resources.
+    /// Each gets a virtual host named after it. `{}` selects all namespaces. Adding or removing
+    /// this field restarts the broker, unless `auth.serviceAccounts` has entries. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(transform = valid_selector)]
     pub allowed_namespaces: Option<LabelSelector>,
 
-    /// Limits for each namespace of `allowedNamespaces`. Default: none.
+    /// Quotas applied to each namespace in `allowedNamespaces`. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace_limits: Option<VhostLimits>,
 
-    /// A running RabbitMQ whose queues move to this broker. Default: none.
+    /// Migrates queues from a running RabbitMQ to this broker. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migrate_from: Option<MigrateFrom>,
 
-    /// A continuous backup of messages, users and topology in an object store. Default: none.
+    /// Continuously backs up messages, users and topology to an object store. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<Backup>,
 
-    /// The backup with which a new MessageQueue begins. Remove the field afterwards. Default: none.
+    /// Bootstraps a new MessageQueue from a backup. Remove this field after the restore. Default:
+    /// none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
 
-    /// The backup that a new MessageQueue follows, without serving clients until its promotion. Remove
-    /// the field afterwards. Default: none.
+    /// Runs a new MessageQueue as a standby that follows a backup and serves no clients until
+    /// promoted. Remove this field after promotion. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby_of: Option<StandbyOf>,
 
-    /// Workloads that consume queues. The operator scales them by the load of their queues.
+    /// Consumer workloads to autoscale based on queue load.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     #[schemars(transform = without_defaults)]
     pub consumers: Vec<Consumer>,
 
-    /// Settings of the broker.
+    /// Broker configuration.
     #[serde(default, skip_serializing_if = "is_default")]
     pub config: BrokerConfig,
 
-    /// Restriction of connections to the broker by a NetworkPolicy, if the cluster's network
-    /// supports it. Default: no restriction.
+    /// Restricts access to the broker with a NetworkPolicy. Requires a network plugin that enforces
+    /// policies. Default: unrestricted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network_policy: Option<NetworkAccess>,
 
-    /// Monitoring with the Prometheus operator, if the cluster has it.
+    /// Prometheus Operator integration, used if it is installed.
     #[serde(default)]
     pub monitoring: Monitoring,
 
-    /// CPU and memory of the broker container. Default: requests of 50m and 64Mi, and no limits.
+    /// CPU and memory for the broker container. Default: requests of 50m and 64Mi, with no limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
 
-    /// Additional labels of the broker pods. All other objects inherit the labels of the
-    /// MessageQueue. A change restarts the broker.
+    /// Extra labels for the broker pods. All other objects inherit the MessageQueue's labels.
+    /// Changing this restarts the broker.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub pod_labels: BTreeMap<String, String>,
 
-    /// Additional annotations of the broker pods. A change restarts the broker.
+    /// Extra annotations for the broker pods. Changing this restarts the broker.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub pod_annotations: BTreeMap<String, String>,
 
-    /// PriorityClass of the broker pods. Default: the default PriorityClass of the cluster.
+    /// PriorityClass for the broker pods. Default: the cluster's default PriorityClass.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub priority_class_name: Option<String>,
 
-    /// RuntimeClass of the broker pods. Default: the default runtime of the node.
+    /// RuntimeClass for the broker pods. Default: the node's default runtime.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub runtime_class_name: Option<String>,
 
-    /// Settings of the ServiceAccount `<name>-broker`. With this field, the broker pods always use it.
-    /// A change restarts the broker.
+    /// Customizes the `<name>-broker` ServiceAccount and makes the broker pods always use it.
+    /// Changing this restarts the broker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_account: Option<BrokerAccount>,
 
-    /// Additional environment variables of the broker, for example for an object store. A change
+    /// Extra environment variables for the broker, such as object store settings. Changing this
     /// restarts the broker.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub env: Vec<Variable>,
 
-    /// Additional read-only volumes of the broker. A change restarts the broker.
+    /// Extra read-only volumes to mount in the broker. Changing this restarts the broker.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
@@ -273,19 +274,19 @@ pub struct MessageQueueSpec {
     ).message("volumes: a mountPath must not equal or contain another one"))]
     pub volumes: Vec<ExtraVolume>,
 
-    /// Limit for voluntary evictions. Default: one broker pod at a time.
+    /// Limits voluntary evictions. Default: one broker pod at a time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_disruption_budget: Option<DisruptionBudget>,
 
-    /// User and groups of the broker pods. Default: 65532, or those that OpenShift assigns.
+    /// User and group IDs for the broker pods. Default: 65532, or the IDs assigned by OpenShift.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub security_context: Option<PodSecurity>,
 
-    /// Labels that a node must have to run broker pods.
+    /// Schedules broker pods only on nodes with these labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub node_selector: BTreeMap<String, String>,
 
-    /// Tolerations of the broker pods for node taints.
+    /// Node taints that the broker pods tolerate.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     #[x_kube(validation = Rule::new("self.all(toleration, !has(toleration.operator) || toleration.operator in ['Exists', 'Equal'])").message(
@@ -293,26 +294,25 @@ pub struct MessageQueueSpec {
     ))]
     pub tolerations: Vec<Toleration>,
 
-    /// Affinity of the broker pods to nodes and to other pods.
+    /// Node and pod affinity rules for the broker pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<Affinity>,
 
-    /// Distribution of the broker pods across zones or nodes. A constraint without labelSelector
-    /// applies to the pods of this MessageQueue. Default with several replicas: different zones and
-    /// nodes if possible.
+    /// Spreads broker pods across zones or nodes. A constraint without a labelSelector applies to
+    /// this MessageQueue's pods. Default with multiple replicas: prefer different zones and nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     pub topology_spread_constraints: Vec<TopologySpreadConstraint>,
 }
 
-/// Metadata of a MessageQueue.
-pub type QueueMeta = PartialObjectMeta<MessageQueue>;
+/// A MessageQueue with only its metadata.
+pub type MessageQueueMeta = PartialObjectMeta<MessageQueue>;
 
-/// Annotation of a MessageQueue. With the value `true`, the operator writes only its status.
+/// Set this annotation to `true` to pause reconciliation. The operator still updates the status.
 pub const PAUSED_ANNOTATION: &str = "warrenmq.dev/paused";
 
 impl MessageQueue {
-    /// Whether the user has paused the operator for this MessageQueue.
+    /// Returns whether reconciliation is paused by [`PAUSED_ANNOTATION`].
     pub fn is_paused(&self) -> bool {
         self.metadata
             .annotations
@@ -323,17 +323,18 @@ impl MessageQueue {
 }
 
 impl MessageQueueSpec {
-    /// Returns whether metrics with names need a token. Tenants must not read the names of each other.
+    /// Returns whether metrics that contain names require a token, so that tenants can't see each
+    /// other's names.
     pub fn has_metrics_token(&self) -> bool {
         self.allowed_namespaces.is_some()
     }
 
-    /// The route to the management UI, if there is one.
+    /// Returns the route to the management UI, if configured.
     pub fn management_route(&self) -> Option<&ManagementRoute> {
         self.management.as_ref()?.route.as_ref()
     }
 
-    /// Whether the broker pods have their own ServiceAccount.
+    /// Returns whether the broker pods need a dedicated ServiceAccount.
     pub fn has_broker_account(&self) -> bool {
         let needs_account = |volume: &ExtraVolume| {
             volume.service_account_token.is_some() || volume.secret_provider_class.is_some()
@@ -343,21 +344,21 @@ impl MessageQueueSpec {
             || self.volumes.iter().any(needs_account)
     }
 
-    /// Whether a PodDisruptionBudget protects the broker pods.
+    /// Returns whether a PodDisruptionBudget should protect the broker pods.
     pub fn has_disruption_budget(&self) -> bool {
         self.pod_disruption_budget
             .as_ref()
             .is_none_or(|budget| budget.enabled)
     }
 
-    /// Whether pods can log in with the token of a ServiceAccount.
+    /// Returns whether pods can log in with a ServiceAccount token.
     pub fn accepts_service_accounts(&self) -> bool {
         !self.auth.service_accounts.is_empty() || self.allowed_namespaces.is_some()
     }
 }
 
 impl Default for MessageQueueSpec {
-    /// The specification that the API server stores for `spec: {}`.
+    /// Returns the spec that the API server stores for `spec: {}`.
     fn default() -> Self {
         Self {
             replicas: default_replicas(),
@@ -399,17 +400,17 @@ impl Default for MessageQueueSpec {
     }
 }
 
-/// Time of a broker's upgrade after an upgrade of the operator.
+/// When to upgrade the broker after an operator upgrade.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum UpgradePolicy {
-    /// With the next restart.
+    /// Upgrade at the next restart.
     #[default]
     OnChange,
-    /// Immediately.
+    /// Upgrade immediately.
     Automatic,
 }
 
-/// Adds the rules of a label selector, which the API server checks only in its own kinds.
+/// Adds label selector validation, which the API server only does for built-in resources.
 fn valid_selector(schema: &mut Schema) {
     let Some(expressions) = schema
         .get_mut("properties")
@@ -425,15 +426,15 @@ fn valid_selector(schema: &mut Schema) {
     }]);
 }
 
-/// Volume of each broker pod.
+/// Persistent storage for each broker pod.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("has(self.annotations) ? has(oldSelf.annotations) && self.annotations == oldSelf.annotations : !has(oldSelf.annotations)").message(
     "storage.annotations cannot be changed, because they apply when a claim is created: use `kubectl annotate` for existing claims"
 ))]
 pub struct Storage {
-    /// Size of the volume, for example 20Gi. At least 64Mi. It can be increased while the broker
-    /// runs, if the StorageClass allows volume expansion. It cannot be decreased. Default: 10Gi.
+    /// Volume size, such as 20Gi (minimum 64Mi). You can increase it online if the StorageClass
+    /// allows volume expansion, but you can't decrease it. Default: 10Gi.
     #[serde(default = "default_storage_size")]
     #[x_kube(
         validation = Rule::new("isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('64Mi')) >= 0").message(
@@ -442,19 +443,19 @@ pub struct Storage {
     )]
     pub size: Quantity,
 
-    /// StorageClass of the volume. It cannot be changed once the volume exists. Default: the default
-    /// StorageClass of the cluster.
+    /// StorageClass for the volume. Immutable once the volume exists. Default: the cluster's
+    /// default StorageClass.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,
 
-    /// Annotations of new volume claims. They cannot be changed.
+    /// Annotations for new PersistentVolumeClaims. Immutable.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 32))]
     pub annotations: BTreeMap<String, String>,
 
-    /// Volume after deletion of the MessageQueue. Retain keeps it, and a new MessageQueue of the
-    /// same name uses it with its messages. Delete deletes it with all messages. Default: Retain.
+    /// What happens to the volume when you delete the MessageQueue. Retain keeps it for a new
+    /// MessageQueue with the same name. Delete removes it with all messages. Default: Retain.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
 }
@@ -470,29 +471,29 @@ impl Default for Storage {
     }
 }
 
-/// Treatment of volumes or objects that are no longer declared.
+/// What happens to volumes or broker objects that are no longer declared.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DeletionPolicy {
-    /// They are kept, with their messages.
+    /// Keep them, including their messages.
     #[default]
     Retain,
-    /// They are deleted, with their messages.
+    /// Delete them, including their messages.
     Delete,
 }
 
-/// Pull policy of an image.
+/// When the kubelet pulls the image.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ImagePullPolicy {
-    /// The kubelet pulls the image before each start.
+    /// Pull the image before every start.
     Always,
-    /// The kubelet pulls the image if the node does not have it.
+    /// Pull the image only if it isn't on the node.
     IfNotPresent,
-    /// The image must be on the node.
+    /// Never pull. The image must already be on the node.
     Never,
 }
 
 impl ImagePullPolicy {
-    /// Name in the specification of a pod.
+    /// Returns the value used in a pod spec.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Always => "Always",
@@ -502,32 +503,32 @@ impl ImagePullPolicy {
     }
 }
 
-/// User and groups of the broker pods.
+/// User and group IDs for the broker pods.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct PodSecurity {
-    /// Number of the user. It cannot be 0, which is root.
+    /// User ID to run as. Must not be 0 (root).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 4_294_967_294_i64))]
     pub run_as_user: Option<i64>,
 
-    /// Number of the primary group.
+    /// Primary group ID to run as.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 4_294_967_294_i64))]
     pub run_as_group: Option<i64>,
 
-    /// Number of the group that owns the volume.
+    /// ID of the group that owns the volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 4_294_967_294_i64))]
     pub fs_group: Option<i64>,
 
-    /// Numbers of additional groups.
+    /// Additional group IDs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     pub supplemental_groups: Vec<i64>,
 }
 
-/// Service through which clients connect.
+/// The Service that clients connect to.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("!has(self.externalTrafficPolicy) || self.type != 'ClusterIP'").message(
@@ -540,39 +541,38 @@ pub struct PodSecurity {
     "service.nodePorts needs service.type NodePort or LoadBalancer"
 ))]
 pub struct Service {
-    /// Type of the Service. ClusterIP is reachable only from the cluster. NodePort and LoadBalancer
-    /// are also reachable from outside. Default: ClusterIP.
+    /// Service type. Use NodePort or LoadBalancer to accept clients from outside the cluster.
+    /// Default: ClusterIP.
     #[serde(default, rename = "type")]
     pub type_: ServiceType,
 
-    /// Annotations of the Service, for example for the load balancer of a cloud provider.
+    /// Annotations for the Service, for example to configure a cloud load balancer.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
 
-    /// Additional labels of the Service.
+    /// Extra labels for the Service.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
 
-    /// Fixed ports on the nodes. Default: Kubernetes chooses them.
+    /// Fixed node ports. Default: assigned by Kubernetes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_ports: Option<NodePorts>,
 
-    /// Nodes that accept connections from outside. With Local, only the node of the broker does, and
-    /// the broker sees the addresses of clients. Default: Cluster.
+    /// Which nodes accept external traffic. Local limits it to the broker's node and preserves
+    /// client IP addresses. Default: Cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external_traffic_policy: Option<TrafficPolicy>,
 
-    /// IP families of the Service: SingleStack, PreferDualStack or RequireDualStack. Default:
-    /// SingleStack.
+    /// IP family policy: SingleStack, PreferDualStack or RequireDualStack. Default: SingleStack.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ip_family_policy: Option<IpFamilyPolicy>,
 
-    /// Load balancer that serves the Service. It cannot be changed. Default: that of the cluster.
+    /// Load balancer implementation to use. Immutable. Default: the cluster's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub load_balancer_class: Option<String>,
 
-    /// Networks from which the load balancer accepts connections, for example 192.0.2.0/24. Default:
+    /// CIDR ranges allowed to connect through the load balancer, such as 192.0.2.0/24. Default:
     /// all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64), inner(length(max = 64)))]
@@ -581,10 +581,10 @@ pub struct Service {
     ))]
     pub load_balancer_source_ranges: Vec<String>,
 
-    /// Names of further Services in this namespace that lead to the AMQP ports. The operator creates missing ones
-    /// with the type ClusterIP. It redirects an existing one at the switch of migrateFrom, if its annotation
-    /// warrenmq.dev/redirect-to names this MessageQueue. Clients with TLS need the
-    /// name in tls.dnsNames.
+    /// Additional Service names in this namespace that point to the AMQP ports. Missing Services
+    /// are created as ClusterIP. An existing Service is redirected at the migrateFrom cutover if
+    /// its warrenmq.dev/redirect-to annotation names this MessageQueue. For TLS clients, also add
+    /// the name to tls.dnsNames.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8), inner(length(max = 63)))]
     #[x_kube(validation = Rule::new("self.all(name, name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$'))").message(
@@ -593,31 +593,31 @@ pub struct Service {
     pub aliases: Vec<String>,
 }
 
-/// Ports on the nodes, by the port of the Service.
+/// Fixed node ports for the Service.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodePorts {
-    /// Node port for AMQP with TLS.
+    /// Node port for AMQP over TLS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65_535))]
     pub amqps: Option<i32>,
 
-    /// Node port for AMQP without TLS, if the broker has that port.
+    /// Node port for plaintext AMQP, if that port is enabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65_535))]
     pub amqp: Option<i32>,
 }
 
-/// Nodes that accept connections from outside.
+/// Which nodes accept external traffic.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TrafficPolicy {
     /// All nodes.
     Cluster,
-    /// Nodes with a broker pod.
+    /// Only nodes that run a broker pod.
     Local,
 }
 
 impl TrafficPolicy {
-    /// Name in the specification of a Service.
+    /// Returns the value used in a Service spec.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Cluster => "Cluster",
@@ -626,19 +626,19 @@ impl TrafficPolicy {
     }
 }
 
-/// IP families of a Service.
+/// IP family policy for a Service.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IpFamilyPolicy {
     /// IPv4 or IPv6.
     SingleStack,
-    /// Both, if the cluster has both.
+    /// IPv4 and IPv6, if the cluster supports both.
     PreferDualStack,
-    /// Both.
+    /// IPv4 and IPv6 are both required.
     RequireDualStack,
 }
 
 impl IpFamilyPolicy {
-    /// Name in the specification of a Service.
+    /// Returns the value used in a Service spec.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::SingleStack => "SingleStack",
@@ -648,20 +648,20 @@ impl IpFamilyPolicy {
     }
 }
 
-/// Type of a Service.
+/// How a Service is exposed.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ServiceType {
-    /// Reachable from the cluster.
+    /// Reachable only inside the cluster.
     #[default]
     ClusterIP,
-    /// Reachable through a port of every node.
+    /// Reachable on a port on every node.
     NodePort,
     /// Reachable through a load balancer.
     LoadBalancer,
 }
 
 impl ServiceType {
-    /// Name in the specification of a Service.
+    /// Returns the value used in a Service spec.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::ClusterIP => "ClusterIP",
@@ -671,7 +671,7 @@ impl ServiceType {
     }
 }
 
-/// CPU and memory of the broker container.
+/// CPU and memory for the broker container.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 // An invalid quantity has its own rule, so the rules here accept it.
@@ -682,27 +682,27 @@ impl ServiceType {
     "!has(self.requests) || !has(self.limits) || !has(self.requests.memory) || !has(self.limits.memory) || !isQuantity(string(self.requests.memory)) || !isQuantity(string(self.limits.memory)) || quantity(string(self.requests.memory)).compareTo(quantity(string(self.limits.memory))) <= 0"
 ).message("resources.requests.memory must not be above resources.limits.memory"))]
 pub struct Resources {
-    /// Resources that the node reserves for the broker.
+    /// Resources reserved for the broker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests: Option<ResourceAmounts>,
 
-    /// Limits for the broker.
+    /// Maximum resources the broker may use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<ResourceAmounts>,
 }
 
-/// Amounts of CPU and memory.
+/// CPU and memory quantities.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct ResourceAmounts {
-    /// Number of CPUs, for example 2 or 500m.
+    /// CPU cores, such as 2 or 500m.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("type(self) == int ? self > 0 : isQuantity(self) && quantity(self).isGreaterThan(quantity('0'))").message(
         "cpu must be a positive number of CPUs, for example 2 or 500m"
     ))]
     pub cpu: Option<Quantity>,
 
-    /// Memory in bytes, for example 512Mi.
+    /// Memory in bytes, such as 512Mi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("type(self) == int ? self > 0 : isQuantity(self) && quantity(self).isGreaterThan(quantity('0'))").message(
         "memory must be a positive number of bytes, for example 512Mi"
@@ -710,11 +710,11 @@ pub struct ResourceAmounts {
     pub memory: Option<Quantity>,
 }
 
-/// Current state of a MessageQueue.
+/// Observed state of a MessageQueue.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct MessageQueueStatus {
-    /// Generation of the specification that this status describes.
+    /// The spec generation that this status reflects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 
@@ -726,34 +726,33 @@ pub struct MessageQueueStatus {
     #[serde(default)]
     pub ready_replicas: i32,
 
-    /// Number of broker pods that have joined the cluster of brokers. Absent until the first broker is
-    /// ready. The operator then never creates the cluster again.
+    /// Number of pods that have joined the broker cluster. Unset until the first broker is ready.
+    /// Once set, the operator never bootstraps the cluster again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joined_replicas: Option<i32>,
 
-    /// Broker pods with a copy of the messages, if there are several.
+    /// Members of the broker cluster, when there are multiple replicas.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub members: Vec<Member>,
 
-    /// Host and port for AMQP clients in the cluster.
+    /// Host and port for in-cluster AMQP clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
 
-    /// Size of the volume, or its new size during an expansion. Absent before the volume exists.
+    /// Current volume size, or the target size during an expansion. Unset until the volume exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume_size: Option<String>,
 
-    /// Secret with address and credentials for clients, as defined by the Service Binding
-    /// specification.
+    /// Secret with the address and credentials for clients, in Service Binding format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub binding: Option<Binding>,
 
-    /// ConfigMap with the CA certificates that clients must trust, in `ca.crt`.
+    /// ConfigMap whose `ca.crt` key holds the CA bundle that clients should trust.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_authority: Option<CertificateAuthority>,
 
-    /// State of the entries of `spec.consumers`.
+    /// Autoscaling status for each entry in `spec.consumers`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub consumers: Vec<ConsumerStatus>,
@@ -762,7 +761,7 @@ pub struct MessageQueueStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consumer_totals: Option<ConsumerTotals>,
 
-    /// Objects in the broker that differ from `spec.topology`. At most 32.
+    /// Broker objects that are out of sync with `spec.topology`. Lists at most 32.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub topology: Vec<ObjectProblem>,
 
@@ -770,65 +769,67 @@ pub struct MessageQueueStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migration: Option<MigrationStatus>,
 
-    /// State of `spec.backup`.
+    /// Status of the backup configured in `spec.backup`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,
 
-    /// Origin of a restored MessageQueue, or progress of a standby.
+    /// Where this MessageQueue was restored from, or how far a standby has caught up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreStatus>,
 
-    /// Conditions of the MessageQueue. Ready: the broker matches the specification, and clients can
-    /// connect unless spec.replicas is 0. Available: at least one broker pod is ready. Progressing: a change is being
-    /// applied. Degraded: a user must solve a problem. Stalled: the operator cannot apply the
-    /// specification. PublishersBlocked: an alarm of the broker blocks publishers. TLSReady: connections are encrypted with the
-    /// specified certificate. UsersReady and TopologyReady: the broker matches spec.auth and
-    /// spec.topology. ConsumersReady: the broker reports the load of all consumers, and their
-    /// targets can be scaled. CutOver: this broker serves the virtual hosts of spec.migrateFrom, and the source is empty. Paused: the annotation warrenmq.dev/paused stops all changes.
-    /// UpgradePending: the broker pods come from another release of the operator. BackupReady: the broker
-    /// uploads new messages to spec.backup. Restored: the broker began with the messages of a backup.
+    /// Current conditions. Ready: the broker matches the spec and, unless spec.replicas is 0,
+    /// accepts clients. Available: at least one broker pod is ready. Progressing: a change is
+    /// rolling out. Degraded: a problem needs your attention. Stalled: the operator can't apply the
+    /// spec. PublishersBlocked: a broker alarm is blocking publishers. TLSReady: connections are
+    /// encrypted with the configured certificate. UsersReady and TopologyReady: the broker matches
+    /// spec.auth and spec.topology. ConsumersReady: load is reported for all consumers and their
+    /// targets can be scaled. CutOver: this broker serves the virtual hosts in spec.migrateFrom and
+    /// the source is empty. Paused: the warrenmq.dev/paused annotation is blocking all changes.
+    /// UpgradePending: the broker pods were configured by a different operator version.
+    /// BackupReady: new messages are being uploaded to spec.backup. Restored: the broker was
+    /// bootstrapped from a backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
 }
 
-/// A broker pod with a copy of the messages.
+/// A member of the broker cluster.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Name of the pod.
+    /// Pod name.
     pub name: String,
 
-    /// Leader serves clients. Follower has a copy of the messages. Learner receives its first copy.
-    /// Absent if it is unknown.
+    /// The Leader serves clients, a Follower replicates messages, and a Learner is doing its
+    /// initial sync. Unset if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<Role>,
 
-    /// True if the pod is ready.
+    /// Whether the pod is ready.
     pub ready: bool,
 }
 
-/// Role of a broker in its cluster.
+/// A broker's role in the cluster.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It serves clients.
+    /// Serves clients.
     Leader,
-    /// It has a copy of the messages.
+    /// Replicates messages from the leader.
     Follower,
-    /// It receives its first copy.
+    /// Is doing its initial sync.
     Learner,
 }
 
-/// Reference to the Secret of a provisioned service (Service Binding 1.1).
+/// Reference to a provisioned service's Secret (Service Binding 1.1).
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Binding {
-    /// Name of the Secret in the namespace of the MessageQueue.
+    /// Name of the Secret, in the MessageQueue's namespace.
     pub name: String,
 }
 
-/// Reference to the ConfigMap with the CA certificates.
+/// Reference to the ConfigMap that holds the CA bundle.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct CertificateAuthority {
-    /// Name of the ConfigMap in the namespace of the MessageQueue.
+    /// Name of the ConfigMap, in the MessageQueue's namespace.
     pub name: String,
 }
 

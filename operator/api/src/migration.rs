@@ -1,4 +1,4 @@
-//! `spec.migrateFrom`: a running RabbitMQ or Warren whose virtual hosts move to this broker.
+//! Live migration of virtual hosts from RabbitMQ or another Warren (`spec.migrateFrom`).
 
 #![expect(
     unreachable_pub,
@@ -9,8 +9,8 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A running RabbitMQ or Warren whose virtual hosts move to this broker, with users, policies, exchanges, queues,
-/// bindings and messages. A virtual host is never in use on both brokers.
+/// Migrates virtual hosts from a running RabbitMQ or Warren, including users, policies, exchanges,
+/// queues, bindings and messages. A virtual host is never active on both brokers at once.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
@@ -22,20 +22,21 @@ use serde::{Deserialize, Serialize};
     )
 )]
 pub struct MigrateFrom {
-    /// Secret in the same namespace with the login for the source: uri (the management API, such as
-    /// http://old-rabbitmq:15672), username and password of an administrator, and optionally ca.crt with
-    /// the CA certificates of the source. The uri must not use a Service in service.aliases.
+    /// Secret in the same namespace with credentials for the source: uri (the management API, such
+    /// as http://old-rabbitmq:15672), an administrator's username and password, and optionally
+    /// ca.crt. The uri must not use a Service listed in service.aliases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub management_secret_ref: Option<SecretRef>,
 
-    /// MessageQueue in the same namespace from which tenants move, instead of managementSecretRef. vhosts names their
-    /// namespaces. The switch waits until their Queues, QueueAccesses and pods name this MessageQueue.
+    /// MessageQueue in the same namespace to move tenants from, instead of managementSecretRef.
+    /// List their namespaces in vhosts. The cutover waits until their Queues, QueueAccesses and
+    /// pods refer to this MessageQueue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 52), pattern("^[a-z]([-a-z0-9]*[a-z0-9])?$"))]
     pub message_queue: Option<String>,
 
-    /// AMQP port of the source, such as amqps://old-rabbitmq:5671. Default: the port that the management
-    /// API reports.
+    /// The source's AMQP endpoint, such as amqps://old-rabbitmq:5671. Default: the port reported by
+    /// the management API.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 512))]
     #[x_kube(validation = Rule::new("self.matches('^amqps?://[^/@]+$')").message(
@@ -43,70 +44,71 @@ pub struct MigrateFrom {
     ))]
     pub amqp_uri: Option<String>,
 
-    /// Wanted step. Plan reports blockers and warnings in status.migration, and changes no broker. Prepare copies
-    /// the definitions. Switch locks clients out of the source, moves the backlog, and admits them here. Undo does
-    /// the reverse. Finish checks that the source is empty, and forgets its login. Default: Plan.
+    /// Step to run. Plan is a dry run that reports blockers and warnings in status.migration.
+    /// Prepare copies definitions. Switch locks clients out of the source, transfers the backlog
+    /// and admits them here. Undo reverses that. Finish checks that the source is empty and
+    /// discards its credentials. Default: Plan.
     #[serde(default)]
     pub step: MigrationStep,
 
-    /// Virtual hosts that move. Default: all.
+    /// Virtual hosts to migrate. Default: all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 256), inner(length(min = 1, max = 255)))]
     pub vhosts: Vec<String>,
 
-    /// Seconds for which clients wait for the backlog in a switch or an undo. After that, new messages can
-    /// overtake old ones. Default: 60.
+    /// Maximum seconds to hold clients while the backlog transfers during Switch or Undo. After
+    /// that, new messages can overtake old ones. Default: 60.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub max_pause_seconds: Option<i32>,
 }
 
-/// Step of a migration.
+/// A migration step.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MigrationStep {
-    /// Reads the source.
+    /// Inspects the source without changing anything.
     #[default]
     Plan,
-    /// Copies its definitions, and follows their changes.
+    /// Copies the source's definitions and keeps them in sync.
     Prepare,
     /// Moves clients and messages to this broker.
     Switch,
-    /// Moves them back.
+    /// Moves clients and messages back to the source.
     Undo,
-    /// Forgets the source.
+    /// Discards the source's credentials.
     Finish,
 }
 
-/// Progress of a step. The aliases are the names in the management API.
+/// Migration progress. The serde aliases match the management API.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MigrationPhase {
-    /// The source was read, and no broker has changed.
+    /// The source has been inspected. Neither broker has changed.
     Planned,
-    /// The source serves, and this broker follows its definitions.
+    /// The source serves clients while this broker syncs its definitions.
     #[serde(alias = "prepared")]
     Prepared,
-    /// The source loses its clients.
+    /// Clients are being disconnected from the source.
     #[serde(alias = "closing")]
     Closing,
-    /// Clients wait while the backlog moves.
+    /// Clients wait while the backlog transfers.
     #[serde(alias = "moving")]
     Moving,
-    /// This broker serves, and the rest of the backlog moves.
+    /// This broker serves clients while the remaining backlog transfers.
     #[serde(alias = "draining")]
     Draining,
-    /// This broker serves.
+    /// This broker serves clients.
     #[serde(alias = "switched")]
     Switched,
-    /// Clients wait while the backlog moves back.
+    /// Clients wait while the backlog transfers back.
     #[serde(alias = "returning")]
     Returning,
-    /// The source serves, and the rest of the backlog moves back.
+    /// The source serves clients while the remaining backlog transfers back.
     #[serde(alias = "reopening")]
     Reopening,
-    /// The source serves, and has all messages.
+    /// The source serves clients and holds all messages.
     #[serde(alias = "undone")]
     Undone,
-    /// This broker serves, and has forgotten the source.
+    /// This broker serves clients and has discarded the source's credentials.
     #[serde(alias = "finished")]
     Finished,
 }
@@ -122,79 +124,81 @@ pub struct SecretRef {
 /// Progress of `spec.migrateFrom`.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct MigrationStatus {
-    /// Planned, Prepared or Undone: the source serves. Closing, Moving or Returning: clients wait. Draining, Switched or
-    /// Finished: this broker serves. Reopening: the source serves, and messages still return.
+    /// Current phase. The source serves clients in Planned, Prepared, Undone and Reopening (while
+    /// messages still transfer back). Clients wait in Closing, Moving and Returning. This broker
+    /// serves them in Draining, Switched and Finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<MigrationPhase>,
 
-    /// Tenants that move, with `spec.migrateFrom.messageQueue`.
+    /// Tenants being moved, when `spec.migrateFrom.messageQueue` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenants: Option<MovingTenants>,
 
-    /// Differences that applications can notice.
+    /// Differences that applications may notice.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 
-    /// Reasons for which the migration cannot go beyond the step Plan.
+    /// Issues to fix before the migration can go beyond Plan.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub blockers: Vec<String>,
 
-    /// Queues of the source, unfinished ones first. At most 256.
+    /// Progress for each source queue, unfinished ones first. Lists at most 256.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queues: Vec<MigratedQueue>,
 }
 
-/// Tenants that move between two MessageQueues.
+/// Tenants being moved between two MessageQueues.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct MovingTenants {
-    /// Name of the MessageQueue that is the source.
+    /// Name of the source MessageQueue.
     pub from: String,
 
-    /// Namespaces of the tenants.
+    /// The tenants' namespaces.
     pub namespaces: Vec<String>,
 }
 
-/// Progress of a queue.
+/// Migration progress for one queue.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct MigratedQueue {
-    /// Virtual host of the queue.
+    /// Virtual host that contains the queue.
     pub vhost: String,
 
-    /// Name of the queue.
+    /// Queue name.
     pub name: String,
 
-    /// Waiting: the switch has not begun, or messages are unacknowledged or delayed. Moving or Moved. Failed: see the
-    /// reason. SetAside: the queue has messages that the other broker refuses. The broker tries both again.
+    /// Waiting (before the cutover, or for unacknowledged or delayed messages), Moving, Moved,
+    /// Failed (see reason) or SetAside (the other broker rejected some messages). Failed and
+    /// SetAside are retried.
     pub state: MigrationState,
 
-    /// Number of messages that have not moved. Absent if the queue does not answer.
+    /// Messages left to transfer. Unset if the queue is unresponsive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub messages: Option<i64>,
 
-    /// Reason why the messages do not move.
+    /// Why the transfer is stuck.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// State of a queue in a migration. The aliases are the names in the management API.
+/// A queue's migration state. The serde aliases match the management API.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MigrationState {
-    /// The messages cannot move yet.
+    /// The transfer can't start yet.
     #[serde(alias = "waiting")]
     Waiting,
-    /// The messages move.
+    /// The transfer is in progress.
     #[serde(alias = "moving")]
     Moving,
-    /// All messages have moved.
+    /// All messages have been transferred.
     #[serde(alias = "moved")]
     Moved,
-    /// The other broker refuses the messages.
+    /// The other broker rejected the messages.
     #[serde(alias = "set-aside")]
     SetAside,
-    /// The broker cannot move the messages, and tries again.
+    /// The transfer failed and will be retried.
     #[serde(alias = "failed")]
     Failed,
-    /// A state of a broker of a newer release.
+    /// An unrecognized state reported by a newer broker.
     #[serde(other)]
     Unknown,
 }

@@ -1,4 +1,4 @@
-//! `spec.monitoring`: monitoring with the Prometheus operator.
+//! Prometheus Operator integration (`spec.monitoring`).
 
 #![expect(
     unreachable_pub,
@@ -10,20 +10,20 @@ use std::collections::BTreeMap;
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
-/// Monitoring with the Prometheus operator, if the cluster has it.
+/// Prometheus Operator integration, used if it is installed.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct Monitoring {
-    /// Whether the operator creates a ServiceMonitor and a PrometheusRule. Default: true.
+    /// Creates a ServiceMonitor and a PrometheusRule. Default: true.
     #[serde(default = "default_true")]
     pub enabled: bool,
 
-    /// Labels of both objects, for example release: prometheus. Prometheus can select its objects
-    /// by labels.
+    /// Labels for the ServiceMonitor and PrometheusRule. Set these to match your Prometheus
+    /// selectors, such as release: prometheus.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
 
-    /// Scrape interval, for example 15s. Default: 30s.
+    /// Scrape interval, such as 15s. Default: 30s.
     #[serde(default = "default_interval")]
     #[schemars(length(max = 8))]
     #[x_kube(validation = Rule::new("self.matches('^[1-9][0-9]*(s|m)$')").message(
@@ -31,12 +31,12 @@ pub struct Monitoring {
     ))]
     pub interval: String,
 
-    /// Whether Prometheus scrapes metrics of each queue in addition to totals. Dashboards and
-    /// alerts for single queues need them. Default: true.
+    /// Scrapes per-queue metrics as well as totals. Per-queue dashboards and alerts need them.
+    /// Default: true.
     #[serde(default = "default_true")]
     pub queues: bool,
 
-    /// Whether the operator creates alerts. Default: true.
+    /// Creates alerting rules. Default: true.
     #[serde(default = "default_true")]
     pub alerts: bool,
 }

@@ -1,5 +1,5 @@
-//! References to MessageQueues, and the names and labels that follow from them. The names of the
-//! other owned objects are in the files of their kinds, in `message_queue/resources/`.
+//! Identifies MessageQueues and derives object names and labels from them. Other owned objects are
+//! named next to their builders in the operator's `message_queue/resources/`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,50 +7,49 @@ use std::fmt;
 use kube::runtime::reflector::ObjectRef;
 use kube::{Resource, ResourceExt};
 
-use super::QueueMeta;
+use super::MessageQueueMeta;
 
-/// Field manager of the operator in server-side apply, and the value of
+/// The operator's field manager for server-side apply, also used for
 /// `app.kubernetes.io/managed-by`.
 pub const FIELD_MANAGER: &str = "warren-operator";
 
-/// Label that names the program that manages an object. The operator's watches select objects by
-/// it.
+/// Label for the tool that manages an object. The operator filters its watches on it.
 pub const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
 
-/// Label with the name of the MessageQueue that an object belongs to.
+/// Label for the MessageQueue that an object belongs to.
 ///
-/// `app.kubernetes.io/instance` would not be safe. Kubernetes copies the labels that select pods to
-/// their volume claims, and Argo CD takes an object with that label for a part of the Application
-/// of that name. It would delete a claim without a StatefulSet.
+/// `app.kubernetes.io/instance` isn't safe here. Kubernetes copies selector labels to
+/// PersistentVolumeClaims, and Argo CD treats anything with that label as part of the Application
+/// of the same name, so it would prune a claim that has no StatefulSet.
 pub const QUEUE_LABEL: &str = "warrenmq.dev/messagequeue";
 
-/// Label by which a pod gets a sidecar for the MessageQueue that it names. The sidecar's policies are
-/// in the chart.
+/// Pod label that requests a sidecar for the named MessageQueue. The policies that inject the
+/// sidecar are in the Helm chart.
 pub const CONNECT_LABEL: &str = "warrenmq.dev/connect";
 
-/// Label of a pod with the namespace of the MessageQueue, if [`CONNECT_LABEL`] has no room for it.
+/// Pod label for the MessageQueue's namespace, for when it doesn't fit in [`CONNECT_LABEL`].
 pub const CONNECT_NAMESPACE_LABEL: &str = "warrenmq.dev/connect-namespace";
 
-/// Name of the StatefulSet's volume claim template, and of the volume in its pods.
+/// Name of the StatefulSet's volume claim template and the matching pod volume.
 pub const DATA_VOLUME: &str = "data";
 
-/// Label with the name of the program.
+/// Label for the application name.
 pub const NAME_LABEL: &str = "app.kubernetes.io/name";
 const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
 
-/// Namespace and name of a MessageQueue.
+/// Identifies a MessageQueue by namespace and name.
 ///
-/// The names that follow from them never change, because volumes, DNS and clients depend on them.
+/// Names derived from this key must never change: volumes, DNS and clients depend on them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct QueueRef {
-    /// Namespace of the MessageQueue and all its objects.
+pub struct MessageQueueKey {
+    /// Namespace of the MessageQueue and the objects it owns.
     pub namespace: String,
     /// Name of the MessageQueue.
     pub name: String,
 }
 
-impl QueueRef {
-    /// Reference to the MessageQueue `name` in `namespace`.
+impl MessageQueueKey {
+    /// Creates a key for the MessageQueue `name` in `namespace`.
     pub fn new(namespace: &str, name: &str) -> Self {
         Self {
             namespace: namespace.into(),
@@ -58,7 +57,7 @@ impl QueueRef {
         }
     }
 
-    /// Reference to `queue`, which is a MessageQueue or its metadata.
+    /// Returns the key for a MessageQueue or its metadata.
     pub fn of(queue: &impl Resource) -> Self {
         Self {
             namespace: queue.namespace().unwrap_or_default(),
@@ -66,66 +65,65 @@ impl QueueRef {
         }
     }
 
-    /// The same reference for the controller and its stores.
-    pub fn object_ref(&self) -> ObjectRef<QueueMeta> {
+    /// Converts the key to the reference type used by the controller and its caches.
+    pub fn object_ref(&self) -> ObjectRef<MessageQueueMeta> {
         ObjectRef::new(&self.name).within(&self.namespace)
     }
 
-    /// `<name>.<namespace>`, by which pods of other namespaces name the MessageQueue.
+    /// Returns `<name>.<namespace>`, which pods in other namespaces use to refer to the
+    /// MessageQueue.
     pub fn qualified_name(&self) -> String {
         format!("{}.{}", self.name, self.namespace)
     }
 
-    /// Name of the StatefulSet of the brokers.
+    /// Returns the name of the broker StatefulSet.
     pub fn stateful_set(&self) -> String {
         self.name.clone()
     }
 
-    /// Name of the Service that clients connect to.
+    /// Returns the name of the Service that clients connect to.
     pub fn client_service(&self) -> String {
         self.name.clone()
     }
 
-    /// Name of the headless Service that gives each broker pod a host name.
+    /// Returns the name of the headless Service that gives each broker pod a hostname.
     pub fn nodes_service(&self) -> String {
         format!("{}-nodes", self.name)
     }
 
-    /// Name of the pod with `ordinal`. The StatefulSet controller forms it in the same way.
+    /// Returns the pod name that the StatefulSet controller assigns to `ordinal`.
     pub fn pod(&self, ordinal: i32) -> String {
         format!("{}-{ordinal}", self.stateful_set())
     }
 
-    /// Name of the volume claim of the pod with `ordinal`. The StatefulSet controller forms it in
-    /// the same way.
+    /// Returns the PersistentVolumeClaim name that the StatefulSet controller assigns to `ordinal`.
     pub fn volume_claim(&self, ordinal: i32) -> String {
         format!("{DATA_VOLUME}-{}", self.pod(ordinal))
     }
 
-    /// Host name of the Service that clients connect to. It is valid in every namespace of the
-    /// cluster.
+    /// Returns the client Service's hostname, which resolves from any namespace.
     pub fn client_host(&self) -> String {
         format!("{}.{}.svc", self.client_service(), self.namespace)
     }
 
-    /// Host name of the pod with `ordinal`. It resolves also while the pod is not ready.
+    /// Returns the hostname of pod `ordinal`, which resolves even while the pod isn't ready.
     pub fn node_host(&self, ordinal: i32) -> String {
         self.pod_host(&self.pod(ordinal))
     }
 
-    /// Like [`Self::node_host`], for the pod with this name.
+    /// Like [`Self::node_host`], but takes a pod name.
     pub fn pod_host(&self, pod: &str) -> String {
         format!("{pod}.{}.{}.svc", self.nodes_service(), self.namespace)
     }
 
-    /// Names under which the brokers of a cluster reach each other.
+    /// Returns the DNS names that brokers use to reach each other.
     pub fn node_names(&self) -> Vec<String> {
         let nodes = format!("{}.{}.svc", self.nodes_service(), self.namespace);
         vec![nodes.clone(), format!("*.{nodes}")]
     }
 
-    /// All names under which clients and the operator reach the brokers. `domain` is the DNS domain
-    /// of the cluster.
+    /// Returns every name that clients and the operator use to reach the brokers. `domain` is the
+    /// cluster's DNS domain.
     pub fn broker_names(&self, domain: &str) -> Vec<String> {
         let namespace = &self.namespace;
         let clients = self.client_service();
@@ -143,8 +141,8 @@ impl QueueRef {
         ]
     }
 
-    /// Labels that select the broker pods. They never change: the selector of a StatefulSet is
-    /// immutable.
+    /// Returns the labels that select the broker pods. These must never change, because a
+    /// StatefulSet's selector is immutable.
     pub fn selector(&self) -> BTreeMap<String, String> {
         BTreeMap::from([
             (NAME_LABEL.into(), "warren-broker".into()),
@@ -152,7 +150,7 @@ impl QueueRef {
         ])
     }
 
-    /// Labels of every object of the MessageQueue.
+    /// Returns the labels applied to every object the MessageQueue owns.
     pub fn labels(&self) -> BTreeMap<String, String> {
         let mut labels = self.selector();
         labels.insert(COMPONENT_LABEL.into(), "broker".into());
@@ -161,7 +159,7 @@ impl QueueRef {
     }
 }
 
-impl fmt::Display for QueueRef {
+impl fmt::Display for MessageQueueKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.namespace, self.name)
     }

@@ -1,4 +1,4 @@
-//! `spec.networkPolicy`: restriction of connections to the broker.
+//! Network access control for the broker (`spec.networkPolicy`).
 
 #![expect(
     unreachable_pub,
@@ -10,22 +10,22 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
-/// Peers that can connect to the broker, as in a NetworkPolicy. An empty list allows no peer.
+/// Peers allowed to connect to the broker, in NetworkPolicy format. An empty list allows none.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct NetworkAccess {
-    /// Peers that can use AMQP. Unless the list is empty, pods with the sidecar can use it too.
-    /// Default: all pods in the namespace of the MessageQueue.
+    /// Peers allowed to connect over AMQP. Pods with the sidecar are also allowed, unless the list
+    /// is empty. Default: all pods in the MessageQueue's namespace.
     #[serde(default = "pods_of_this_namespace")]
     #[schemars(length(max = 32))]
     pub clients: Vec<NetworkPolicyPeer>,
 
-    /// Peers that can use the management API. The operator can always use it. Default: none.
+    /// Peers allowed to use the management API. The operator always has access. Default: none.
     #[serde(default)]
     #[schemars(length(max = 32))]
     pub management: Vec<NetworkPolicyPeer>,
 
-    /// Peers that can scrape metrics. Default: all pods of the cluster.
+    /// Peers allowed to scrape metrics. Default: all pods in the cluster.
     #[serde(default = "pods_of_all_namespaces")]
     #[schemars(length(max = 32))]
     pub metrics: Vec<NetworkPolicyPeer>,

@@ -1,58 +1,58 @@
-//! Objects in a broker that differ from their declaration, as in `status.topology`.
+//! Reports broker objects that are out of sync with the spec, as in `status.topology`.
 
 use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// An object that differs from its declaration.
+/// A broker object that is out of sync with the spec.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct ObjectProblem {
-    /// Type and name of the object, such as queue orders in /.
+    /// Type and name of the object, such as "queue orders in /".
     pub object: String,
 
-    /// Reason: Refused, ArgumentsDiffer, ExchangeMissing, NotDeleted, Inherited, TooLong or BrokerSilent.
+    /// Why the object is out of sync, such as Refused, ArgumentsDiffer or ConfigMapMissing.
     // Reasons are an open set, as in conditions, so the schema does not list them.
     #[schemars(with = "String")]
     pub reason: ObjectReason,
 
-    /// Description of the problem, and its solution.
+    /// What is wrong and how to fix it.
     pub message: String,
 }
 
-/// Reason of an [`ObjectProblem`], and of the conditions UsersReady and TopologyReady.
+/// The reason in an [`ObjectProblem`], also used by the UsersReady and TopologyReady conditions.
 #[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObjectReason {
-    /// The broker refuses the declaration, or does not apply a policy.
+    /// The broker rejected the declaration, or isn't applying a policy.
     Refused,
-    /// The queue or exchange exists with another type or other arguments.
+    /// The queue or exchange already exists with a different type or arguments.
     ArgumentsDiffer,
-    /// The dead-letter exchange or the alternate exchange of the object does not exist.
+    /// The object's dead-letter exchange or alternate exchange doesn't exist.
     ExchangeMissing,
-    /// The object is no longer declared, but it is still in use.
+    /// The object was removed from the spec but is still in use.
     NotDeleted,
-    /// The object was declared only for an earlier MessageQueue.
+    /// The object was declared only by a previous MessageQueue.
     Inherited,
-    /// The inventory in the broker has no room for the object.
-    TooLong,
-    /// The broker does not respond.
-    BrokerSilent,
-    /// The Secret with the password of a user, or its entry, does not exist.
+    /// The object doesn't fit in the inventory stored in the broker.
+    SizeLimitExceeded,
+    /// The broker isn't responding.
+    BrokerUnresponsive,
+    /// A user's password Secret, or the key in it, doesn't exist.
     SecretMissing,
-    /// The Secret with the password of a user cannot be read.
+    /// A user's password Secret can't be read.
     SecretUnreadable,
-    /// The ConfigMap with the definitions, or its entry, does not exist.
+    /// The definitions ConfigMap, or the key in it, doesn't exist.
     ConfigMapMissing,
-    /// The ServiceAccount of a user does not exist.
+    /// A listed ServiceAccount doesn't exist.
     ServiceAccountMissing,
-    /// A permission names a virtual host that does not exist.
+    /// A permission refers to a virtual host that doesn't exist.
     VirtualHostMissing,
-    /// The ConfigMap with the CA certificates of a token issuer is missing or invalid.
-    AuthorityMissing,
-    /// The broker cannot use the TokenReview API.
+    /// A token issuer's CA ConfigMap is missing or invalid.
+    IssuerCAMissing,
+    /// The broker isn't allowed to use the TokenReview API.
     TokenReviewForbidden,
-    /// A reason that a newer release has written to the status.
+    /// An unrecognized reason written by a newer operator version.
     #[serde(other)]
     Unknown,
 }

@@ -1,4 +1,5 @@
-//! Additions to the broker pods. They are narrower than Kubernetes' own types, so that a MessageQueue cannot gain privileges.
+//! Customizations for broker pods. These types are deliberately narrower than their Kubernetes
+//! counterparts, so that a MessageQueue can't be used to escalate privileges.
 
 #![expect(
     unreachable_pub,
@@ -11,102 +12,102 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The ServiceAccount `<name>-broker`, which the operator creates for the broker pods.
+/// Customizes the `<name>-broker` ServiceAccount that the operator creates for broker pods.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct BrokerAccount {
-    /// Annotations of the ServiceAccount, for example for the workload identity of a cloud provider.
+    /// Annotations for the ServiceAccount, for example to set up cloud workload identity.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
 }
 
-/// An environment variable of the broker container.
+/// An environment variable for the broker container.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("has(self.value) != has(self.valueFrom)").message(
     "env: set either value or valueFrom"
 ))]
 pub struct Variable {
-    /// Name of the variable.
+    /// Variable name.
     #[schemars(length(max = 253), pattern("^[A-Za-z_][A-Za-z0-9_]*$"))]
     #[x_kube(validation = Rule::new("!self.startsWith('WARREN_') && !self.startsWith('RABBITMQ_') && !(self in ['POD_NAME', 'POD_MEMORY_REQUEST'])").message(
         "env: the operator sets POD_NAME and POD_MEMORY_REQUEST, and names with WARREN_ or RABBITMQ_ are settings of the broker: use spec.config"
     ))]
     pub name: String,
 
-    /// Value of the variable.
+    /// Literal value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 4096))]
     pub value: Option<String>,
 
-    /// Source of the value. The broker reads it when it starts.
+    /// Reads the value from a Secret or ConfigMap when the broker starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value_from: Option<VariableSource>,
 }
 
-/// Source of the value of an environment variable.
+/// Where an environment variable's value comes from.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("has(self.secretKeyRef) != has(self.configMapKeyRef)").message(
     "env: valueFrom needs either secretKeyRef or configMapKeyRef"
 ))]
 pub struct VariableSource {
-    /// An entry of a Secret.
+    /// Selects a key in a Secret.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_key_ref: Option<EntryRef>,
 
-    /// An entry of a ConfigMap.
+    /// Selects a key in a ConfigMap.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config_map_key_ref: Option<EntryRef>,
 }
 
-/// An entry of a Secret or ConfigMap in the same namespace.
+/// Selects a key in a Secret or ConfigMap in the same namespace.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct EntryRef {
-    /// Name of the object.
+    /// Name of the Secret or ConfigMap.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
 
-    /// Key of the entry.
+    /// Key to read.
     #[schemars(length(min = 1, max = 253))]
     pub key: String,
 }
 
-/// A read-only volume of the broker container.
+/// A read-only volume mounted in the broker container.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new(
     "[has(self.secret), has(self.configMap), has(self.secretProviderClass), has(self.serviceAccountToken)].exists_one(set, set)"
 ).message("volumes: set exactly one of secret, configMap, secretProviderClass and serviceAccountToken"))]
 pub struct ExtraVolume {
-    /// Name of the volume.
+    /// Volume name.
     #[schemars(length(max = 57), pattern("^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))]
     pub name: String,
 
-    /// Directory of the volume in the container.
+    /// Where to mount the volume in the container.
     #[schemars(length(max = 255), pattern("^(/[A-Za-z0-9_][-A-Za-z0-9_.]*)+$"))]
     #[x_kube(validation = Rule::new(
         "!self.matches('^(/etc|/var|/var/lib|/var/run|/var/run/secrets)$|^/(etc/warren|warren-|var/lib/warren|var/run/secrets/kubernetes[.]io)')"
     ).message("volumes: mountPath would hide files of the broker; use a directory such as /mnt/NAME"))]
     pub mount_path: String,
 
-    /// A Secret, with a file for each entry.
+    /// Mounts a Secret, with one file per key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<ObjectName>,
 
-    /// A ConfigMap, with a file for each entry.
+    /// Mounts a ConfigMap, with one file per key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config_map: Option<ObjectName>,
 
-    /// A SecretProviderClass of the Secrets Store CSI driver.
+    /// Mounts a SecretProviderClass through the Secrets Store CSI driver.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_provider_class: Option<ObjectName>,
 
-    /// A token of the broker's ServiceAccount, in the file `token`.
+    /// Mounts a token for the broker's ServiceAccount as the file `token`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_account_token: Option<AccountToken>,
 }
 
-/// An object in the same namespace.
+/// Reference to an object in the same namespace.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct ObjectName {
     /// Name of the object.
@@ -114,18 +115,18 @@ pub struct ObjectName {
     pub name: String,
 }
 
-/// A token of a ServiceAccount, which the kubelet renews.
+/// A projected ServiceAccount token, rotated by the kubelet.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct AccountToken {
-    /// Audience of the token, for example sts.amazonaws.com.
+    /// Token audience, such as sts.amazonaws.com.
     #[schemars(length(min = 1, max = 253))]
     pub audience: String,
 }
 
-/// The PodDisruptionBudget of the broker pods.
+/// PodDisruptionBudget settings for the broker pods.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct DisruptionBudget {
-    /// False to create no budget. A node drain can then evict all brokers at once, which stops the
-    /// cluster until a majority runs again. Default: true.
+    /// Set to false to skip the PodDisruptionBudget. A node drain can then evict all brokers at
+    /// once, causing an outage until a majority is back. Default: true.
     pub enabled: bool,
 }

@@ -1,30 +1,28 @@
-//! Comparison of Kubernetes quantities (`500m`, `10Gi`, `1e3`) by value.
+//! Compares Kubernetes quantities (`500m`, `10Gi`, `1e3`) by value.
 //!
-//! The format is `<sign><digits>[.<digits>]<suffix>` with a binary suffix (`Ki` … `Ei`), a decimal
-//! one (`n` `u` `m` none `k` `M` … `E`), or a decimal exponent (`e3`), as the API reference of
-//! `resource.Quantity` defines it.
+//! Follows the `resource.Quantity` format, `<sign><digits>[.<digits>]<suffix>`. The suffix is
+//! binary (`Ki` … `Ei`), decimal (`n`, `u`, `m`, none, `k`, `M` … `E`) or an exponent (`e3`).
 
-/// Returns whether two texts are the same amount. Texts that are not quantities are compared as
-/// strings.
+/// Returns whether two quantities are equal, falling back to string comparison if either is
+/// invalid.
 pub fn equal(a: &str, b: &str) -> bool {
     a == b || matches!((parse(a), parse(b)), (Some(a), Some(b)) if a == b)
 }
 
-/// Returns whether `a` is less than `b`. The result is false if one of them is not a quantity.
+/// Returns whether `a` is less than `b`, or `false` if either is invalid.
 pub fn less(a: &str, b: &str) -> bool {
     matches!((parse(a), parse(b)), (Some(a), Some(b)) if a < b)
 }
 
-/// The amount without its fraction, or `None` if the text is not a quantity or is too large.
+/// Truncates a quantity to an integer. Returns `None` if it is invalid or overflows.
 pub fn whole(text: &str) -> Option<i64> {
     i64::try_from(parse(text)? / 1_000_000_000).ok()
 }
 
-/// Decimal digits after the point. The smallest unit of a quantity is nano.
+/// Number of decimal places kept. The smallest unit Kubernetes supports is nano.
 const SCALE_DIGITS: usize = 9;
 
-/// The amount in units of 10⁻⁹. Returns `None` if the text is not a quantity or exceeds the range
-/// of Kubernetes.
+/// Parses a quantity into units of 10⁻⁹. Returns `None` if it is invalid or overflows.
 fn parse(text: &str) -> Option<i128> {
     let number_end = text
         .find(|c: char| !matches!(c, '0'..='9' | '.' | '+' | '-'))
@@ -37,10 +35,10 @@ fn parse(text: &str) -> Option<i128> {
     }
 }
 
-/// Value of a suffix.
+/// The scale factor that a suffix stands for.
 enum Unit {
     Multiple(i128),
-    /// One divided by this number.
+    /// Divides by this number.
     Fraction(i128),
 }
 

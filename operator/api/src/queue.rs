@@ -1,6 +1,6 @@
-//! Kind `Queue`: a queue of a namespace in a MessageQueue that several namespaces share.
+//! The `Queue` resource: a tenant's queue on a shared MessageQueue.
 //!
-//! The definition has no defaults, so that GitOps tools find no difference from a manifest.
+//! The CRD has no schema defaults, because GitOps tools would report them as drift.
 
 #![expect(
     unreachable_pub,
@@ -19,7 +19,7 @@ use super::message_queue::DeletionPolicy;
 use super::queue_settings::{DEAD_LETTERS_SUFFIX, QueueSettings, flat_arguments};
 use super::topology::Arguments;
 
-/// Specification of a Queue.
+/// Desired state of a Queue.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
     group = "warrenmq.dev",
@@ -124,11 +124,12 @@ use super::topology::Arguments;
     )
 )]
 pub struct QueueSpec {
-    /// MessageQueue that stores the queue. Its `spec.allowedNamespaces` must select this namespace. After a change, the
-    /// queue stays where it is until `spec.migrateFrom` of the new MessageQueue moves the namespace.
+    /// MessageQueue that hosts the queue. Its `spec.allowedNamespaces` must select this namespace.
+    /// If you change this, the queue stays put until the new MessageQueue migrates the namespace
+    /// with `spec.migrateFrom`.
     pub message_queue: MessageQueueRef,
 
-    /// Name of the queue in the broker. It cannot be changed. Default: the name of this object.
+    /// Queue name in the broker. Immutable. Default: `metadata.name`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 200))]
     #[x_kube(validation = Rule::new("self.matches('^[!-~]([ -~]*[!-~])?$') && !self.startsWith('amq.')").message(
@@ -136,11 +137,11 @@ pub struct QueueSpec {
     ))]
     pub name: Option<String>,
 
-    /// Type, arguments, bindings and dead letters, as in `spec.topology.queues` of a MessageQueue.
+    /// Type, arguments, bindings and dead-lettering, as in a MessageQueue's `spec.topology.queues`.
     #[serde(flatten)]
     pub settings: QueueSettings,
 
-    /// Exchanges of this namespace. Several Queues can declare the same exchange.
+    /// Exchanges to declare for this namespace. Multiple Queues can declare the same exchange.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
@@ -153,20 +154,21 @@ pub struct QueueSpec {
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub consumers: Vec<QueueConsumer>,
 
-    /// True to pause deliveries to all consumers of the queue. Running jobs continue, and the queue still
-    /// accepts messages. They start no pods. Default: false.
+    /// Pauses delivery to all consumers. Running jobs continue and the queue still accepts
+    /// messages, but the backlog doesn't start new pods. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
 
     /// What happens to the messages when you delete this object. Retain keeps the queue until it has
     /// neither messages nor consumers. Delete removes it with its messages, dead letters and delayed
-    /// exchanges, and a finalizer holds the object until the broker has done so. Default: Retain.
+    /// exchanges, and a finalizer holds the object until the broker has done so. Messages always stay
+    /// during a migration, or while the MessageQueue refuses this namespace. Default: Retain.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
 }
 
 impl NamespaceQueue {
-    /// Name of the queue in the broker.
+    /// Returns the queue's name in the broker.
     pub fn queue_name(&self) -> String {
         self.spec.name.clone().unwrap_or_else(|| self.name_any())
     }
@@ -184,7 +186,7 @@ impl NamespaceQueue {
         self.spec.consumers.iter().map(consumer).collect()
     }
 
-    /// Name of the queue for its dead letters.
+    /// Returns the name of the dead-letter queue.
     pub fn dead_letter_name(&self) -> String {
         self.queue_name() + DEAD_LETTERS_SUFFIX
     }
@@ -209,15 +211,15 @@ pub struct MessageQueueRef {
     "exchanges: subscribers needs the type topic, direct, fanout or headers"
 ))]
 pub struct NamespaceExchange {
-    /// Name of the exchange.
+    /// Exchange name.
     #[schemars(length(min = 1, max = 200))]
     #[x_kube(validation = Rule::new("self.matches('^[!-~]([ -~]*[!-~])?$') && !self.startsWith('amq.')").message(
         "exchanges: name must consist of printable ASCII characters, and not begin with amq."
     ))]
     pub name: String,
 
-    /// Type of the exchange: topic, direct, fanout, headers, x-consistent-hash, x-modulus-hash,
-    /// x-random, x-local-random or x-delayed-message. An existing exchange keeps its type. Default:
+    /// Exchange type: topic, direct, fanout, headers, x-consistent-hash, x-modulus-hash, x-random,
+    /// x-local-random or x-delayed-message. Can't be changed once the exchange exists. Default:
     /// topic.
     #[serde(default = "default_exchange_type", rename = "type")]
     #[schemars(length(max = 64))]
@@ -226,12 +228,12 @@ pub struct NamespaceExchange {
     ))]
     pub type_: String,
 
-    /// Arguments as in RabbitMQ, such as alternate-exchange. Values are integers or texts.
+    /// RabbitMQ exchange arguments, such as alternate-exchange. Values are integers or strings.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "flat_arguments")]
     pub arguments: Arguments,
 
-    /// Other namespaces that can publish to the exchange, with `publishTo` in a QueueAccess.
+    /// Other namespaces allowed to publish to this exchange, using `publishTo` in a QueueAccess.
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
@@ -240,7 +242,7 @@ pub struct NamespaceExchange {
     )]
     pub open_to: Vec<String>,
 
-    /// Other namespaces that can bind their Queues to the exchange, and get a copy of each matching
+    /// Other namespaces allowed to bind Queues to this exchange and receive a copy of each matching
     /// message. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
@@ -250,19 +252,19 @@ pub struct NamespaceExchange {
     pub subscribers: Vec<String>,
 }
 
-/// A workload that consumes the queue.
+/// A consumer workload to autoscale based on this queue's load.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct QueueConsumer {
-    /// Name of the entry. It must be unique in the Queue.
+    /// Name for this entry, unique within the Queue.
     #[schemars(length(min = 1, max = 63))]
     pub name: String,
 
-    /// Object that the operator scales, in this namespace. It must have a scale subresource.
-    /// Several Queues can name the same target, and their needs add up.
+    /// Workload to scale, in this namespace. It must have a scale subresource. If Queues share a
+    /// target, their demand is summed.
     pub target: Target,
 
-    /// Bounds and goal for the number of pods.
+    /// Replica bounds and scaling goal.
     #[serde(flatten)]
     pub scaling: Scaling,
 }
@@ -271,38 +273,38 @@ pub struct QueueConsumer {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct QueueStatus {
-    /// Generation of the specification that this status describes, or -1 before the first status.
+    /// The spec generation that this status reflects, or -1 until first reconciled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 
-    /// Virtual host of the namespace. Absent until the MessageQueue has accepted this object.
+    /// The namespace's virtual host. Unset until the MessageQueue accepts this object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub virtual_host: Option<String>,
 
-    /// MessageQueue that has accepted this object. It changes when a migration is finished.
+    /// MessageQueue that accepted this object. Changes when a migration finishes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message_queue: Option<MessageQueueRef>,
 
-    /// Destination of the unfinished migration that moves this object.
+    /// MessageQueue this object is moving to, while a migration is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving_to: Option<MessageQueueRef>,
 
-    /// Ready and unacknowledged messages in the queue, at most a minute ago.
+    /// Ready and unacknowledged messages in the queue. Can lag by up to a minute.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub messages: Option<i64>,
 
-    /// Worker pods that the targets of `spec.consumers` request.
+    /// Total replicas set on the targets in `spec.consumers`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workers: Option<i32>,
 
-    /// State of the entries of `spec.consumers`.
+    /// Autoscaling status for each entry in `spec.consumers`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub consumers: Vec<ConsumerStatus>,
 
-    /// Conditions of the object. Ready: the broker matches the specification. Reconciling: the
-    /// operator waits for the broker or for another object. Stalled: a user must solve a problem.
-    /// ConsumersReady: the operator can scale `spec.consumers`.
+    /// Current conditions. Ready: the broker matches the spec. Reconciling: the operator is waiting
+    /// for the broker or another object. Stalled: a problem needs your attention. ConsumersReady:
+    /// the operator can scale `spec.consumers`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

@@ -1,4 +1,4 @@
-//! Kind `QueueAccess`: the queues and exchanges that a ServiceAccount can use.
+//! The `QueueAccess` resource: grants a ServiceAccount access to queues and exchanges.
 
 #![expect(
     unreachable_pub,
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::queue::{MessageQueueRef, QueueStatus};
 
-/// Specification of a QueueAccess.
+/// Desired state of a QueueAccess.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
     group = "warrenmq.dev",
@@ -70,79 +70,81 @@ use super::queue::{MessageQueueRef, QueueStatus};
 )]
 #[serde(rename_all = "camelCase")]
 pub struct QueueAccessSpec {
-    /// MessageQueue that the pods use. Its `spec.allowedNamespaces` must select this namespace. A change takes effect
-    /// when `spec.migrateFrom` of the new MessageQueue moves the namespace.
+    /// MessageQueue to grant access to. Its `spec.allowedNamespaces` must select this namespace. A
+    /// change takes effect when the new MessageQueue migrates the namespace with
+    /// `spec.migrateFrom`.
     pub message_queue: MessageQueueRef,
 
-    /// Name of a ServiceAccount in this namespace. It has the permissions of all its QueueAccesses.
+    /// ServiceAccount in this namespace to grant access to. Grants from multiple QueueAccesses are
+    /// combined.
     #[schemars(length(min = 1, max = 128))]
     #[x_kube(validation = Rule::new("self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$')").message(
         "serviceAccount must be the name of a ServiceAccount in this namespace: lower-case letters, digits, - and ."
     ))]
     pub service_account: String,
 
-    /// Queues that the pods can consume from and purge, and exchanges to which they can bind
-    /// server-named queues.
+    /// Queues the pods can consume from and purge, and exchanges they can bind server-named queues
+    /// to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64), inner(length(max = 255), pattern("^[ -~]+$")))]
     pub consume: Vec<String>,
 
-    /// Exchanges and queues that the pods can publish to. A queue permits the default exchange,
-    /// which reaches all queues of this namespace.
+    /// Exchanges and queues the pods can publish to. Listing a queue grants the default exchange,
+    /// which can reach every queue in this namespace.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64), inner(length(max = 255), pattern("^[ -~]+$")))]
     pub publish: Vec<String>,
 
-    /// Exchanges of other namespaces that the pods can publish to, on a connection to the virtual
-    /// host of that namespace. A Queue there must have this namespace in `exchanges[].openTo`.
+    /// Exchanges in other namespaces that the pods can publish to, by connecting to that
+    /// namespace's virtual host. A Queue there must list this namespace in `exchanges[].openTo`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     pub publish_to: Vec<ForeignExchange>,
 
-    /// Names of queues and exchanges that the pods can declare, bind, use and delete. `*` matches any
-    /// text, so ["*"] permits all names. It also permits the default exchange, which reaches all
-    /// queues of this namespace. Default: only server-named queues.
+    /// Queues and exchanges the pods can declare, bind, use and delete. `*` is a wildcard, so ["*"]
+    /// allows any name. This also grants the default exchange, which can reach every queue in this
+    /// namespace. Default: server-named queues only.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(length(max = 255), pattern("^[ -~]+$")))]
     pub declare: Vec<String>,
 
-    /// True to let tokens of the ServiceAccount use the management API and `kubectl warren`. They see
-    /// all queues of this namespace, and can change what the other fields permit. Default: false.
+    /// Lets the ServiceAccount use the management API and `kubectl warren`. It can see every queue
+    /// in this namespace, but only change what the other fields allow. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub management: bool,
 }
 
-/// An exchange of another namespace.
+/// An exchange in another namespace.
 #[derive(
     JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash,
 )]
 pub struct ForeignExchange {
-    /// Namespace of the exchange.
+    /// Namespace that owns the exchange.
     #[schemars(length(max = 63), pattern("^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))]
     pub namespace: String,
 
-    /// Name of the exchange.
+    /// Exchange name.
     #[schemars(length(min = 1, max = 200))]
     pub exchange: String,
 }
 
-/// State of a QueueAccess.
+/// Observed state of a QueueAccess.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct QueueAccessStatus {
-    /// Generation of the specification that this status describes, or -1 before the first status.
+    /// The spec generation that this status reflects, or -1 until first reconciled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 
-    /// Virtual host of the namespace. Absent until the MessageQueue has accepted this object.
+    /// The namespace's virtual host. Unset until the MessageQueue accepts this object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub virtual_host: Option<String>,
 
-    /// MessageQueue that has accepted this object. It changes when a migration is finished.
+    /// MessageQueue that accepted this object. Changes when a migration finishes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message_queue: Option<MessageQueueRef>,
 
-    /// Destination of the unfinished migration that moves this object.
+    /// MessageQueue this object is moving to, while a migration is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving_to: Option<MessageQueueRef>,
 
@@ -151,8 +153,8 @@ pub struct QueueAccessStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub retained_queues: Vec<String>,
 
-    /// Conditions of the object. Ready: the broker matches the specification. Reconciling: the
-    /// operator waits for the broker or for another object. Stalled: a user must solve a problem.
+    /// Current conditions. Ready: the broker matches the spec. Reconciling: the operator is waiting
+    /// for the broker or another object. Stalled: a problem needs your attention.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

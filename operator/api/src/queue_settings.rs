@@ -1,4 +1,4 @@
-//! Settings of a queue. A `Queue` and an entry of `spec.topology.queues` have the same ones.
+//! Queue settings shared by the `Queue` resource and `spec.topology.queues`.
 
 #![expect(
     unreachable_pub,
@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 
 use super::topology::Arguments;
 
-/// End of the name of a queue for dead letters.
+/// Suffix appended to a queue's name to form the name of its dead-letter queue.
 pub const DEAD_LETTERS_SUFFIX: &str = ".dead-letters";
 
-/// Settings of a queue.
+/// Settings common to all declared queues.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
@@ -37,45 +37,44 @@ pub const DEAD_LETTERS_SUFFIX: &str = ".dead-letters";
     )
 )]
 pub struct QueueSettings {
-    /// Type of the queue: quorum, classic or stream. Without `deadLetters`, a quorum queue drops a
-    /// message that fails more than 20 times. An existing queue keeps its type. Default: the default
-    /// of the virtual host. That is quorum for the Queues of a namespace. In `spec.topology`, it is
-    /// `defaultQueueType`, or else classic.
+    /// Queue type: quorum, classic or stream. Can't be changed once the queue exists. Without
+    /// `deadLetters`, a quorum queue drops a message that fails more than 20 times. Default: quorum
+    /// for a Queue resource; in `spec.topology`, the virtual host's `defaultQueueType`, or else
+    /// classic.
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
     // The schema of an optional enum would have the description of the enum.
     #[schemars(with = "QueueType")]
     pub type_: Option<QueueType>,
 
-    /// Key whose messages are delivered in order, one at a time. An existing queue keeps its key.
-    /// Default: none.
+    /// Delivers messages that share a key in order, one at a time. Can't be changed once the queue
+    /// exists. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ordering_key: Option<OrderingKey>,
 
-    /// Further arguments as in RabbitMQ, such as x-max-priority. Values are integers or texts; the
-    /// texts true and false are booleans. An existing queue keeps its arguments.
+    /// Extra RabbitMQ queue arguments, such as x-max-priority. Values are integers or strings;
+    /// "true" and "false" become booleans. Can't be changed once the queue exists.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "queue_arguments")]
     pub arguments: Arguments,
 
-    /// Settings that can change while the queue exists, with the keys of a policy, such as
-    /// max-length and message-ttl. The operator declares them as a policy with the name of the queue
-    /// and the priority 1000000.
+    /// Policy settings such as max-length and message-ttl, which you can change on a live queue.
+    /// They are applied as a policy named after the queue, with priority 1000000.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "flat_arguments")]
     pub policy: Arguments,
 
-    /// Bindings of the queue to exchanges of its virtual host.
+    /// Binds the queue to exchanges in the same virtual host.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub bindings: Vec<ExchangeBinding>,
 
-    /// Moves rejected and expired messages to the queue `<name>.dead-letters`, which the operator
-    /// declares. Default: the broker drops them.
+    /// Sends rejected and expired messages to a dead-letter queue, `<name>.dead-letters`, which the
+    /// operator declares. Default: they are dropped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letters: Option<DeadLetters>,
 }
 
-/// Type of a queue.
+/// Queue type.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
 pub enum QueueType {
@@ -87,24 +86,24 @@ pub enum QueueType {
     Stream,
 }
 
-/// The part of a message that determines its order.
+/// The part of a message that groups it for ordered delivery.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[x_kube(validation = Rule::new("has(self.header) == (self.type == 'Header')").message(
     "orderingKey: the type Header needs the name of a header, and only this type"
 ))]
 pub struct OrderingKey {
-    /// Source of the key: RoutingKey, or Header for the value of a message header.
+    /// Where the key comes from: RoutingKey, or Header to use a message header.
     #[serde(rename = "type")]
     pub type_: OrderingKeyType,
 
-    /// Name of the header, for example customer. Only for the type Header.
+    /// Header to use as the key, such as customer. Only for type Header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 121))]
     pub header: Option<String>,
 }
 
 impl OrderingKey {
-    /// Value of the queue argument `x-ordering-key`.
+    /// Returns the value for the `x-ordering-key` queue argument.
     pub fn argument(&self) -> String {
         match self.type_ {
             OrderingKeyType::RoutingKey => "routing-key".to_owned(),
@@ -115,52 +114,51 @@ impl OrderingKey {
     }
 }
 
-/// Source of an ordering key.
+/// Where an ordering key comes from.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OrderingKeyType {
-    /// The routing key of the message.
+    /// The message's routing key.
     RoutingKey,
-    /// A header of the message.
+    /// A message header.
     Header,
 }
 
-/// A binding of the queue to an exchange.
+/// Binds the queue to an exchange.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct ExchangeBinding {
-    /// Name of a declared exchange in the same virtual host, or of a built-in one such as amq.topic.
+    /// Exchange to bind to: one declared in the same virtual host, or a built-in such as amq.topic.
     #[schemars(length(min = 1, max = 255))]
     pub exchange: String,
 
-    /// Namespace of the exchange, whose `subscribers` must contain this namespace. Only for a Queue.
-    /// Default: this namespace.
+    /// Namespace that owns the exchange, which must list this namespace in `subscribers`. Only
+    /// valid in a Queue resource. Default: this namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63), pattern("^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))]
     pub namespace: Option<String>,
 
-    /// Routing key of the binding. Default: empty.
+    /// Routing key to bind with. Default: empty.
     #[serde(default)]
     #[schemars(length(max = 255))]
     pub routing_key: String,
 
-    /// Arguments as in RabbitMQ, such as x-match. Values are integers or texts.
+    /// RabbitMQ binding arguments, such as x-match. Values are integers or strings.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "flat_arguments")]
     pub arguments: Arguments,
 }
 
-/// Dead letters of a queue.
+/// Dead-lettering settings for a queue.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct DeadLetters {
-    /// Number of failed deliveries after which a message becomes a dead letter. It needs the type
-    /// quorum. Default: 21.
+    /// Dead-letters a message after this many failed deliveries. Quorum queues only. Default: 21.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1_000_000))]
     pub after: Option<i32>,
 }
 
-/// Arguments without nested values. Deep nesting exceeds the limit of the JSON decoder, so one
-/// object could stop the watch for all namespaces.
+/// Schema for arguments without nested values. Deep nesting would exceed the JSON decoder's limit,
+/// letting a single object break the watch for every namespace.
 pub(super) fn flat_arguments(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "type": "object",

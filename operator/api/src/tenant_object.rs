@@ -1,4 +1,4 @@
-//! The common parts of the kinds `Queue` and `QueueAccess`.
+//! Behavior shared by the `Queue` and `QueueAccess` resources.
 
 use std::fmt::Debug;
 
@@ -6,7 +6,7 @@ use k8s_openapi::NamespaceResourceScope;
 use kube::{Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
-use super::names::QueueRef;
+use super::names::MessageQueueKey;
 use super::queue::{MessageQueueRef, NamespaceQueue};
 use super::queue_access::QueueAccess;
 
@@ -14,26 +14,26 @@ use super::queue_access::QueueAccess;
 pub trait TenantObject:
     Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned
 {
-    /// Returns the MessageQueues in the specification and the status.
+    /// Returns the MessageQueues that the object's spec and status refer to.
     fn location(&self) -> Location;
 }
 
-/// The MessageQueues of a Queue or QueueAccess.
+/// Which MessageQueue a Queue or QueueAccess asks for, lives on and is moving to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Location {
-    /// UID of the object.
+    /// The object's UID.
     pub uid: String,
     /// `spec.messageQueue`.
-    pub named: QueueRef,
+    pub named: MessageQueueKey,
     /// `status.messageQueue`.
-    pub accepted_by: Option<QueueRef>,
+    pub accepted_by: Option<MessageQueueKey>,
     /// `status.movingTo`.
-    pub moving_to: Option<QueueRef>,
+    pub moving_to: Option<MessageQueueKey>,
 }
 
 impl Location {
-    /// Returns the MessageQueue that has the object if no migration moves it.
-    pub fn current(&self) -> &QueueRef {
+    /// Returns the MessageQueue that hosts the object, ignoring any migration in progress.
+    pub fn current(&self) -> &MessageQueueKey {
         self.accepted_by.as_ref().unwrap_or(&self.named)
     }
 }
@@ -43,9 +43,9 @@ impl TenantObject for NamespaceQueue {
         let status = self.status.as_ref();
         Location {
             uid: self.uid().unwrap_or_default(),
-            named: QueueRef::from(&self.spec.message_queue),
-            accepted_by: status.and_then(|it| it.message_queue.as_ref().map(QueueRef::from)),
-            moving_to: status.and_then(|it| it.moving_to.as_ref().map(QueueRef::from)),
+            named: MessageQueueKey::from(&self.spec.message_queue),
+            accepted_by: status.and_then(|it| it.message_queue.as_ref().map(MessageQueueKey::from)),
+            moving_to: status.and_then(|it| it.moving_to.as_ref().map(MessageQueueKey::from)),
         }
     }
 }
@@ -55,21 +55,21 @@ impl TenantObject for QueueAccess {
         let status = self.status.as_ref();
         Location {
             uid: self.uid().unwrap_or_default(),
-            named: QueueRef::from(&self.spec.message_queue),
-            accepted_by: status.and_then(|it| it.message_queue.as_ref().map(QueueRef::from)),
-            moving_to: status.and_then(|it| it.moving_to.as_ref().map(QueueRef::from)),
+            named: MessageQueueKey::from(&self.spec.message_queue),
+            accepted_by: status.and_then(|it| it.message_queue.as_ref().map(MessageQueueKey::from)),
+            moving_to: status.and_then(|it| it.moving_to.as_ref().map(MessageQueueKey::from)),
         }
     }
 }
 
-impl From<&MessageQueueRef> for QueueRef {
+impl From<&MessageQueueRef> for MessageQueueKey {
     fn from(queue: &MessageQueueRef) -> Self {
         Self::new(&queue.namespace, &queue.name)
     }
 }
 
-impl From<&QueueRef> for MessageQueueRef {
-    fn from(queue: &QueueRef) -> Self {
+impl From<&MessageQueueKey> for MessageQueueRef {
+    fn from(queue: &MessageQueueKey) -> Self {
         Self {
             name: queue.name.clone(),
             namespace: queue.namespace.clone(),

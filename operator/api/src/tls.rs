@@ -1,4 +1,4 @@
-//! `spec.tls`: encryption of connections.
+//! TLS and certificate management (`spec.tls`).
 
 #![expect(
     unreachable_pub,
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::duration::seconds;
 
-/// Encryption of connections to the broker.
+/// TLS settings for connections to the broker.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
@@ -34,21 +34,21 @@ use super::duration::seconds;
     )
 )]
 pub struct Tls {
-    /// Source of the certificate. Managed: the operator issues it with a CA for this MessageQueue,
-    /// and renews it. CertManager: cert-manager issues and renews it with the issuer `issuerRef`.
-    /// Secret: certificate and key are in the Secret `secretName`. Disabled: connections are not
-    /// encrypted, and passwords can be read on the network. Default: Managed.
+    /// Where the certificate comes from. Managed: the operator issues and renews it from a
+    /// dedicated CA. CertManager: cert-manager issues and renews it through `issuerRef`. Secret:
+    /// you provide it in `secretName`. Disabled: all traffic, including passwords, is unencrypted.
+    /// Default: Managed.
     #[serde(default)]
     pub mode: TlsMode,
 
-    /// Port 5672 without encryption beside 5671, for clients that cannot use TLS yet. Their passwords can
-    /// be read on the network. Default: false.
+    /// Opens plaintext port 5672 alongside 5671, for clients that can't use TLS yet. Their
+    /// passwords are sent unencrypted. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub plain_port: bool,
 
-    /// Mode Secret: Secret in the same namespace with the certificate in `tls.crt` and its key in
-    /// `tls.key`. `ca.crt` contains the CA certificates that clients must trust. The broker applies
-    /// a new certificate without a restart.
+    /// In Secret mode, a Secret in the same namespace with the certificate (`tls.crt`), the key
+    /// (`tls.key`) and the CA bundle for clients (`ca.crt`). The broker reloads certificates
+    /// without a restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     #[x_kube(validation = Rule::new("self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$')").message(
@@ -56,13 +56,13 @@ pub struct Tls {
     ))]
     pub secret_name: Option<String>,
 
-    /// Mode CertManager: issuer of the certificate. It must be able to sign names of Services, such
-    /// as `<name>.<namespace>.svc`.
+    /// In CertManager mode, the issuer to use. It must be able to sign Service names such as
+    /// `<name>.<namespace>.svc`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issuer_ref: Option<IssuerRef>,
 
-    /// Modes Managed and CertManager: additional DNS names in the certificate, such as the name of
-    /// a load balancer.
+    /// Extra DNS names for the certificate, such as a load balancer's hostname. Managed and
+    /// CertManager modes only.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16), inner(length(max = 253)))]
     #[x_kube(validation = Rule::new("self.all(name, name.matches('^([*][.])?[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*$'))").message(
@@ -70,8 +70,8 @@ pub struct Tls {
     ))]
     pub dns_names: Vec<String>,
 
-    /// Modes Managed and CertManager: IP addresses in the certificate, such as the addresses of
-    /// nodes.
+    /// IP addresses for the certificate, such as node addresses. Managed and CertManager modes
+    /// only.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16), inner(length(max = 45)))]
     #[x_kube(validation = Rule::new("self.all(address, isIP(address))").message(
@@ -79,27 +79,26 @@ pub struct Tls {
     ))]
     pub ip_addresses: Vec<String>,
 
-    /// Modes Managed and CertManager: lifetime of a certificate. It is renewed after two thirds of
-    /// this time. Default: 2160h (90 days).
+    /// Certificate lifetime in Managed and CertManager modes. Renewal happens two thirds of the way
+    /// through. Default: 2160h (90 days).
     #[serde(default = "default_certificate_duration")]
     #[x_kube(validation = Rule::new("self.matches('^([0-9]+(h|m|s))+$') && self.size() <= 32 && duration(self) >= duration('10m')").message(
         "tls.certificateDuration must be a time of at least 10m, for example 2160h"
     ))]
     pub certificate_duration: String,
 
-    /// Mode Managed: lifetime of a CA. The operator creates the next one after two thirds of this
-    /// time. Default: 26280h (three years).
+    /// CA lifetime in Managed mode. The next CA is created two thirds of the way through. Default:
+    /// 26280h (three years).
     #[serde(default = "default_ca_duration")]
     #[x_kube(validation = Rule::new("self.matches('^([0-9]+(h|m|s))+$') && self.size() <= 32 && duration(self) >= duration('1h')").message(
         "tls.caDuration must be a time of at least 1h, for example 26280h"
     ))]
     pub ca_duration: String,
 
-    /// Time for which clients trust a new CA before it signs certificates, and the previous CA
-    /// afterwards. Clients must read the ConfigMap with the CA certificates again within this time.
-    /// A mounted ConfigMap is updated within two minutes. Modes CertManager and Secret: time for
-    /// which the ConfigMap keeps a CA certificate that is no longer in the Secret. Default: 168h
-    /// (one week).
+    /// How long a new CA is trusted before it starts signing, and the old CA afterwards. Clients
+    /// must reload the CA ConfigMap within this window; a mounted ConfigMap updates within two
+    /// minutes. In CertManager and Secret modes, how long the ConfigMap keeps a CA that was removed
+    /// from the Secret. Default: 168h (one week).
     #[serde(default = "default_ca_overlap")]
     #[x_kube(validation = Rule::new("self.matches('^([0-9]+(h|m|s))+$') && self.size() <= 32 && duration(self) >= duration('5m')").message(
         "tls.caOverlap must be a time of at least 5m, for example 168h"
@@ -123,12 +122,12 @@ impl Default for Tls {
     }
 }
 
-/// Minimum of `caOverlap`. The kubelet needs up to two minutes to update a mounted ConfigMap, and
-/// again for the certificate.
+/// Lower bound for `caOverlap`. The kubelet can take two minutes to update the mounted CA bundle,
+/// and another two for the certificate.
 const CA_OVERLAP_MIN: Duration = Duration::from_secs(300);
 
 impl Tls {
-    /// Parses the lifetimes of managed certificates, which the API server has validated.
+    /// Returns the lifetimes for managed certificates. The API server has already validated them.
     pub fn lifetimes(&self) -> Lifetimes {
         let certificate = &self.certificate_duration;
         Lifetimes {
@@ -139,14 +138,14 @@ impl Tls {
     }
 }
 
-/// Lifetimes of certificates, and the overlap of two CAs.
+/// Certificate lifetimes and the overlap during CA rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lifetimes {
-    /// Lifetime of a broker certificate. The operator renews it after two thirds.
+    /// Broker certificate lifetime. Renewal happens two thirds of the way through.
     pub certificate: Duration,
-    /// Lifetime of a CA certificate. The operator adds the next CA after two thirds.
+    /// CA lifetime. The next CA is added two thirds of the way through.
     pub ca: Duration,
-    /// Time from adding a CA until it signs, and from then on until the previous CA is removed.
+    /// Delay before a new CA starts signing, and again before the old CA is removed.
     pub overlap: Duration,
 }
 
@@ -156,7 +155,7 @@ fn duration_or(text: &str, default: &str) -> Duration {
         .map_or(Duration::ZERO, Duration::from_secs)
 }
 
-/// Reference to an issuer of cert-manager, or of an external issuer.
+/// Reference to a cert-manager issuer, built-in or external.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[x_kube(validation = Rule::new("self.group != 'cert-manager.io' || self.kind in ['Issuer', 'ClusterIssuer']").message(
     "tls.issuerRef.kind must be Issuer or ClusterIssuer; for other kinds, set issuerRef.group"
@@ -169,8 +168,7 @@ pub struct IssuerRef {
     ))]
     pub name: String,
 
-    /// Kind of the issuer: Issuer in the namespace of the MessageQueue, or ClusterIssuer. Default:
-    /// Issuer.
+    /// Issuer (in the MessageQueue's namespace) or ClusterIssuer. Default: Issuer.
     #[serde(default = "default_issuer_kind")]
     #[schemars(length(min = 1, max = 63))]
     #[x_kube(validation = Rule::new("self.matches('^[A-Za-z][A-Za-z0-9]*$')").message(
@@ -178,7 +176,7 @@ pub struct IssuerRef {
     ))]
     pub kind: String,
 
-    /// API group of the issuer's kind. Default: cert-manager.io.
+    /// API group of the issuer. Default: cert-manager.io.
     #[serde(default = "default_issuer_group")]
     #[schemars(length(min = 1, max = 253))]
     #[x_kube(validation = Rule::new("self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$')").message(
@@ -187,15 +185,15 @@ pub struct IssuerRef {
     pub group: String,
 }
 
-/// Source of certificates.
+/// Where certificates come from.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TlsMode {
-    /// The operator issues them.
+    /// Issued by the operator.
     #[default]
     Managed,
-    /// cert-manager issues them.
+    /// Issued by cert-manager.
     CertManager,
-    /// The user stores them in a Secret.
+    /// Provided by the user in a Secret.
     Secret,
     /// Connections are not encrypted.
     Disabled,

@@ -1,4 +1,4 @@
-//! `spec.topology`: virtual hosts, exchanges, queues, bindings and policies of the broker.
+//! Declarative broker topology (`spec.topology`).
 
 #![expect(
     unreachable_pub,
@@ -18,17 +18,17 @@ use super::queue_settings::{QueueSettings, QueueType};
 use super::vhost_limits::VhostLimits;
 use super::without_defaults;
 
-/// Arguments as in RabbitMQ, such as `x-message-ttl`.
+/// RabbitMQ-style arguments, such as `x-message-ttl`.
 pub type Arguments = BTreeMap<String, Value>;
 
-/// Virtual hosts, exchanges, queues, bindings and policies of the broker. The operator creates
-/// missing objects within ten seconds.
+/// Virtual hosts, exchanges, queues, bindings and policies to declare. The operator creates missing
+/// objects within ten seconds.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct Topology {
-    /// Treatment of objects that are removed from these lists. Retain keeps them in the broker.
-    /// Delete deletes them, except queues with messages and virtual hosts with queues. Default:
-    /// Retain.
+    /// What happens to objects you remove from these lists. Retain leaves them in the broker.
+    /// Delete removes them, except for non-empty queues and virtual hosts that contain queues.
+    /// Default: Retain.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
 
@@ -38,13 +38,13 @@ pub struct Topology {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub definitions_config_map_ref: Option<DefinitionsRef>,
 
-    /// Virtual hosts. The virtual host / always exists.
+    /// Virtual hosts to declare. The default virtual host, /, always exists.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub vhosts: Vec<Vhost>,
 
-    /// Exchanges.
+    /// Exchanges to declare.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 128))]
     #[x_kube(validation = Rule::new("self.all(a, self.exists_one(b, a.name == b.name && (has(a.vhost) ? a.vhost : '/') == (has(b.vhost) ? b.vhost : '/')))").message(
@@ -53,20 +53,21 @@ pub struct Topology {
     #[schemars(transform = without_defaults)]
     pub exchanges: Vec<Exchange>,
 
-    /// Queues.
+    /// Queues to declare.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 256))]
     #[schemars(transform = without_defaults)]
     pub queues: Vec<Queue>,
 
-    /// Bindings of exchanges, and of queues that are not in `queues`. A queue in that list can also
-    /// have its own `bindings`.
+    /// Bindings to declare. For a queue listed in `queues`, you can use its `bindings` field
+    /// instead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 256))]
     #[schemars(transform = without_defaults)]
     pub bindings: Vec<Binding>,
 
-    /// Policies for several queues or exchanges. A queue in `queues` can also have its own `policy`.
+    /// Policies to declare. For a single queue listed in `queues`, you can use its `policy` field
+    /// instead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     #[x_kube(validation = Rule::new("self.all(a, self.exists_one(b, a.name == b.name && (has(a.vhost) ? a.vhost : '/') == (has(b.vhost) ? b.vhost : '/')))").message(
@@ -76,14 +77,14 @@ pub struct Topology {
     pub policies: Vec<Policy>,
 }
 
-/// An entry of a ConfigMap with definitions.
+/// Selects a definitions file in a ConfigMap.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct DefinitionsRef {
-    /// Name of a ConfigMap in the namespace of the MessageQueue.
+    /// Name of the ConfigMap, in the MessageQueue's namespace.
     #[schemars(length(max = 253), pattern("^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$"))]
     pub name: String,
 
-    /// Entry of the ConfigMap. Default: definitions.json.
+    /// Key that holds the definitions. Default: definitions.json.
     #[serde(default = "default_definitions_key")]
     #[schemars(length(min = 1, max = 253))]
     pub key: String,
@@ -97,22 +98,22 @@ fn default_definitions_key() -> String {
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct Vhost {
-    /// Name of the virtual host.
+    /// Virtual host name.
     #[schemars(length(min = 1, max = 128))]
     pub name: String,
 
-    /// Description of the virtual host.
+    /// Free-form description.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = 1024))]
     pub description: String,
 
-    /// Type of new queues that are durable, not auto-delete, and declared without a type. Default:
-    /// the operator does not change it, and a new virtual host has classic queues.
+    /// Type for new durable, non-auto-delete queues that are declared without one. Default: left
+    /// unchanged, which means classic in a new virtual host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "QueueType")]
     pub default_queue_type: Option<QueueType>,
 
-    /// Limits of the virtual host. Default: the operator does not change its limits.
+    /// Quotas for the virtual host. Default: existing limits are left unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<VhostLimits>,
 }
@@ -121,21 +122,21 @@ pub struct Vhost {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct Exchange {
-    /// Name of the virtual host. Default: /
+    /// Virtual host that contains the exchange. Default: /
     #[serde(default = "default_vhost")]
     #[schemars(length(min = 1, max = 128))]
     pub vhost: String,
 
-    /// Name of the exchange.
+    /// Exchange name.
     #[schemars(length(min = 1, max = 255))]
     #[x_kube(validation = Rule::new("!self.startsWith('amq.')").message(
         "topology.exchanges: names that begin with amq. are reserved for the broker"
     ))]
     pub name: String,
 
-    /// Type of the exchange: direct, fanout, topic, headers, x-consistent-hash, x-modulus-hash,
-    /// x-random, x-local-random or x-delayed-message. The broker cannot change the type of an
-    /// existing exchange. Default: direct.
+    /// Exchange type: direct, fanout, topic, headers, x-consistent-hash, x-modulus-hash, x-random,
+    /// x-local-random or x-delayed-message. Can't be changed once the exchange exists. Default:
+    /// direct.
     #[serde(default = "default_exchange_type", rename = "type")]
     #[schemars(length(max = 64))]
     #[x_kube(validation = Rule::new("self in ['direct', 'fanout', 'topic', 'headers', 'x-consistent-hash', 'x-modulus-hash', 'x-random', 'x-local-random', 'x-delayed-message']").message(
@@ -143,25 +144,26 @@ pub struct Exchange {
     ))]
     pub type_: String,
 
-    /// Whether applications declare the exchange as durable. Each exchange survives a restart. Default: true.
+    /// Set this to match how your applications declare the exchange. Exchanges survive a restart
+    /// either way. Default: true.
     #[serde(default = "default_true")]
     pub durable: bool,
 
-    /// Whether the broker deletes the exchange with its last binding. Default: false.
+    /// Deletes the exchange when its last binding is removed. Default: false.
     #[serde(default)]
     pub auto_delete: bool,
 
-    /// Whether only other exchanges can publish to the exchange. Default: false.
+    /// Accepts messages only from other exchanges, not from clients. Default: false.
     #[serde(default)]
     pub internal: bool,
 
-    /// Arguments as in RabbitMQ, such as alternate-exchange.
+    /// RabbitMQ exchange arguments, such as alternate-exchange.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "arguments")]
     pub arguments: Arguments,
 }
 
-/// A queue. Besides its name and lifetime, it has the same settings as the kind Queue.
+/// A queue. Apart from name and lifetime, the settings match the Queue resource.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("!has(self.deadLetters) || !has(self.deadLetters.after) || has(self.type)").message(
@@ -171,66 +173,65 @@ pub struct Exchange {
     "topology.queues: only a binding of the kind Queue can name a namespace"
 ))]
 pub struct Queue {
-    /// Name of the virtual host. Default: /
+    /// Virtual host that contains the queue. Default: /
     #[serde(default = "default_vhost")]
     #[schemars(length(min = 1, max = 128))]
     pub vhost: String,
 
-    /// Name of the queue.
+    /// Queue name.
     #[schemars(length(min = 1, max = 255))]
     #[x_kube(validation = Rule::new("!self.startsWith('amq.')").message(
         "topology.queues: names that begin with amq. are reserved for the broker"
     ))]
     pub name: String,
 
-    /// Whether the queue and its persistent messages survive a restart of the broker. Default:
-    /// true.
+    /// Whether the queue and its persistent messages survive a broker restart. Default: true.
     #[serde(default = "default_true")]
     pub durable: bool,
 
-    /// Whether the broker deletes the queue with its last consumer. Default: false.
+    /// Deletes the queue when its last consumer leaves. Default: false.
     #[serde(default)]
     pub auto_delete: bool,
 
-    /// Type, arguments, bindings and dead letters, as in a Queue.
+    /// Type, arguments, bindings and dead-lettering, as in the Queue resource.
     #[serde(flatten)]
     pub settings: QueueSettings,
 }
 
-/// A binding.
+/// A binding from an exchange to a queue or another exchange.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct Binding {
-    /// Name of the virtual host. Default: /
+    /// Virtual host that contains the binding. Default: /
     #[serde(default = "default_vhost")]
     #[schemars(length(min = 1, max = 128))]
     pub vhost: String,
 
-    /// Name of the source exchange. The default exchange is bound to all queues and cannot have
-    /// other bindings.
+    /// Exchange to route from. You can't use the default exchange, which is already bound to every
+    /// queue.
     #[schemars(length(min = 1, max = 255))]
     pub source: String,
 
-    /// Name of the destination.
+    /// Queue or exchange to route to.
     #[schemars(length(min = 1, max = 255))]
     pub destination: String,
 
-    /// Type of the destination: queue or exchange. Default: queue.
+    /// Whether the destination is a queue or an exchange. Default: queue.
     #[serde(default)]
     pub destination_type: DestinationType,
 
-    /// Routing key of the binding. Default: empty.
+    /// Routing key to bind with. Default: empty.
     #[serde(default)]
     #[schemars(length(max = 255))]
     pub routing_key: String,
 
-    /// Arguments as in RabbitMQ, such as x-match for an exchange of type headers.
+    /// RabbitMQ binding arguments, such as x-match for a headers exchange.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "arguments")]
     pub arguments: Arguments,
 }
 
-/// Type of a binding's destination.
+/// What a binding routes to.
 #[derive(
     JsonSchema,
     Serialize,
@@ -254,25 +255,25 @@ pub enum DestinationType {
     Exchange,
 }
 
-/// A policy: settings for all queues or exchanges whose names match a pattern.
+/// A policy, which applies settings to every queue or exchange whose name matches a pattern.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct Policy {
-    /// Name of the virtual host. Default: /
+    /// Virtual host the policy applies to. Default: /
     #[serde(default = "default_vhost")]
     #[schemars(length(min = 1, max = 128))]
     pub vhost: String,
 
-    /// Name of the policy.
+    /// Policy name.
     #[schemars(length(min = 1, max = 255))]
     pub name: String,
 
-    /// Regular expression for names of queues and exchanges.
+    /// Regular expression matched against queue and exchange names.
     #[schemars(length(min = 1, max = 1024))]
     pub pattern: String,
 
-    /// Objects to which the policy applies: all, queues, exchanges, classic_queues, quorum_queues
-    /// or streams. Default: all.
+    /// What the policy applies to: all, queues, exchanges, classic_queues, quorum_queues or
+    /// streams. Default: all.
     #[serde(default = "default_apply_to")]
     #[schemars(length(max = 32))]
     #[x_kube(validation = Rule::new("self in ['all', 'queues', 'exchanges', 'classic_queues', 'quorum_queues', 'streams']").message(
@@ -280,12 +281,11 @@ pub struct Policy {
     ))]
     pub apply_to: String,
 
-    /// Priority. If several policies match a name, only the one with the highest priority applies.
-    /// Default: 0.
+    /// When multiple policies match, only the one with the highest priority applies. Default: 0.
     #[serde(default)]
     pub priority: i32,
 
-    /// Settings of the policy, such as max-length.
+    /// Settings to apply, such as max-length.
     #[schemars(schema_with = "definition")]
     pub definition: Arguments,
 }
@@ -298,7 +298,7 @@ fn definition(_: &mut SchemaGenerator) -> Schema {
     json_schema!({"type": "object", "minProperties": 1, "maxProperties": 64, "x-kubernetes-preserve-unknown-fields": true})
 }
 
-/// Applications repeat these declarations, and most client libraries have this default.
+/// Matches the default in most client libraries, since applications redeclare these exchanges.
 fn default_exchange_type() -> String {
     "direct".into()
 }

@@ -1,4 +1,4 @@
-//! Limits of a virtual host: `spec.namespaceLimits` and `limits` in `spec.topology.vhosts`.
+//! Virtual host quotas, used by `spec.namespaceLimits` and `spec.topology.vhosts[].limits`.
 
 #![expect(
     unreachable_pub,
@@ -12,34 +12,34 @@ use serde::{Deserialize, Serialize};
 
 use super::quantity;
 
-/// Limits of a virtual host. An absent field is no limit.
+/// Quotas for a virtual host. Unset fields are unlimited.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct VhostLimits {
-    /// Size of the messages in all queues, for example 10Gi. Above it, publishes are nacked, or
-    /// blocked if they have no confirms.
+    /// Maximum total size of queued messages, such as 10Gi. Over the limit, publishes are nacked,
+    /// or blocked if they don't use confirms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "bytes")]
     pub stored_bytes: Option<Quantity>,
 
-    /// Size of the messages that all connections can publish in a second, for example 20Mi.
+    /// Maximum publish rate across all connections, in bytes per second, such as 20Mi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "bytes")]
     pub published_bytes_per_second: Option<Quantity>,
 
-    /// Number of queues, including those for dead letters and temporary ones.
+    /// Maximum number of queues, including dead-letter and temporary queues.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 1_000_000))]
     pub queues: Option<i32>,
 
-    /// Number of connections.
+    /// Maximum number of connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 1_000_000))]
     pub connections: Option<i32>,
 }
 
 impl VhostLimits {
-    /// All limits by their names in the management API.
+    /// Returns every limit, keyed by its management API name.
     pub fn by_name(&self) -> [(&'static str, Option<i64>); 4] {
         let bytes = |amount: &Option<Quantity>| quantity::whole(&amount.as_ref()?.0);
         [

@@ -1,18 +1,15 @@
-//! Detection of pods that do not consume, for example because they crash.
+//! Detects a workload that isn't consuming its backlog, for example because its pods are crash-looping.
 
 use crate::statistics::Statistics;
 
 /// Time that requested pods have to start and to connect, in milliseconds.
 pub const START_MAX_MS: u64 = 50_000;
 
-/// Time after which a connected consumer is treated as working. Pods that crash again and again can
-/// connect for a moment.
+/// How long a consumer must stay connected to count as healthy. A crash-looping pod can connect briefly.
 const STABLE_MS: u64 = 10_000;
 
-/// Observes whether the pods of a target consume while messages wait.
 #[derive(Debug, Default)]
 pub(crate) struct ConsumerAbsence {
-    /// Start of the absence.
     since_ms: Option<u64>,
     /// Time at which the present consumers were first seen.
     present_since_ms: Option<u64>,
@@ -21,7 +18,7 @@ pub(crate) struct ConsumerAbsence {
 }
 
 impl ConsumerAbsence {
-    /// Returns whether no consumer works although `replicas` pods are requested and messages wait.
+    /// Returns whether messages have waited [`START_MAX_MS`] without a healthy consumer, although `replicas` is above zero.
     pub(crate) fn update(&mut self, statistics: &Statistics, replicas: u32, now_ms: u64) -> bool {
         let has_progress = self.completed != statistics.completed;
         if has_progress || statistics.depth() == 0 || replicas == 0 {
@@ -34,7 +31,7 @@ impl ConsumerAbsence {
             return false;
         }
         let has_consumers = statistics.peers.iter().any(|peer| peer.consumers > 0);
-        // A worker that polls has no consumer.
+        // A worker that polls with `basic.get` has no consumer, but does hold messages.
         if !has_consumers && statistics.holders() == 0 {
             self.present_since_ms = None;
         } else {

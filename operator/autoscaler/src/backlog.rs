@@ -1,21 +1,19 @@
-//! Waiting messages of a queue: the time that pods have had for them, and bursts.
+//! Tracks how long pods have been working on a backlog, and whether a burst is still arriving.
 
 use crate::statistics::Statistics;
 
-/// A backlog has grown if it exceeds the previous one by this part, and by [`GROWTH_MIN`].
+/// A backlog counts as growing once it gains more than 1/N of its depth, and more than [`GROWTH_MIN`] messages.
 const GROWTH_PART: u64 = 10;
 
-/// Single messages are no burst, even in a short queue.
+/// Keeps a few messages in a short queue from counting as a burst.
 const GROWTH_MIN: u64 = 10;
 
-/// A burst ends when the backlog has not grown for this time. Publishers pause for less, for
-/// example while a buffer is full.
+/// A burst ends after this long without growth. Brief publisher stalls, such as on a full buffer, are shorter.
 const PAUSE_MS: u64 = 500;
 
-/// A burst also ends after a pause of this part of its longest duration.
+/// Caps [`PAUSE_MS`] at 1/N of the maximum burst duration.
 const PAUSE_PART: u64 = 5;
 
-/// History of the waiting messages.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Backlog {
     depth: u64,
@@ -24,11 +22,10 @@ pub(crate) struct Backlog {
     burst: Option<Burst>,
 }
 
-/// A backlog that keeps growing.
 #[derive(Clone, Copy, Debug)]
 struct Burst {
     since_ms: u64,
-    /// Time of its last growth, and the depth at that time.
+    /// When the backlog last grew.
     grown_ms: u64,
     depth: u64,
 }
@@ -51,7 +48,7 @@ impl Backlog {
         if statistics.ready == 0 {
             self.served_ms = 0;
         } else if has_grown(self.depth, depth) {
-            // New messages have their whole time left, so the mean of all messages decreases.
+            // `served_ms` is a mean over all messages, and the new ones haven't waited yet.
             self.served_ms = self.served_ms.saturating_mul(self.depth) / depth;
         }
         self.record_burst(depth, now_ms);
@@ -72,8 +69,7 @@ impl Backlog {
         }
     }
 
-    /// Time for which messages have waited while all requested pods were connected. More pods would
-    /// not have helped before they started.
+    /// Mean time the backlog has waited with all requested pods connected. Startup time is excluded: more pods can't shorten it.
     pub(crate) fn served_ms(&self) -> u64 {
         self.served_ms
     }

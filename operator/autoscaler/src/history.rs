@@ -1,22 +1,20 @@
-//! Recent history of a queue: needed pods, and idle time.
+//! Tracks a workload's recent peak demand and idle time, which together gate scale-in.
 
 use std::collections::VecDeque;
 
 use crate::statistics::Statistics;
 
-/// Recent history of a queue.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
     /// Time since which statistics have arrived without interruption.
     unbroken_since_ms: Option<u64>,
-    /// The largest need of the remembered time, then the largest one after it, and so on.
+    /// Sliding-window maximum: replica counts decrease from front to back.
     needs: VecDeque<Need>,
     /// Time since which the queue has had no messages and no arrivals.
     idle_since_ms: Option<u64>,
     published: u64,
 }
 
-/// Number of pods that the load needed at one moment.
 #[derive(Clone, Copy, Debug)]
 struct Need {
     at_ms: u64,
@@ -31,7 +29,6 @@ impl History {
         self.idle_since_ms = None;
     }
 
-    /// Records statistics at `now_ms`.
     pub(crate) fn record(&mut self, statistics: &Statistics, now_ms: u64) {
         self.unbroken_since_ms.get_or_insert(now_ms);
         if statistics.depth() > 0 || statistics.published != self.published {
@@ -62,7 +59,6 @@ impl History {
         (unbroken_ms >= span_ms).then_some(largest.replicas)
     }
 
-    /// Time for which the queue has been idle.
     pub(crate) fn idle_ms(&self, now_ms: u64) -> u64 {
         self.idle_since_ms
             .map_or(0, |since| now_ms.saturating_sub(since))

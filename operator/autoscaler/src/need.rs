@@ -1,20 +1,18 @@
-//! Pods that queues need, in fractions. Ten queues with a tenth of a pod's work each need one pod.
+//! Demand in fractional pods, rounded up only after summing: ten queues that each need 0.1 pods share one.
 
 use crate::reason::Reason;
 
-/// The need of one or more queues.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Need {
     pods: f64,
     /// True if a queue has messages, so that at least one pod must run.
     has_messages: bool,
-    /// The largest part of `pods` that one queue needs, and its reason.
+    /// The largest single queue's contribution to `pods`. That queue supplies `reason`.
     largest: f64,
     pub(crate) reason: Reason,
 }
 
 impl Need {
-    /// No pod.
     pub(crate) fn none(reason: Reason) -> Self {
         Self {
             pods: 0.0,

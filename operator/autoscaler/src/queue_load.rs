@@ -1,8 +1,10 @@
-//! The load of one queue, and the pods that it needs.
+//! Tracks the load on one queue and converts it to pods.
+//!
+//! [`QueueLoad::record`] takes each report, then [`QueueLoad::need`] applies the goal. For `drainWithin`:
 //!
 //! ```text
-//! load      arrivals / (rate of a pod · 0.8)                        keep up with new messages
-//! backlog   load + ready / remaining time / (rate of a pod · 0.8)   consume waiting messages within drainWithin
+//! load      arrivals / (pod rate · 0.8)                        keep up with new messages
+//! backlog   load + ready / remaining time / (pod rate · 0.8)   also clear the backlog in time
 //! ```
 
 use crate::absence::ConsumerAbsence;
@@ -14,46 +16,44 @@ use crate::reason::Reason;
 use crate::statistics::Statistics;
 use crate::workload::Goal;
 
-/// Planned load of a pod. The rest covers random peaks and the start time of pods.
+/// Target utilisation per pod. The headroom covers spikes and pod startup time.
 const UTILISATION: f64 = 0.8;
 
-/// Smallest part of `drainWithin` that is planned for the backlog. With less, the number of pods
-/// would grow without limit.
+/// Floor on the remaining time, as a fraction of `drainWithin`. Without it, demand is unbounded as the deadline nears.
 const REMAINING_PART_MIN: f64 = 0.5;
 
 /// Time over which arrivals are averaged without `drainWithin`, in seconds.
 const HORIZON_SECONDS: f64 = 30.0;
 
-/// Unfinished jobs multiply the busy pods by at most this factor. A single slow job among many short ones then costs one
-/// more pod, which soon shows the real rate.
+/// Unfinished jobs can multiply the busy pods by at most this factor. One slow job among many short ones then costs just one
+/// extra pod, which soon reveals the real rate.
 const LONG_JOBS_FACTOR: f64 = 2.0;
 
 /// Time for which the longest job and a consumer timeout are remembered.
 const WARNING_MS: u64 = 24 * 3_600_000;
 
-/// Time in which a pod that is not busy must take a waiting message. Otherwise it may hang, and another one starts.
+/// While a queue is starved, another spare pod is added at this interval, in case the previous one hangs.
 const SPARE_POD_MS: u64 = 60_000;
 
-/// Weight of the earlier first settlements beside a new one.
+/// Decay factor per settlement for the moving average in `immediate_part`.
 const EARLIER_SETTLEMENTS: f64 = 0.75;
 
-/// A pod that completes this many messages per second of a backlog has short jobs, whenever it acknowledges them.
+/// At this many messages per second per pod under backlog, jobs count as short no matter when they are acked.
 const SHORT_JOBS_RATE: f64 = 10.0;
 
 /// A pod that holds this many messages probably isn't working on all of them. Celery prefetches four for each process.
 const BUFFERED_MIN: u64 = 4;
 
-/// Load of a queue over time.
 #[derive(Debug, Default)]
 pub(crate) struct QueueLoad {
-    /// The last statistics, in which a paused queue has no ready messages and no arrivals. `None`: the queue does not exist.
+    /// The last statistics, with `ready` and `published` zeroed if the queue is paused. `None` if the queue doesn't exist.
     pub(crate) statistics: Option<Statistics>,
     /// The last statistics as the broker has sent them.
     reported: Option<Statistics>,
     /// Time of the last report by the clock of the operator, or `None` before the first one.
     pub(crate) reported_ms: Option<u64>,
     pub(crate) rates: Rates,
-    /// Part of its busy pods' time that this queue gets, if they also hold messages of other queues.
+    /// This queue's fraction of its busy pods' time. Below 1 if they also work on other queues.
     pub(crate) share: Option<f64>,
     /// True if messages wait and no pod consumes them.
     pub(crate) lacks_consumers: bool,
@@ -65,7 +65,7 @@ pub(crate) struct QueueLoad {
     postponed: PostponedJobs,
     /// Time of the last consumer timeout within [`WARNING_MS`].
     timed_out_ms: Option<u64>,
-    /// Part of the recent first settlements that were immediate.
+    /// Recent fraction of first settlements that were immediate, a sign of early acks.
     immediate_part: Option<f64>,
 }
 
@@ -76,11 +76,11 @@ struct Job {
     at_ms: u64,
 }
 
-/// The circumstances of a report.
+/// Context for recording a report.
 #[derive(Clone, Copy)]
 pub(crate) struct Moment {
     pub(crate) now_ms: u64,
-    /// False if statistics were missing before.
+    /// False after a gap in the statistics.
     pub(crate) is_continuous: bool,
     /// Pods that the target requests.
     pub(crate) replicas: u32,
@@ -211,7 +211,7 @@ impl QueueLoad {
         self.reported.as_ref()
     }
 
-    /// Seconds that a job of the last day has taken at least.
+    /// Lower bound on the longest job of the last 24 hours, in seconds.
     pub(crate) fn longest_job_seconds(&self) -> f64 {
         self.longest_job.seconds
     }
@@ -238,7 +238,7 @@ impl QueueLoad {
         (fullest.unacked >= BUFFERED_MIN).then_some(fullest.prefetch)
     }
 
-    /// The pods that the queue needs. `arrivals_part` of its steady arrivals count.
+    /// Pods needed to meet `goal`. `arrivals_part` scales the steady arrival rate.
     pub(crate) fn need(&self, goal: Goal, arrivals_part: f64) -> Need {
         let Some(statistics) = &self.statistics else {
             return Need::none(Reason::Idle);
@@ -270,12 +270,12 @@ impl QueueLoad {
         self.rates.job_seconds_min() > SLOW_SECONDS
     }
 
-    /// Returns whether a message waits only because no consumer has room for it.
+    /// Returns whether messages are waiting only because all consumers are at capacity.
     pub(crate) fn awaits_free_pod(&self) -> bool {
         self.statistics.as_ref().is_some_and(awaits_free_pod)
     }
 
-    /// Pods that finish the last long jobs of this queue. Its rule no longer asks for them, but other queues cannot have them.
+    /// Pods tied up by this queue's last long jobs. Its goal no longer requires them, but other queues can't use them yet.
     pub(crate) fn occupied_pods(&self) -> f64 {
         match &self.statistics {
             Some(statistics) if statistics.ready == 0 && self.has_long_jobs() => {
@@ -285,14 +285,14 @@ impl QueueLoad {
         }
     }
 
-    /// Returns whether all of `replicas` pods consume the queue, and have taken no waiting message for more than `ms`.
+    /// Returns whether all `replicas` pods are connected, yet none has taken a ready message for more than `ms`.
     pub(crate) fn is_starved_by_all(&self, replicas: u32, ms: u64) -> bool {
         let peers = self.statistics.as_ref().map_or(0, |it| it.peers.len());
         self.starved_ms > ms && peers >= replicas as usize
     }
 
-    /// Pods that the queue needs beside the busy ones, if consumers have taken no waiting message for half of `drainWithin`.
-    /// Rates then say nothing, because the pods are busy with other jobs.
+    /// Extra pods to start once no ready message has been taken for half of `drainWithin`. Rates are meaningless at that point,
+    /// because the pods are busy with other jobs.
     pub(crate) fn pods_against_starvation(&self, goal: Goal) -> u64 {
         match goal {
             Goal::DrainWithin(within_ms) if self.starved_ms > within_ms / 2 => {
@@ -312,7 +312,7 @@ impl QueueLoad {
         };
         if let Some(rate) = rate {
             let mut pods = arrivals / (rate * UTILISATION);
-            // If a job outlasts the mean of the arrivals, one message looks like a load for many pods.
+            // With jobs longer than the averaging window, a single arrival looks like load for many pods.
             if 1.0 / rate > SLOW_SECONDS {
                 pods = pods.min(statistics.depth() as f64);
             }
@@ -325,7 +325,7 @@ impl QueueLoad {
         let served = self.backlog.served_ms() as f64 / 1000.0;
         let remaining = (within - served).max(within * REMAINING_PART_MIN);
         let per_second = arrivals + statistics.ready as f64 / remaining;
-        // More pods than messages are of no use.
+        // Never ask for more pods than there are messages.
         let pods_at =
             |rate: f64| (per_second / (rate * UTILISATION)).min(statistics.depth() as f64);
         if let Some(rate) = rate {

@@ -1,4 +1,4 @@
-//! The queues of a workload, as the broker reports them.
+//! Resolves a workload's queue names and patterns to queues, and routes each statistics line to its [`QueueLoad`].
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -9,10 +9,9 @@ use crate::reason::Reason;
 use crate::statistics::Line;
 use crate::workload::Workload;
 
-/// The queues of a workload.
 #[derive(Debug, Default)]
 pub(crate) struct Queues {
-    /// By name. A named queue keeps its rates while it does not exist.
+    /// Keyed by queue name. An explicitly named queue keeps its rates even while it doesn't exist.
     loads: BTreeMap<QueueSelector, QueueLoad>,
     /// The patterns that the broker has reported.
     patterns: BTreeMap<QueueSelector, Matches>,
@@ -96,7 +95,7 @@ impl Queues {
         false
     }
 
-    /// Forgets the queues that have left a pattern. The new queues of other patterns stay, because their lines may follow.
+    /// Drops queues that no longer match `pattern`. Other queues stay, since the line for their own pattern may still be coming.
     fn forget_unselected(&mut self, pattern: &QueueSelector, workload: &Workload) {
         self.loads.retain(|queue, _| {
             !pattern.matches(&queue.vhost, &queue.text)
@@ -105,8 +104,7 @@ impl Queues {
         });
     }
 
-    /// Divides the time of each busy pod evenly among the queues of which it holds messages. The needs of these queues would
-    /// otherwise count the same time several times.
+    /// Splits each busy pod's time evenly across the queues it holds messages from, so that it isn't counted more than once.
     pub(crate) fn divide_pod_time(&mut self) {
         let mut queue_counts: HashMap<String, f64> = HashMap::new();
         for load in self.loads.values() {

@@ -1,11 +1,9 @@
-//! Arrival and service rates of a queue, and the service rate of a pod.
+//! Estimates a queue's arrival rate and per-pod service rate from consecutive statistics, passed to [`Rates::record`].
 //!
-//! By Little's law, the service time of a message is the growth of `unacked_message_ms` divided by
-//! the growth of `completed`. No message needs a clock of its own. The service rate of a pod is
-//! visible only while messages wait. Otherwise a pod completes no more messages than arrive, and
-//! its measured rate can only increase.
+//! By Little's law, mean service time is Δ`unacked_message_ms` / Δ`completed`, so no per-message timing is needed. A pod's
+//! capacity is only observable under backlog. Without one, throughput is limited by arrivals, so the estimate may only rise.
 //!
-//! Long jobs would leave the rate unknown for a long time. Until they end, their age bounds it.
+//! Long jobs delay the first measurement. Until they finish, their age gives an upper bound on the rate.
 
 use crate::backlog::has_grown;
 use crate::statistics::Statistics;
@@ -13,20 +11,17 @@ use crate::statistics::Statistics;
 /// Time constant for values that must follow a burst, in seconds.
 const FAST_SECONDS: f64 = 2.0;
 
-/// Time constant for usual values, in seconds.
+/// Time constant for long-term averages, in seconds.
 pub(crate) const SLOW_SECONDS: f64 = 30.0;
 
-/// The rate of a pod is averaged over at least this number of its messages. Pods that work in step
-/// complete their messages together, so a single measurement can have half of the real rate.
+/// Minimum number of messages per pod to average over. Pods in lockstep finish together, so one sample can be half the real rate.
 const RATE_MESSAGES: f64 = 3.0;
 
-/// If more than this part of the deliveries are failed redeliveries, messages fail again and again.
-/// Their service times do not show the speed of the pods. Successful redeliveries are different: they come
-/// from a backlog after a restart of the broker, or from a deleted pod.
+/// Fraction of failed redeliveries above which we assume poison messages, whose service times say nothing about pod speed.
+/// Successful redeliveries, as after a broker restart or a pod deletion, don't count.
 const POISONED_PART: f64 = 0.1;
 
-/// Time without a completed message from which unfinished jobs bound the rate of a pod, in seconds. Pods with short
-/// jobs can pause for less.
+/// Seconds without a completion before unfinished jobs bound the pod rate. Shorter pauses also happen with short jobs.
 const STALLED_SECONDS: f64 = 3.0;
 
 /// An exponentially weighted mean of values with different durations.
@@ -40,11 +35,9 @@ impl Mean {
     }
 }
 
-/// Work of all pods since the last measurement. It becomes a measurement when every busy pod can
-/// have completed a message.
+/// A sample in progress. It is complete once there are as many completions as busy pods.
 #[derive(Clone, Copy, Debug, Default)]
 struct Measurement {
-    /// Duration.
     seconds: f64,
     completed: f64,
     /// Sum of the times for which consumers held each message.
@@ -57,7 +50,7 @@ struct Measurement {
     has_idle_pods: bool,
     /// Time for which pods have held messages and completed none.
     stalled_seconds: f64,
-    /// Rate of a pod if it had completed all its messages at the end of the longest such time.
+    /// Upper bound on the pod rate: assumes all held messages finished right at the end of the longest stall.
     rate_max: Option<f64>,
 }
 
@@ -88,7 +81,6 @@ impl Measurement {
     }
 }
 
-/// Rates that follow from consecutive [`Statistics`] of a queue.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rates {
     last: Option<Statistics>,
@@ -103,7 +95,7 @@ pub(crate) struct Rates {
 }
 
 impl Rates {
-    /// Rates of which only the service rate of a pod is known, for example from a status.
+    /// Starts from a known pod rate, such as one restored from the status.
     pub(crate) fn with_pod_rate(pod_rate: Option<f64>) -> Self {
         Self {
             pod_rate: Mean(pod_rate.filter(|rate| rate.is_finite() && *rate > 0.0)),
@@ -116,8 +108,7 @@ impl Rates {
         self.arrivals.0.unwrap_or(0.0)
     }
 
-    /// Usual arrivals per second. Messages of a burst do not count, because they are part of the
-    /// backlog.
+    /// Long-term arrivals per second. Excludes bursts, which count as backlog instead.
     pub(crate) fn steady_arrivals(&self) -> f64 {
         self.steady_arrivals.0.unwrap_or(0.0)
     }
@@ -143,7 +134,7 @@ impl Rates {
         Some(rate.min(self.pod_rate_max().unwrap_or(rate)))
     }
 
-    /// Seconds that one of the current jobs takes at least.
+    /// Lower bound on the duration of the current jobs, in seconds.
     pub(crate) fn job_seconds_min(&self) -> f64 {
         let work = &self.measurement;
         let running = self.last.as_ref().map_or(0, Statistics::busy_peers) as f64;
@@ -151,8 +142,8 @@ impl Rates {
         work.stalled_seconds.max(mean)
     }
 
-    /// Records new statistics of messages that may wait for `horizon` seconds. The queue gets the part `share` of its busy pods'
-    /// time. Statistics that are not newer than the last ones are ignored.
+    /// Updates the rates, ignoring stale statistics. `horizon` is the averaging window for arrivals in seconds, and `share` is
+    /// this queue's fraction of its busy pods' time.
     pub(crate) fn record(&mut self, statistics: &Statistics, horizon: f64, share: f64) {
         let Some(last) = self.last.replace(statistics.clone()) else {
             return;
@@ -169,7 +160,7 @@ impl Rates {
         let arrivals = statistics.published.saturating_sub(last.published) as f64 / seconds;
         self.arrivals.add(arrivals, seconds, FAST_SECONDS);
         if !has_grown(last.depth(), statistics.depth()) {
-            // The first arrivals are not a rate yet, so the mean begins at 0.
+            // Seed the average with 0, so the first few messages aren't mistaken for a sustained rate.
             self.steady_arrivals.0.get_or_insert(0.0);
             let time_constant = horizon.clamp(FAST_SECONDS, SLOW_SECONDS);
             self.steady_arrivals.add(arrivals, seconds, time_constant);
@@ -188,7 +179,7 @@ impl Rates {
             .add(completed / seconds, seconds, FAST_SECONDS);
         let is_poisoned =
             redelivered - completed > POISONED_PART * delivered && !has_other_jobs(last, now);
-        // A repeated report has no held time, although jobs are running.
+        // Check `unacked` too: a repeated report adds no held time even though jobs are running.
         let is_idle = completed == 0.0 && held_ms == 0 && now.unacked == 0;
         if is_poisoned || is_idle {
             self.measurement = Measurement::default();
@@ -232,8 +223,8 @@ impl Rates {
             self.backlog_rate.add(rate, work.seconds, time_constant);
             return;
         }
-        // A pod processes at least one message at a time, so the mean time for a message gives a
-        // lower bound for its rate. The shortest of many such times would be too optimistic.
+        // A pod handles at least one message at a time, so 1 / mean job time is a lower bound on its rate. Using the shortest job
+        // time would be too optimistic.
         let rate_min = self
             .job_seconds
             .0

@@ -1,17 +1,17 @@
-//! Reasons for the number of pods of a consumer, as in `status.consumers`.
+//! The reasons for a replica count, as shown in `status.consumers`.
 
-/// Reason for the number of pods.
+/// Why a workload has its desired replica count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     /// The queue has no messages.
     Idle,
     /// The consumer or its queue is paused, so messages start no pods.
     Paused,
-    /// Number of messages divided by `depthPerReplica`.
+    /// Sized by queue depth divided by `depthPerReplica`.
     Depth,
-    /// Waiting messages must be consumed within `drainWithin`.
+    /// Sized to clear the backlog within `drainWithin`.
     Backlog,
-    /// New messages arrive at this rate.
+    /// Sized to keep up with the arrival rate.
     Load,
     /// Pods hold unacknowledged messages.
     Unacked,
@@ -27,16 +27,15 @@ pub enum Reason {
     SingleActiveConsumer,
     /// More pods would wait for messages with the same ordering key.
     OrderingKeys,
-    /// A burst of messages arrives. The number of pods follows at its end.
+    /// Waiting for a burst to end before scaling out.
     Gathering,
-    /// Fewer pods have not been enough for long, or new pods have had no time to help.
+    /// Waiting out the scale-in stabilization window, or for the last scale-out to take effect.
     Stabilizing,
-    /// Fewer pods are enough, and the pods to remove still process messages.
+    /// Scale-in is waiting for the surplus pods to finish their messages.
     Draining,
-    /// Fewer pods are enough, but during a rollout it is unknown which pods the controller would
-    /// remove.
+    /// Scale-in is waiting for a rollout, during which we can't predict which pods would be removed.
     RollingOut,
-    /// The queue is empty, but not for `cooldown` yet.
+    /// The queue is empty, but `cooldown` hasn't elapsed.
     CoolingDown,
     /// The broker sends no statistics.
     StatisticsMissing,
@@ -48,15 +47,15 @@ pub enum Reason {
     StreamQueue,
     /// The target does not exist.
     TargetMissing,
-    /// The consumers of another MessageQueue, or of other Queues, scale the target.
+    /// The target is already scaled for another MessageQueue or another set of Queues.
     TargetTaken,
-    /// Another client also changes the number of pods.
+    /// Another client, such as an HPA, keeps changing the replica count.
     TargetContested,
     /// The target's rollout has exceeded its progress deadline.
     RolloutFailed,
     /// Messages wait, pods are requested, and none of them consumes.
     ConsumersMissing,
-    /// Requests for the scale fail repeatedly.
+    /// Requests to the scale subresource keep failing.
     ScaleRefused,
 }
 

@@ -1,32 +1,27 @@
-//! Detects that more pods do not increase the throughput, because all of them wait for a database
-//! or another service.
+//! Detects a saturated downstream, such as a database, by comparing throughput before and after a scale-out.
 
 use crate::statistics::Statistics;
 
 /// Shortest time for which pods must work before their throughput is compared.
 const SETTLED_MS: u64 = 3_000;
 
-/// They must also work for the time of this number of messages. New pods have no completed messages
-/// before.
+/// Pods must also run for this many job durations, since new pods take a while to complete anything.
 const SETTLED_MESSAGES: f64 = 3.0;
 
-/// Twice as many pods should have twice the throughput. With less than this part of the expected
-/// gain, the downstream is saturated.
+/// The downstream is saturated if a scale-out yields less than this fraction of the linear throughput gain.
 const GAIN_MIN: f64 = 0.2;
 
-/// Throughput before and after the last change of the number of pods, while messages waited without
-/// interruption.
+/// Throughput before and after the last change in busy pods, measured under continuous backlog.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Saturation {
     last: Option<Completed>,
     current: Throughput,
-    /// Throughput of fewer pods, until the comparison has a result.
+    /// The baseline with fewer pods, kept until the comparison is conclusive.
     previous: Option<Throughput>,
     /// Time at which saturation was last found or tested.
     found_ms: Option<u64>,
 }
 
-/// Counter of completed messages at one moment.
 #[derive(Clone, Copy, Debug)]
 struct Completed {
     at_ms: u64,
@@ -42,8 +37,8 @@ struct Throughput {
 }
 
 impl Throughput {
-    /// Messages per second, with `started` additional messages. Pods that work in step complete
-    /// their messages together, so each of them may have one more or less.
+    /// Messages per second, with the count adjusted by `started`. Pods in lockstep finish together, so it can be off by one per
+    /// pod.
     fn rate(&self, started: f64) -> f64 {
         (self.completed as f64 + started) * 1000.0 / self.ms as f64
     }
@@ -92,15 +87,14 @@ impl Saturation {
                 ..Throughput::default()
             },
         );
-        // Pods start one after the other. All of them are compared with the last settled number.
+        // Pods start one by one, so keep the last settled measurement as the baseline.
         if before.pods > 0 && before.is_settled(message_ms) {
             self.previous = Some(before);
         }
         self.previous = self.previous.filter(|previous| previous.pods < pods);
     }
 
-    /// Compares the throughput with that of fewer pods. There is no result while it depends on
-    /// messages in progress.
+    /// Compares throughput with the baseline. Inconclusive while in-flight messages could change the result.
     fn compare(&mut self, now_ms: u64) {
         let Some(previous) = self.previous else {
             return;
@@ -119,15 +113,13 @@ impl Saturation {
         }
     }
 
-    /// Returns whether it is not known yet if the last additional pods help. The gain of less than
-    /// half as many additional pods cannot be measured within seconds.
+    /// Returns whether the last scale-out is still being evaluated. One of less than 50% is too small to measure within seconds.
     pub(crate) fn is_measuring(&self) -> bool {
         self.previous
             .is_some_and(|previous| self.current.pods * 2 >= previous.pods * 3)
     }
 
-    /// Records a request for more pods. If the downstream was saturated, the next test waits as
-    /// long again.
+    /// Restarts the timer for the next probe if the downstream is saturated.
     pub(crate) fn record_scale_up(&mut self, now_ms: u64) {
         self.found_ms = self.found_ms.map(|_| now_ms);
     }

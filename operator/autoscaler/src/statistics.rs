@@ -1,4 +1,4 @@
-//! Statistics of a queue at one moment, as the broker reports them.
+//! The broker's queue statistics: the autoscaler's input.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,13 +18,13 @@ pub enum Line {
         /// Statistics of the queue, or `None` if it does not exist.
         statistics: Option<Statistics>,
     },
-    /// The queues of a pattern changed. The statistics of new ones have preceded this line.
+    /// The set of queues matching a pattern changed. Sent after the statistics of any new queues.
     Pattern {
         /// The pattern.
         selector: QueueSelector,
         /// Names of its queues.
         queues: Vec<String>,
-        /// True if the broker leaves out further queues.
+        /// True if more queues match than the broker reports.
         is_truncated: bool,
     },
     /// The statistics of all queues are unchanged.
@@ -46,7 +46,7 @@ impl Line {
 /// Statistics of a queue. The counters grow until the broker restarts or the queue is declared again.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct Statistics {
-    /// Time of the statistics by the clock of the broker, in milliseconds since 1970.
+    /// When the snapshot was taken, in Unix milliseconds on the broker's clock.
     pub at_ms: u64,
     /// Start of the counters by the same clock. It changes when the broker restarts.
     pub since_ms: u64,
@@ -67,7 +67,7 @@ pub struct Statistics {
     pub completed: u64,
     /// Integral of `unacked` over time, in message-milliseconds.
     pub unacked_message_ms: u64,
-    /// Messages that consumers can work on at the same time. `None`: all, because the queue has no ordering key.
+    /// How many messages can be processed concurrently. `None` (unlimited) if the queue has no ordering key.
     pub parallel: Option<u64>,
     /// True if the queue delivers to one consumer at a time.
     pub single_active_consumer: bool,
@@ -79,9 +79,9 @@ pub struct Statistics {
     pub oldest_arrival_ms: Option<u64>,
     /// Consumers that do not acknowledge messages.
     pub no_ack_consumers: u64,
-    /// Counter of the times at which consumers held no message, got some, and settled the first within 50 ms.
+    /// How often idle consumers received messages and settled the first one within 50 ms.
     pub immediate_first_settlements: u64,
-    /// Counter of the times at which they needed longer.
+    /// How often that first settlement took longer.
     pub later_first_settlements: u64,
     /// Counter of the times that a client has exceeded the consumer timeout.
     pub consumer_timeouts: u64,
@@ -140,7 +140,7 @@ impl Statistics {
             .collect()
     }
 
-    /// Messages that are not completed.
+    /// Queue depth: ready plus unacked messages.
     pub fn depth(&self) -> u64 {
         self.ready.saturating_add(self.unacked)
     }
@@ -150,8 +150,8 @@ impl Statistics {
         self.peers.iter().filter(|peer| peer.unacked > 0).count() as u64
     }
 
-    /// Number of clients with unacknowledged messages. Consumers without acknowledgements rarely
-    /// have any; they are treated as busy while messages wait.
+    /// Number of clients holding unacked messages. If there are none despite a backlog, as with auto-ack, all clients count as
+    /// busy.
     pub fn busy_peers(&self) -> u64 {
         let busy = self.holders();
         if busy == 0 && self.ready > 0 {

@@ -1,5 +1,4 @@
-//! Warnings about risks for jobs, as in `status.consumers`. Their messages contain no measured numbers, because each
-//! change would cost a write.
+//! Warnings in `status.consumers` about risks to jobs. The messages omit measured values, since each change costs a status write.
 
 use std::time::Duration;
 
@@ -31,7 +30,7 @@ pub struct PodFacts {
     pub drain_error: Option<String>,
     /// The reason why busy pods cannot be protected.
     pub protection_error: Option<String>,
-    /// When fewer pods began to consume than the target requests.
+    /// Since when fewer pods than requested have been consuming.
     pub(crate) incomplete_since_ms: Option<u64>,
     /// True once that has lasted for a minute.
     pub(crate) has_pods_without_consumers: bool,

@@ -1,4 +1,4 @@
-//! Workloads: the entries of `consumers` that name the same target.
+//! Groups `consumers` entries that share a target into workloads, the unit of scaling. Start with [`Workload::all`].
 
 use crate::queue_selector::QueueSelector;
 use warren_crds::duration::seconds;
@@ -13,7 +13,7 @@ pub struct Workload {
     pub entries: Vec<Entry>,
     /// The selectors of all entries, without duplicates.
     pub selectors: Vec<QueueSelector>,
-    /// The selectors with a queue that the operator declares. No pod has to start for that.
+    /// Selectors that match an operator-declared queue, so no pod needs to start just to declare it.
     pub declared: Vec<QueueSelector>,
     /// True if an entry has `protectBusyPods`.
     pub protects_busy_pods: bool,
@@ -148,9 +148,9 @@ pub struct ScalingRule {
     pub min_replicas: u32,
     /// Largest number of pods.
     pub max_replicas: u32,
-    /// Goal from which the number follows.
+    /// What the replica count is sized for.
     pub goal: Goal,
-    /// Idle time of the queue before its last pods are removed.
+    /// How long the queue must be idle before scaling to zero, in milliseconds.
     pub cooldown_ms: u64,
 }
 
@@ -183,7 +183,7 @@ fn milliseconds(text: &str) -> u64 {
 /// Goal of a scaling rule.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Goal {
-    /// Messages for each pod, ready or unacknowledged.
+    /// Target queue depth (ready plus unacked) per pod.
     DepthPerReplica(u64),
     /// Longest time until a message is consumed, in milliseconds.
     DrainWithin(u64),

@@ -1,4 +1,4 @@
-//! Names and passwords of broker users, and their random generation.
+//! Broker credentials, and how to generate them.
 
 use std::fmt;
 

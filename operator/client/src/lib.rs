@@ -1,7 +1,7 @@
-//! Client of the brokers' management API. It logs in as the default user.
+//! A client for the broker's management API.
 //!
-//! It uses the HTTP client of the Kubernetes client, which supports the same TLS settings, time
-//! limits and streams.
+//! Create a [`BrokerApi`] from an [`Endpoint`], then use its typed methods or [`BrokerApi::call`]. The operator logs in as the
+//! default user. Requests go through kube's HTTP client, which already provides TLS, timeouts and streaming.
 
 pub mod credentials;
 mod pacer;
@@ -45,8 +45,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit for a call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Limit for an answer, in bytes. The user chooses the broker's image, and it must not fill the
-/// operator's memory.
+/// Maximum response size in bytes. The broker image is user-supplied, so don't let it exhaust our memory.
 const ANSWER_LENGTH_MAX: usize = 1 << 20;
 
 /// Limit for the reason of an error, in bytes.
@@ -117,7 +116,7 @@ pub enum BrokerError {
     /// The broker did not respond in time.
     #[error("the broker does not respond within {} s", CALL_TIMEOUT.as_secs())]
     Timeout,
-    /// An answer cannot be used.
+    /// The response is malformed or unusable.
     #[error("the broker's answer to {path} is invalid: {reason}")]
     InvalidAnswer {
         /// Path of the call.
@@ -160,7 +159,7 @@ pub fn error_chain(error: &dyn Error) -> String {
     text
 }
 
-/// A resource that runs short in a broker, so that its publishers wait.
+/// A resource alarm, which blocks the broker's publishers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Alarm {
     /// The broker uses more memory than `memory.high_watermark`.
@@ -169,7 +168,7 @@ pub enum Alarm {
     Disk,
 }
 
-/// A problem that a broker reports, with its remedy.
+/// A health issue reported by a broker.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct BrokerProblem {
     /// Node with the problem, such as `warren@orders-2`.
@@ -178,14 +177,14 @@ pub struct BrokerProblem {
     /// Kind of the problem, such as `volume_full`.
     #[serde(default)]
     pub kind: String,
-    /// A sentence with the reason and the remedy.
+    /// A sentence with the cause and the fix.
     pub message: String,
     /// True if the broker does not store new messages meanwhile.
     #[serde(default)]
     pub lacks_messages: bool,
 }
 
-/// Answer of a broker to a call.
+/// A response from the management API.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Answer {
     /// HTTP status.
@@ -197,13 +196,13 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// Returns whether the failure says nothing about the request, as when the broker is overloaded or stopping.
+    /// Returns whether the failure is transient, as when the broker is overloaded or shutting down.
     pub fn is_temporary_failure(&self) -> bool {
         self.status.is_server_error()
             || [StatusCode::TOO_MANY_REQUESTS, StatusCode::REQUEST_TIMEOUT].contains(&self.status)
     }
 
-    /// Reason of an error, limited to `REASON_LENGTH_MAX` characters.
+    /// The broker's error message, truncated to 512 bytes.
     pub fn reason(&self) -> String {
         match self.body["reason"].as_str() {
             Some(reason) => reason[..reason.floor_char_boundary(REASON_LENGTH_MAX)].to_owned(),
@@ -231,13 +230,13 @@ impl BrokerApi {
             .map_err(BrokerError::invalid_endpoint)?;
         let mut config = Config::new(uri);
         config.connect_timeout = Some(CONNECT_TIMEOUT);
-        // The stream of statistics has no end. All other calls have CALL_TIMEOUT.
+        // The statistics stream is long-lived. Other calls use CALL_TIMEOUT.
         config.read_timeout = None;
         // The callers try again at their own pace.
         config.default_retry = false;
         config.proxy_url = None;
         config.tls_server_name.clone_from(&endpoint.server_name);
-        // Without a list, the client fails also for plain HTTP, because the operator's image has no CAs.
+        // Always set a list: the operator's image has no system CAs, and loading them would fail even for plain HTTP.
         let certificates = endpoint.ca_certificates.as_deref().map(der);
         config.root_cert = Some(certificates.transpose()?.unwrap_or_default());
         config.auth_info = AuthInfo {
@@ -311,9 +310,10 @@ impl BrokerApi {
         Err(unexpected(STATISTICS_PATH, &answer))
     }
 
-    /// Sends one call with `body` as JSON. An HTTP error is an answer, except 401.
+    /// Sends a request with `body` as JSON. HTTP error statuses other than 401 are returned as `Ok`.
     ///
     /// # Errors
+    ///
     /// See [`BrokerError`].
     pub async fn call(
         &self,
@@ -478,7 +478,6 @@ fn decode_alarm(alarm: &Value) -> Option<Alarm> {
     }
 }
 
-/// Decodes PEM certificates.
 fn der(certificates: &str) -> Result<Vec<Vec<u8>>, BrokerError> {
     let der: Vec<_> = Pem::iter_from_buffer(certificates.as_bytes())
         .map(|pem| pem.map(|pem| pem.contents))

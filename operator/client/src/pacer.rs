@@ -1,11 +1,11 @@
-//! A rate limit for requests, which wait for their turn.
+//! A client-side rate limiter. Call [`Pacer::wait`] before each request.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-/// Time whose requests can be sent at once after a pause.
+/// Burst allowance: after a pause, this much time's worth of requests can go out at once.
 const BURST: Duration = Duration::from_millis(200);
 
 /// Spreads requests over time, in the order of their arrival.
@@ -17,7 +17,6 @@ pub(crate) struct Pacer {
 }
 
 impl Pacer {
-    /// A pacer for this number of requests per second.
     pub(crate) fn new(per_second: u32) -> Self {
         Self {
             interval: Duration::from_secs(1) / per_second.max(1),

@@ -1,4 +1,6 @@
-//! Reads the state of a broker's backup or restore, and demotes the broker.
+//! Polls a broker's backup or restore state, and applies `spec.backup.demoted`.
+//!
+//! The worker calls `check`, then asks `ReportLimiter` whether the result is worth a status write.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +8,7 @@ use http::Method;
 use serde_json::Value;
 
 use warren_client::{BrokerApi, BrokerError, Endpoint};
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 use warren_crds::{BackupStatus, MessageQueueSpec, RestoreStatus};
 
 const PATH: &str = "/api/warren/backup";
@@ -18,7 +20,7 @@ const PROGRESS_PATH: &str = "/restore";
 /// Minimum time between two reports that differ only in times and sizes. Each of them writes the status.
 const REFRESH_PERIOD: Duration = Duration::from_secs(60);
 
-/// Time without a response after which the last report no longer counts. A restart or an election takes less.
+/// How long the broker may be unresponsive before the last report expires. Long enough for a restart or an election.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Limit for a text of the broker, in bytes.
@@ -34,7 +36,7 @@ pub struct BackupSpec {
 }
 
 impl BackupSpec {
-    /// Returns the parts of `spec`.
+    /// Extracts the backup settings from `spec`.
     pub fn of(spec: &MessageQueueSpec) -> Self {
         Self {
             has_backup: spec.backup.is_some(),
@@ -43,7 +45,7 @@ impl BackupSpec {
         }
     }
 
-    /// Returns whether the broker may download a backup while it is not ready. That includes its own one.
+    /// Returns whether the broker may be restoring a backup, possibly its own, before it becomes ready.
     pub(super) fn restores(&self) -> bool {
         self.has_source || self.has_backup
     }
@@ -54,18 +56,18 @@ impl BackupSpec {
 pub enum BackupReport {
     /// The first broker downloads a backup, and serves no clients.
     Downloading {
-        /// The source, and the last complete moment.
+        /// The backup source and the latest complete recovery point.
         status: RestoreStatus,
         /// The reason why it cannot continue.
         problem: Option<String>,
-        /// True if it has an empty volume and waits, because its own destination may have a backup.
+        /// True if the volume is empty and the broker is waiting because its own destination may hold a backup.
         is_waiting: bool,
     },
     /// The cluster has a leader.
     Running {
-        /// `None`: the leader writes no backup.
+        /// `None` if the leader isn't writing a backup.
         backup: Option<Box<RunningBackup>>,
-        /// `None`: the cluster began without messages.
+        /// `None` if the cluster started empty.
         restored: Option<RestoreStatus>,
         /// The reason why the settings of a restore or promotion have no effect.
         restore_problem: Option<String>,
@@ -81,7 +83,7 @@ pub enum BackupReport {
 pub struct RunningBackup {
     /// `starting`, `archiving`, `damaged`, `failing` or `refused`.
     pub state: String,
-    /// Its URL, which differs from that of the specification until the leader restarts.
+    /// The backup URL. After a spec change, it keeps the old value until the leader restarts.
     pub destination: String,
     /// The reason why it is late, or why its verification fails.
     pub problem: Option<String>,
@@ -90,7 +92,7 @@ pub struct RunningBackup {
 }
 
 impl BackupReport {
-    /// Returns the report with only the presence of values that change by themselves.
+    /// Blanks the values that change continuously, such as times and sizes, for comparing reports.
     fn without_progress(&self) -> Self {
         let blank = |text: &mut Option<String>| text.iter_mut().for_each(String::clear);
         let mut report = self.clone();
@@ -103,8 +105,8 @@ impl BackupReport {
             } => {
                 blank(&mut backup.problem);
                 let status = &mut backup.status;
-                blank(&mut status.earliest);
-                blank(&mut status.latest);
+                blank(&mut status.first_recovery_point);
+                blank(&mut status.last_recovery_point);
                 blank(&mut status.last_failure);
                 blank(&mut status.last_failure_reason);
                 status.bytes = 0;
@@ -144,9 +146,9 @@ impl ReportLimiter {
     }
 }
 
-/// Returns the state of the broker, after it has begun or ended a demotion. `endpoint`: `None` if no broker is ready.
+/// Applies any change to `demoted`, then returns the broker's state. `endpoint` is `None` if no broker is ready.
 pub(super) async fn check(
-    queue: &QueueRef,
+    queue: &MessageQueueKey,
     spec: &BackupSpec,
     endpoint: Option<&Endpoint>,
 ) -> Result<Option<BackupReport>, BrokerError> {
@@ -175,12 +177,12 @@ async fn running(api: &BrokerApi, spec: &BackupSpec) -> Result<BackupReport, Bro
         text(&backup["demotion_token"])
     };
     let status = BackupStatus {
-        earliest: text(&backup["earliest"]),
-        latest: text(&backup["latest"]),
+        first_recovery_point: text(&backup["earliest"]),
+        last_recovery_point: text(&backup["latest"]),
         bytes: backup["bytes"].as_i64().unwrap_or_default(),
         last_failure: text(&backup["last_failure"]),
         last_failure_reason: text(&backup["last_failure_reason"]),
-        damage: text(&backup["damage"]),
+        corruption: text(&backup["damage"]),
         last_verified: text(&backup["last_verified"]),
         demotion_token,
     };
@@ -197,14 +199,14 @@ async fn running(api: &BrokerApi, spec: &BackupSpec) -> Result<BackupReport, Bro
             source,
             time: text(&restored["time"]),
             takeover: serde_json::from_value(restored["takeover"].clone()).ok(),
-            damage: text(&restored["damage"]),
+            corruption: text(&restored["damage"]),
         }),
         restore_problem: text(&state["restore_problem"]),
         is_demoted: spec.demoted.unwrap_or(is_demoted),
     })
 }
 
-async fn downloading(queue: &QueueRef) -> Result<BackupReport, BrokerError> {
+async fn downloading(queue: &MessageQueueKey) -> Result<BackupReport, BrokerError> {
     let api = BrokerApi::of_metrics_port(&queue.node_host(0))?;
     let progress = call(&api, Method::GET, PROGRESS_PATH).await?;
     Ok(BackupReport::Downloading {
@@ -212,7 +214,7 @@ async fn downloading(queue: &QueueRef) -> Result<BackupReport, BrokerError> {
             source: text(&progress["source"]).unwrap_or_default(),
             time: text(&progress["time"]),
             takeover: None,
-            damage: None,
+            corruption: None,
         },
         problem: text(&progress["problem"]),
         is_waiting: progress["waiting"] == true,
@@ -238,7 +240,7 @@ mod tests {
 
     fn report(latest: &str, token: Option<&str>) -> BackupReport {
         let status = BackupStatus {
-            latest: Some(latest.to_owned()),
+            last_recovery_point: Some(latest.to_owned()),
             demotion_token: token.map(str::to_owned),
             ..BackupStatus::default()
         };

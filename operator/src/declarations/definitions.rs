@@ -1,48 +1,35 @@
 //! Imports `spec.topology.definitionsConfigMapRef` into a running broker.
 //!
 //! The broker could read the file at start, but then a change would need a restart, and a mistake would stop the broker.
+//! A global parameter records which file was imported, so each file is imported once per volume.
 
 use http::Method;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt;
-use serde_json::Value;
-use warren_client::{BrokerApi, BrokerError};
+use serde_json::{Value, json};
+use warren_client::{Answer, BrokerApi, BrokerError};
 use warren_crds::{DefinitionsRef, ObjectProblem, ObjectReason};
 
-/// One version of the definitions, and the result of importing it.
+use crate::platform::fingerprint::fingerprint;
+
+/// Path of the global parameter with the fingerprint of the imported file.
+const IMPORTED: &str = "/api/global-parameters/warren_definitions";
+
+/// One version of the definitions.
 pub(super) struct Definitions {
     source: DefinitionsRef,
     /// Resource version of the ConfigMap, or `None` if it doesn't exist.
     version: Option<String>,
-    state: State,
-}
-
-enum State {
-    Pending(Value),
-    Imported,
-    Failed(ObjectReason, String),
+    text: Option<String>,
 }
 
 impl Definitions {
     /// Reads the definitions in `config_map`, which is the one that `source` names.
-    pub(super) fn new(source: &DefinitionsRef, config_map: Option<&ConfigMap>) -> Self {
-        let DefinitionsRef { name, key } = source;
-        let text = config_map.and_then(|it| it.data.as_ref()?.get(key));
-        let state = match text.map(|text| serde_json::from_str(text)) {
-            Some(Ok(document)) => State::Pending(document),
-            Some(Err(error)) => State::Failed(
-                ObjectReason::Refused,
-                format!("'{key}' is not valid JSON: {error}"),
-            ),
-            None => State::Failed(
-                ObjectReason::ConfigMapMissing,
-                format!("create it with `kubectl create configmap {name} --from-file={key}=FILE`"),
-            ),
-        };
+    pub(super) fn new(source: &DefinitionsRef, config_map: Option<ConfigMap>) -> Self {
         Self {
             source: source.clone(),
-            version: config_map.and_then(ResourceExt::resource_version),
-            state,
+            version: config_map.as_ref().and_then(ResourceExt::resource_version),
+            text: config_map.and_then(|it| it.data?.remove(&source.key)),
         }
     }
 
@@ -51,35 +38,95 @@ impl Definitions {
         self.source == *source && self.version.as_deref() == version
     }
 
-    /// Imports the definitions unless that has been tried. Returns the problem that a user must solve.
+    /// Imports the definitions unless the broker already has them. Returns the problem that a user must solve.
     ///
     /// # Errors
-    /// The broker is unavailable, so the next call tries again.
+    /// The broker is unavailable.
     pub(super) async fn import(
-        &mut self,
+        &self,
         api: &BrokerApi,
+        default_user: &str,
     ) -> Result<Option<ObjectProblem>, BrokerError> {
-        if let State::Pending(document) = &self.state {
-            let answer = api
-                .call(Method::POST, "/api/definitions", Some(document))
-                .await?;
-            if answer.is_temporary_failure() {
-                return Err(BrokerError::Unavailable(answer.reason()));
-            }
-            // A successful import can still skip entries for features that Warren lacks. The broker logs those.
-            self.state = if answer.status.is_success() {
-                State::Imported
-            } else {
-                State::Failed(ObjectReason::Refused, answer.reason())
-            };
-        }
-        let State::Failed(reason, message) = &self.state else {
-            return Ok(None);
+        let DefinitionsRef { name, key } = &self.source;
+        let problem = |reason, message| {
+            Ok(Some(ObjectProblem {
+                object: format!("ConfigMap {name}"),
+                reason,
+                message,
+            }))
         };
-        Ok(Some(ObjectProblem {
-            object: format!("ConfigMap {}", self.source.name),
-            reason: *reason,
-            message: message.clone(),
-        }))
+        let Some(text) = &self.text else {
+            let command = format!("kubectl create configmap {name} --from-file={key}=FILE");
+            let message =
+                format!("it doesn't exist or has no key '{key}'; create it with `{command}`");
+            return problem(ObjectReason::ConfigMapMissing, message);
+        };
+        let imported = json!({"value": fingerprint([text.as_str()])});
+        if call(api, Method::GET, IMPORTED, None).await?.body["value"] == imported["value"] {
+            return Ok(None);
+        }
+        let mut document = match serde_json::from_str(text) {
+            Ok(document) => document,
+            Err(error) => {
+                let message = format!("'{key}' is not valid JSON: {error}");
+                return problem(ObjectReason::Refused, message);
+            }
+        };
+        remove_operator_entries(&mut document, default_user);
+        // A successful import can still skip entries for features that Warren lacks. The broker logs those.
+        let answer = call(api, Method::POST, "/api/definitions", Some(&document)).await?;
+        if !answer.status.is_success() {
+            return problem(ObjectReason::Refused, answer.reason());
+        }
+        call(api, Method::PUT, IMPORTED, Some(&imported)).await?;
+        Ok(None)
+    }
+}
+
+async fn call(
+    api: &BrokerApi,
+    method: Method,
+    path: &str,
+    body: Option<&Value>,
+) -> Result<Answer, BrokerError> {
+    let answer = api.call(method, path, body).await?;
+    if answer.is_temporary_failure() {
+        return Err(BrokerError::Unavailable(answer.reason()));
+    }
+    Ok(answer)
+}
+
+/// Removes what an export from another broker would overwrite: the operator's login and its records.
+fn remove_operator_entries(document: &mut Value, default_user: &str) {
+    let mut remove = |list: &str, field: &str, is_ours: &dyn Fn(&str) -> bool| {
+        if let Some(Value::Array(entries)) = document.get_mut(list) {
+            entries.retain(|entry| !entry[field].as_str().is_some_and(is_ours));
+        }
+    };
+    remove("users", "name", &|name| name == default_user);
+    remove("permissions", "user", &|name| name == default_user);
+    remove("global_parameters", "name", &|name| {
+        name.starts_with("warren_")
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_export_cannot_overwrite_the_default_user_or_the_inventory() {
+        let mut document = json!({
+            "users": [{"name": "admin"}, {"name": "app"}],
+            "permissions": [{"user": "admin"}, {"user": "app"}],
+            "global_parameters": [{"name": "warren_declared_0"}, {"name": "cluster_name"}],
+        });
+        remove_operator_entries(&mut document, "admin");
+        let expected = json!({
+            "users": [{"name": "app"}],
+            "permissions": [{"user": "app"}],
+            "global_parameters": [{"name": "cluster_name"}],
+        });
+        assert_eq!(document, expected);
     }
 }

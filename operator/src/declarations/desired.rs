@@ -1,4 +1,4 @@
-//! Desired users and topology of a broker, in the order in which they are created.
+//! The desired users and topology of a broker, and the management API requests that declare them, in creation order.
 
 use std::time::Duration;
 
@@ -47,15 +47,14 @@ pub enum Login {
     Token,
     /// With this password.
     Password(Password),
-    /// The password is missing, and the user is not changed. The text names the missing Secret or
-    /// entry.
+    /// The Secret or key is missing, and the text says which. The user is left unchanged.
     Missing(String),
-    /// The password cannot be read now, and the user is not changed. The text contains the error.
+    /// The Secret is unreadable, and the text is the error. The user is left unchanged.
     Unknown(String),
 }
 
 impl DesiredState {
-    /// A state without objects, for which the operator deletes those that it has declared.
+    /// An empty state. Syncing it deletes everything the operator has declared.
     pub fn empty() -> Self {
         let mut state = Self::default();
         state.topology.deletion_policy = DeletionPolicy::Delete;
@@ -120,7 +119,7 @@ fn into_object(declaration: Declaration) -> BrokerObject {
 }
 
 fn vhost(vhost: &Vhost) -> Declaration {
-    // Without these fields, any existing virtual host of this name is fine.
+    // An empty body accepts any existing virtual host with this name.
     let mut body = json!({});
     if !vhost.description.is_empty() {
         body["description"] = json!(vhost.description);

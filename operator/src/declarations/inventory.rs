@@ -1,17 +1,19 @@
-//! The list of all objects that the operator declared in a broker, stored there as global
-//! parameters.
+//! Records which objects the operator has declared, so that it only ever deletes its own.
+//!
+//! A sync calls [`Inventory::extend`] before creating objects and [`Inventory::write`] after deleting them. The list lives in the
+//! broker's global parameters:
 //!
 //! ```json
-//! {"name": "warren_declared_0", "value": {"of": 2, "owner": "UID", "objects": [{"user": "app"}], "inherited": [{"queue": ["/", "orders"]}]}}
+//! {"name": "warren_declared_0", "value": {"of": 2, "owner": "UID", "objects": [{"user": "app"}], "inherited": [{"queue": ["/",
+//! "orders"]}]}}
 //! ```
 //!
-//! A broker limits a parameter to 16 KiB, so the list can have several parts. `of` in the first
-//! part is their number. An object never moves to another part, so an interrupted write cannot lose it.
+//! Parameters are limited to 16 KiB, so the list is split into parts, counted by `of` in the first. Objects never move between
+//! parts, so an interrupted write can't lose one.
 //!
-//! The list comes along when a backup is restored, a standby is promoted, or a retained volume is
-//! used again. The declarations of the new MessageQueue can arrive much later, so a missing one
-//! proves no deletion. Each part therefore has the UID of its MessageQueue in `owner`. Any other
-//! MessageQueue *inherits* the objects, and owns one only after it was declared for that MessageQueue.
+//! The list survives a restore, a standby promotion or reuse of a retained volume. The new MessageQueue's declarations may arrive
+//! much later, so a missing one doesn't imply deletion. Each part therefore records its MessageQueue's UID in `owner`. Any other
+//! MessageQueue *inherits* those objects, and owns one only after declaring it.
 
 use std::collections::HashSet;
 
@@ -23,8 +25,7 @@ use super::object::BrokerObject;
 use super::sync::key;
 use warren_client::{Answer, BrokerApi, BrokerError};
 
-/// Limit for the objects of a part, in bytes of JSON. The rest of the parameter has space beside
-/// them.
+/// Maximum JSON size of a part's objects, in bytes. Leaves space for the parameter's other fields.
 const PART_LENGTH_MAX: usize = 12 << 10;
 
 /// Limit for the number of parts. The largest MessageQueue needs far fewer.
@@ -145,11 +146,11 @@ impl Part {
 
 /// A list of objects in the broker.
 pub struct Inventory {
-    /// Start of the names of its parameters.
+    /// Prefix of the parameter names.
     name: String,
     /// UID of the MessageQueue that has the broker now.
     owner: String,
-    /// True if an empty list has no parameter. The broker limits their number.
+    /// Whether to delete the parameters once the list is empty. The broker limits how many there can be.
     is_removed_if_empty: bool,
 }
 
@@ -269,8 +270,7 @@ async fn read_part(api: &BrokerApi, path: &str) -> Result<Option<Part>, BrokerEr
     let Ok(part) = serde_json::from_value::<Part>(value) else {
         return Ok(None);
     };
-    // The operator writes no longer parts. The user chooses the broker's image, and it must not
-    // fill the operator's memory.
+    // We never write a part this large. The broker image is user-supplied, so don't let it exhaust our memory.
     let length: usize = part.all().map(length).sum();
     if length > PART_LENGTH_MAX {
         return Ok(None);

@@ -1,11 +1,10 @@
-//! Users and topology that a MessageQueue declares in its broker: `spec.auth` and `spec.topology`.
+//! Keeps a broker's users and topology in sync with `spec.auth` and `spec.topology`.
 //!
-//! [`tasks`] runs a worker for each MessageQueue. It reads passwords from Secrets, computes the
-//! desired objects ([`desired`]), and asks the broker to create, change or delete what differs
-//! ([`sync`]).
+//! [`tasks`] runs one worker per MessageQueue. It reads passwords from Secrets, computes the [`desired`] objects, and has
+//! [`sync`] create, update or delete whatever differs. The tenant controller calls [`sync::namespace`] directly.
 //!
-//! The operator deletes only objects that it declared itself for the same MessageQueue. It keeps
-//! their list in the broker ([`inventory`]), on the same volume as the objects.
+//! The operator only deletes objects it declared for the same MessageQueue. Their [`inventory`] is stored in the broker, on the
+//! same volume as the objects.
 
 pub mod backup;
 mod definitions;

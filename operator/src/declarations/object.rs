@@ -7,15 +7,14 @@ use serde::{Deserialize, Serialize};
 use warren_client::encoded;
 use warren_crds::{Arguments, DestinationType};
 
-/// Start of the name of the policy with the subscribers of an exchange. The policy of a queue has the name of its queue, which
-/// cannot begin with `amq.`.
+/// Name prefix of the policy that lists an exchange's subscribers. It can't collide with a queue's policy, which is named after
+/// the queue, because queue names can't start with `amq.`.
 pub(crate) const SUBSCRIBERS_POLICY: &str = "amq.subscribers.";
 
 /// Argument of a subscription exchange, with the virtual host of its source.
 pub(crate) const SOURCE_VHOST: &str = "x-source-vhost";
 
-/// Identity of an object in a broker. The inventory in the broker contains it in this form, so the
-/// form must never change.
+/// Identifies an object in a broker. The serialized form is stored in the inventory, so it must never change.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub enum BrokerObject {

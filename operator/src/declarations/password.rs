@@ -21,8 +21,8 @@ const DIGEST_LENGTH: usize = 32;
 /// Allows one hash at a time, because each needs 19 MiB of memory.
 static HASHING: Semaphore = Semaphore::const_new(1);
 
-/// Blocks of memory to allocate, of which the hash uses a part. glibc returns an allocation of at
-/// least 32 MiB to the system as soon as it is freed.
+/// Number of 1 KiB blocks to reserve. This is more than the hash needs, because glibc returns allocations of 32 MiB or more to
+/// the OS as soon as they are freed.
 const RESERVED_BLOCKS: usize = 33 << 10;
 
 /// A password. It is never logged.
@@ -40,8 +40,8 @@ impl fmt::Debug for Password {
 #[error("the password cannot be hashed")]
 pub(crate) struct HashError;
 
-/// Runs `work`, which hashes a password, on a thread of its own. Calls run one after the other, and
-/// waiting calls use no thread. Returns `None` only while the operator ends.
+/// Runs the hashing in `work` on a blocking thread, one call at a time. Waiting calls hold no thread. Returns `None` on shutdown
+/// or if `work` panics.
 pub(crate) async fn run_exclusively<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
@@ -64,7 +64,7 @@ pub(crate) fn hash(password: &Password) -> Result<String, HashError> {
     Ok(BASE64_STANDARD.encode([&salt[..], &digest].concat()))
 }
 
-/// Returns whether `hash` belongs to the password. It takes as long as `hash`.
+/// Returns whether `hash` matches the password. Costs as much as computing a hash.
 pub fn is_hash_of(hash: &str, password: &Password) -> bool {
     let Ok(bytes) = BASE64_STANDARD.decode(hash) else {
         return false;

@@ -1,5 +1,4 @@
-//! The objects in a broker that follow from the settings of a queue: the queue itself, its policy, its
-//! bindings and the queue for its dead letters.
+//! Expands a queue's settings into broker objects: the queue, its policy, its bindings and its dead-letter queue.
 
 use std::collections::HashSet;
 
@@ -10,8 +9,8 @@ use warren_crds::{
     QueueType, Topology,
 };
 
-/// Priority of the policy of a queue or exchange. Only one policy applies to an object, so this is far above the usual
-/// priorities of administrators: their policy for all queues would otherwise end the route of dead letters.
+/// Priority of per-queue and per-exchange policies. Only one policy applies to an object, so this is set high enough that an
+/// administrator's catch-all policy doesn't disable dead-lettering.
 pub(crate) const POLICY_PRIORITY: i32 = 1_000_000;
 
 /// Returns `topology` with the objects that follow from the settings of its queues. The queues of the
@@ -74,8 +73,7 @@ pub(crate) fn add_queue(
     }
 }
 
-/// The type that a queue gets from its virtual host. The declaration names it, so that a queue of
-/// another type is reported as soon as the default changes.
+/// The virtual host's default queue type. Declaring it explicitly makes a mismatch show up as soon as the default changes.
 fn default_type(topology: &Topology, queue: &Queue) -> Option<QueueType> {
     // Quorum queues and streams are always durable and never auto-delete.
     if !queue.durable || queue.auto_delete {
@@ -96,10 +94,10 @@ fn with_arguments(arguments: Arguments) -> QueueSettings {
     }
 }
 
-/// The arguments with all settings that an existing queue keeps.
+/// The queue arguments: settings that are immutable once the queue exists.
 fn arguments(settings: &QueueSettings, type_: Option<QueueType>) -> Arguments {
     let mut arguments = settings.arguments.clone();
-    // The schema allows only integers and texts.
+    // The CRD schema only allows integers and strings, so booleans arrive as strings.
     for value in arguments.values_mut() {
         if let Some(boolean) = value.as_str().and_then(|text| text.parse().ok()) {
             *value = Value::Bool(boolean);
@@ -117,7 +115,7 @@ fn arguments(settings: &QueueSettings, type_: Option<QueueType>) -> Arguments {
     arguments
 }
 
-/// The policy with all settings that can change, if the queue has some.
+/// The policy that holds the queue's mutable settings, if it has any.
 fn policy(queue: &Queue, type_: Option<QueueType>) -> Option<Policy> {
     let mut definition = Arguments::new();
     if let Some(dead_letters) = &queue.settings.dead_letters {
@@ -126,7 +124,7 @@ fn policy(queue: &Queue, type_: Option<QueueType>) -> Option<Policy> {
         set("dead-letter-routing-key", json!(dead_letter_name(queue)));
         if type_ == Some(QueueType::Quorum) {
             set("dead-letter-strategy", json!("at-least-once"));
-            // The strategy needs this overflow.
+            // At-least-once dead-lettering requires this overflow mode.
             set("overflow", json!("reject-publish"));
         }
         if let Some(after) = dead_letters.after {

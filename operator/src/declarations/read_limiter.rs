@@ -1,8 +1,7 @@
-//! Rate limit for reads of Secrets and ConfigMaps that belong to users.
+//! Rate-limits reads of users' Secrets and ConfigMaps.
 //!
-//! The operator may neither list nor watch Secrets, so it reads each of them by name. All
-//! MessageQueues share the limit, so that the load on the API server does not depend on the number
-//! of Secrets.
+//! The operator can't list or watch Secrets, so it polls them by name. All MessageQueues share one limit, which bounds the load
+//! on the API server. Call [`ReadQuota::wait`] before each read, and [`ReadQuota::set_objects`] after each round.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -11,21 +10,18 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
-/// Shortest time between two reads. It matters after a start, when the operator knows no password.
+/// Minimum time between reads. Mostly matters at startup, when no password is cached.
 pub(crate) const READ_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Time that each object adds to the period after which all of them are read again: 20 reads per
-/// second.
+/// Each object lengthens the polling period by this much, for 20 reads per second overall.
 const PERIOD_PER_OBJECT: Duration = Duration::from_millis(50);
 
-/// Limit that all MessageQueues share.
 pub(crate) struct ReadLimiter {
     interval: Mutex<Interval>,
     objects: AtomicU32,
 }
 
 impl ReadLimiter {
-    /// A limiter without objects.
     pub(crate) fn new() -> Arc<Self> {
         let mut interval = interval(READ_INTERVAL);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -43,7 +39,6 @@ pub(crate) struct ReadQuota {
 }
 
 impl ReadQuota {
-    /// A quota without objects.
     pub(crate) fn new(limiter: &Arc<ReadLimiter>) -> Self {
         Self {
             limiter: limiter.clone(),

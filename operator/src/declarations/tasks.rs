@@ -1,4 +1,7 @@
-//! Tasks that keep users and topology in the brokers, one for each MessageQueue.
+//! Owns the declaration workers, one per MessageQueue.
+//!
+//! A reconcile calls [`DeclarationTasks::set`], then reads the latest results, such as [`DeclarationTasks::status`]. A worker
+//! requests another reconcile when its results change.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,9 +20,9 @@ use super::sync::SyncReport;
 use super::worker::{Channels, Worker};
 use warren_client::credentials::NextPassword;
 use warren_client::{Alarm, BrokerProblem, Endpoint};
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 use warren_crds::{
-    Auth, MessageQueue, MigrateFrom, MigrationPhase, ObjectProblem, QueueMeta, Topology,
+    Auth, MessageQueue, MessageQueueMeta, MigrateFrom, MigrationPhase, ObjectProblem, Topology,
     VhostLimits,
 };
 
@@ -73,9 +76,9 @@ pub struct DeclarationStatus {
 pub struct DeclarationTasks {
     client: Client,
     limiter: Arc<ReadLimiter>,
-    tasks: Mutex<HashMap<QueueRef, Task>>,
+    tasks: Mutex<HashMap<MessageQueueKey, Task>>,
     /// Requests for reconciles.
-    changed: UnboundedSender<ObjectRef<QueueMeta>>,
+    changed: UnboundedSender<ObjectRef<MessageQueueMeta>>,
 }
 
 /// A running task. It ends when this handle is dropped.
@@ -117,8 +120,7 @@ impl Drop for Task {
 }
 
 impl Task {
-    /// Replaces the input. The status of other declarations is dropped under the same lock with
-    /// which the worker writes it.
+    /// Replaces the input. A stale status is cleared under the same lock the worker writes it with.
     fn update(&self, spec: DeclarationSpec) {
         let mut output = lock(&self.output);
         self.spec.send_if_modified(|known| {
@@ -142,7 +144,7 @@ impl Task {
 
 impl DeclarationTasks {
     /// Creates an empty set. Tasks send MessageQueues that must be reconciled to `changed`.
-    pub fn new(client: Client, changed: UnboundedSender<ObjectRef<QueueMeta>>) -> Self {
+    pub fn new(client: Client, changed: UnboundedSender<ObjectRef<MessageQueueMeta>>) -> Self {
         Self {
             client,
             limiter: ReadLimiter::new(),
@@ -153,7 +155,7 @@ impl DeclarationTasks {
 
     /// Starts or updates the task of a MessageQueue. A task starts as soon as the broker is ready, or
     /// before that if it restores a backup.
-    pub fn set(&self, queue: &QueueRef, spec: DeclarationSpec) {
+    pub fn set(&self, queue: &MessageQueueKey, spec: DeclarationSpec) {
         let mut tasks = self.tasks();
         if let Some(task) = tasks.get(queue) {
             task.update(spec);
@@ -179,9 +181,8 @@ impl DeclarationTasks {
         tasks.insert(queue.clone(), task);
     }
 
-    /// Updates all settings except the declarations. The operator uses it while it refuses the
-    /// specification: the last valid declarations stay in place.
-    pub(crate) fn update_endpoint(&self, queue: &QueueRef, spec: DeclarationSpec) {
+    /// Updates everything but the declarations. Used while the spec is refused, so the last valid declarations stay in force.
+    pub(crate) fn update_endpoint(&self, queue: &MessageQueueKey, spec: DeclarationSpec) {
         let known = self
             .tasks()
             .get(queue)
@@ -209,67 +210,67 @@ impl DeclarationTasks {
         }
     }
 
-    /// Stops the tasks of all MessageQueues that do not exist.
-    pub fn retain(&self, exists: impl Fn(&QueueRef) -> bool) {
+    /// Stops the task of every MessageQueue for which `exists` returns false.
+    pub fn retain(&self, exists: impl Fn(&MessageQueueKey) -> bool) {
         self.tasks().retain(|queue, _| exists(queue));
     }
 
     /// Stops the task of a MessageQueue.
-    pub fn remove(&self, queue: &QueueRef) {
+    pub fn remove(&self, queue: &MessageQueueKey) {
         self.tasks().remove(queue);
     }
 
     /// Objects that differ from their declaration, or `None` before the first synchronization.
     pub fn status(&self, queue: &MessageQueue) -> Option<DeclarationStatus> {
-        let output = self.output(&QueueRef::of(queue))?;
+        let output = self.output(&MessageQueueKey::of(queue))?;
         lock(&output).status.clone()
     }
 
     /// Next password of the default user that the broker accepted.
-    pub fn accepted_password(&self, queue: &QueueRef) -> Option<NextPassword> {
+    pub fn accepted_password(&self, queue: &MessageQueueKey) -> Option<NextPassword> {
         let output = self.output(queue)?;
         lock(&output).accepted_password.clone()
     }
 
     /// Active alarms of the broker.
     pub(crate) fn alarms(&self, queue: &MessageQueue) -> BTreeSet<Alarm> {
-        self.output(&QueueRef::of(queue))
+        self.output(&MessageQueueKey::of(queue))
             .map(|output| lock(&output).alarms.clone())
             .unwrap_or_default()
     }
 
     /// Problems of the brokers that a user has to solve.
     pub(crate) fn problems(&self, queue: &MessageQueue) -> Vec<BrokerProblem> {
-        self.output(&QueueRef::of(queue))
+        self.output(&MessageQueueKey::of(queue))
             .map(|output| lock(&output).problems.clone())
             .unwrap_or_default()
     }
 
     /// State of the migration from another broker, if it is known.
     pub(crate) fn migration(&self, queue: &MessageQueue) -> Option<MigrationReport> {
-        let output = self.output(&QueueRef::of(queue))?;
+        let output = self.output(&MessageQueueKey::of(queue))?;
         lock(&output).migration.clone()
     }
 
     /// State of the backup or restore, if it is known.
     pub fn backup(&self, queue: &MessageQueue) -> Option<BackupReport> {
-        let output = self.output(&QueueRef::of(queue))?;
+        let output = self.output(&MessageQueueKey::of(queue))?;
         lock(&output).backup.clone()
     }
 
     /// Changes in the broker since the last call.
     pub(crate) fn take_changes(&self, queue: &MessageQueue) -> SyncReport {
-        let output = self.output(&QueueRef::of(queue));
+        let output = self.output(&MessageQueueKey::of(queue));
         output
             .map(|output| std::mem::take(&mut lock(&output).changes))
             .unwrap_or_default()
     }
 
-    fn output(&self, queue: &QueueRef) -> Option<SharedOutput> {
+    fn output(&self, queue: &MessageQueueKey) -> Option<SharedOutput> {
         self.tasks().get(queue).map(|task| task.output.clone())
     }
 
-    fn tasks(&self) -> MutexGuard<'_, HashMap<QueueRef, Task>> {
+    fn tasks(&self) -> MutexGuard<'_, HashMap<MessageQueueKey, Task>> {
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -316,7 +317,9 @@ mod tests {
         }
     }
 
-    fn with_silent_api_server(changed: UnboundedSender<ObjectRef<QueueMeta>>) -> DeclarationTasks {
+    fn with_silent_api_server(
+        changed: UnboundedSender<ObjectRef<MessageQueueMeta>>,
+    ) -> DeclarationTasks {
         let silent = service_fn(|_: Request<Body>| {
             std::future::pending::<Result<Response<Body>, std::io::Error>>()
         });
@@ -334,7 +337,7 @@ mod tests {
     /// Starts a task whose broker has last reported this phase for the tenant `shop`.
     fn start_in_phase(
         tasks: &DeclarationTasks,
-        queue: &QueueRef,
+        queue: &MessageQueueKey,
         phase: MigrationPhase,
     ) -> SharedOutput {
         tasks.set(queue, moving("shop"));
@@ -346,7 +349,7 @@ mod tests {
     #[tokio::test]
     async fn report_of_a_finished_migration_ends_with_its_specification() {
         let tasks = with_silent_api_server(unbounded_channel().0);
-        let queue = QueueRef::new("a", "hello");
+        let queue = MessageQueueKey::new("a", "hello");
         let output = start_in_phase(&tasks, &queue, MigrationPhase::Finished);
         tasks.set(&queue, moving("billing"));
         assert_eq!(lock(&output).migration, Some(MigrationReport::default()));
@@ -356,7 +359,7 @@ mod tests {
     async fn migration_of_a_lost_broker_is_forgotten_with_its_specification() {
         let (changed, mut reconciles) = unbounded_channel();
         let tasks = with_silent_api_server(changed);
-        let queue = QueueRef::new("a", "hello");
+        let queue = MessageQueueKey::new("a", "hello");
         let output = start_in_phase(&tasks, &queue, MigrationPhase::Switched);
         let lost = DeclarationSpec {
             endpoint: None,
@@ -371,7 +374,7 @@ mod tests {
     #[tokio::test]
     async fn declarations_stay_while_a_specification_is_refused_and_the_endpoint_is_updated() {
         let tasks = with_silent_api_server(unbounded_channel().0);
-        let queue = QueueRef::new("a", "hello");
+        let queue = MessageQueueKey::new("a", "hello");
         let account = |name: &str| json!({"serviceAccounts": [{"name": name}]});
         tasks.update_endpoint(&queue, spec("old", account("before")));
         assert!(
@@ -397,7 +400,7 @@ mod tests {
             let user = |number| json!({"name": format!("u{number}"), "passwordSecretRef": {"name": format!("s{number}")}});
             let auth = json!({"users": (0..6).map(user).collect::<Vec<_>>()});
             tasks.set(
-                &QueueRef::new("default", &format!("queue-{queue}")),
+                &MessageQueueKey::new("default", &format!("queue-{queue}")),
                 spec("p", auth),
             );
         }

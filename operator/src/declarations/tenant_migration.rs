@@ -19,7 +19,7 @@ use super::tasks::DeclarationSpec;
 use crate::platform::api_server::{REQUEST_TIMEOUT, error_message, with_timeout};
 use warren_client::credentials::Credentials;
 use warren_client::{BrokerApi, Endpoint, MANAGEMENT_PORT, MANAGEMENT_TLS_PORT};
-use warren_crds::names::{CONNECT_LABEL, CONNECT_NAMESPACE_LABEL, QueueRef};
+use warren_crds::names::{CONNECT_LABEL, CONNECT_NAMESPACE_LABEL, MessageQueueKey};
 use warren_crds::{
     Location, MessageQueue, MigrateFrom, NamespaceQueue, QueueAccess, Role, TenantObject,
     VhostLimits,
@@ -31,8 +31,8 @@ const PAGE_SIZE: u32 = 50;
 /// A move of namespaces to the MessageQueue `destination`. Its errors are messages for the user.
 pub(super) struct TenantMigration<'a> {
     pub(super) client: &'a Client,
-    pub(super) source: QueueRef,
-    pub(super) destination: &'a QueueRef,
+    pub(super) source: MessageQueueKey,
+    pub(super) destination: &'a MessageQueueKey,
     /// The declarations of the destination.
     pub(super) spec: &'a DeclarationSpec,
     pub(super) from: &'a MigrateFrom,
@@ -196,7 +196,11 @@ impl TenantMigration<'_> {
         self.awaited_pod(self.destination, &self.source).await
     }
 
-    async fn awaited_pod(&self, old: &QueueRef, new: &QueueRef) -> Result<Option<String>, String> {
+    async fn awaited_pod(
+        &self,
+        old: &MessageQueueKey,
+        new: &MessageQueueKey,
+    ) -> Result<Option<String>, String> {
         for namespace in &self.from.vhosts {
             let found = find_pod(self.client, namespace, old).await;
             if let Some(name) = found.map_err(|error| error_message(&error))? {
@@ -249,7 +253,7 @@ fn lowered_limit(old: &VhostLimits, new: &VhostLimits) -> Option<(&'static str, 
 pub(super) async fn has_moving_object(
     client: &Client,
     namespace: &str,
-    destination: &QueueRef,
+    destination: &MessageQueueKey,
 ) -> Result<bool, kube::Error> {
     let found = find_object(client, namespace, |it| {
         it.moving_to.as_ref() == Some(destination)
@@ -283,7 +287,7 @@ async fn find_object(
 pub(crate) async fn find_pod(
     client: &Client,
     namespace: &str,
-    queue: &QueueRef,
+    queue: &MessageQueueKey,
 ) -> Result<Option<String>, kube::Error> {
     let running = ListParams::default()
         .labels(CONNECT_LABEL)
@@ -293,7 +297,7 @@ pub(crate) async fn find_pod(
 }
 
 /// Returns whether a pod with these labels has a sidecar for the virtual host of its namespace in `queue`.
-fn connects_to(labels: &BTreeMap<String, String>, queue: &QueueRef) -> bool {
+fn connects_to(labels: &BTreeMap<String, String>, queue: &MessageQueueKey) -> bool {
     match (
         labels.get(CONNECT_LABEL),
         labels.get(CONNECT_NAMESPACE_LABEL),
@@ -362,7 +366,7 @@ mod tests {
         ] {
             let mut labels = BTreeMap::from([(CONNECT_LABEL.to_owned(), name.to_owned())]);
             labels.extend(namespace.map(|it| (CONNECT_NAMESPACE_LABEL.to_owned(), it.to_owned())));
-            let found = connects_to(&labels, &QueueRef::new("platform", "old"));
+            let found = connects_to(&labels, &MessageQueueKey::new("platform", "old"));
             assert_eq!(found, expected, "{labels:?}");
         }
     }

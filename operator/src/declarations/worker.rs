@@ -1,18 +1,13 @@
-//! The worker of one MessageQueue: keeps its users and topology in the broker.
+//! The background task that syncs one MessageQueue's users and topology.
 //!
-//! ```text
-//! Secrets (read by name at a limited rate) ──> passwords ──> synchronization ──> broker
-//!        └── a mounted Secret or the configuration changed ──> annotation on the pod, so that the kubelet updates its volumes at once
-//! ```
+//! Every five seconds, [`Worker::run`] does the following:
 //!
-//! Every five seconds the worker reads the version of the broker's objects. It sends no other call
-//! while the version is unchanged and all objects match their declaration.
-//!
-//! Every 15 seconds it reads the alarms and the problems of the broker, and the progress of a migration. With a backup or a
-//! restore, it reads their state every five seconds.
-//!
-//! During a password rotation it also tests whether the broker accepts the next password of the
-//! default user.
+//! 1. Reads the backup or restore state, if one is configured.
+//! 2. Reads alarms, health issues and migration progress (usually only every 15 seconds).
+//! 3. During a password rotation, tests the default user's next password.
+//! 4. Polls Secrets and ConfigMaps, rate-limited. If a mounted one changed, annotates the pods so the kubelet refreshes it at
+//!    once.
+//! 5. Syncs the broker, unless the inputs and its topology version are unchanged since the last clean sync.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -43,10 +38,10 @@ use crate::platform::api_server::{KubernetesObject, error_message, with_timeout}
 use crate::platform::backoff::jittered;
 use warren_client::credentials::Credentials;
 use warren_client::{Alarm, BrokerApi, BrokerError, BrokerProblem, Endpoint};
-use warren_crds::names::{FIELD_MANAGER, QueueRef};
+use warren_crds::names::{FIELD_MANAGER, MessageQueueKey};
 use warren_crds::{
-    Auth, MigrateFrom, MigrationPhase, MigrationStatus, MigrationStep, ObjectProblem, ObjectReason,
-    QueueMeta, SecretKey, SecretRef, Topology,
+    Auth, MessageQueueMeta, MigrateFrom, MigrationPhase, MigrationStatus, MigrationStep,
+    ObjectProblem, ObjectReason, SecretKey, SecretRef, Topology,
 };
 
 /// Time between two checks of the broker, and of Secrets if there are few of them.
@@ -67,18 +62,15 @@ const MOUNTED_ANNOTATION: &str = "warrenmq.dev/mounted";
 
 /// Connections between a worker and the reconciles of its MessageQueue.
 pub(super) struct Channels {
-    /// Input.
     pub(super) specs: watch::Receiver<DeclarationSpec>,
-    /// Output.
     pub(super) output: SharedOutput,
     /// Requests for reconciles.
-    pub(super) changed: UnboundedSender<ObjectRef<QueueMeta>>,
+    pub(super) changed: UnboundedSender<ObjectRef<MessageQueueMeta>>,
 }
 
-/// Keeps users and topology of one MessageQueue in its broker.
 pub(super) struct Worker {
     client: Client,
-    queue: QueueRef,
+    queue: MessageQueueKey,
     channels: Channels,
     quota: ReadQuota,
     /// Time of the next read of Secrets and ConfigMaps. A new input causes a read at once.
@@ -139,7 +131,7 @@ impl LoginAttempt {
 impl Worker {
     pub(super) fn new(
         client: Client,
-        queue: QueueRef,
+        queue: MessageQueueKey,
         channels: Channels,
         quota: ReadQuota,
     ) -> Self {
@@ -192,14 +184,14 @@ impl Worker {
                 self.publish_alarms(BTreeSet::new());
                 self.publish_problems(Vec::new());
                 if spec.migrate_from.is_none() {
-                    // The last report of a lost broker would keep its tenants from returning to the source.
+                    // A lost broker's stale report would stop its tenants from returning to the source.
                     self.publish_migration(None);
                 }
                 continue;
             };
             self.check_alarms(&spec, &endpoint).await;
             self.test_next_password(&spec, &endpoint).await;
-            // A read happens at the tick that is nearest to its time.
+            // Round to the nearest tick.
             if self.next_read <= Instant::now() + PERIOD / 2 {
                 self.read_objects(&spec).await;
             }
@@ -246,8 +238,7 @@ impl Worker {
         }
     }
 
-    /// Handles a broker that does not respond. The status reports it from the second failure on,
-    /// because a broker can restart.
+    /// Handles a failed sync. The first failure stays out of the status, since the broker may just be restarting.
     fn handle_failure(&mut self, spec: &DeclarationSpec, error: &BrokerError) {
         warn!(object = %self.queue, %error, "cannot synchronize users and topology with the broker; trying again");
         // The next attempt uses a new connection.
@@ -258,7 +249,7 @@ impl Worker {
         }
         let problem = ObjectProblem {
             object: "broker".into(),
-            reason: ObjectReason::BrokerSilent,
+            reason: ObjectReason::BrokerUnresponsive,
             message: error.to_string(),
         };
         // Token issuers are part of the broker's configuration and need no call.
@@ -345,7 +336,7 @@ impl Worker {
         }
         let api: Api<ConfigMap> = self.api();
         let config_map = with_timeout(TIMEOUT, api.get_opt(&source.name)).await?;
-        self.definitions = Some(Definitions::new(source, config_map.as_ref()));
+        self.definitions = Some(Definitions::new(source, config_map));
         self.synced_version = None;
         self.is_empty = false;
         Ok(())
@@ -495,7 +486,7 @@ impl Worker {
     /// Writes the state of the backup or restore to the output.
     async fn check_backup(&mut self, spec: &DeclarationSpec) {
         if spec.endpoint.is_none() && spec.backup.restores() {
-            // A standby is not ready, and reads its promotion from the configuration.
+            // A standby is never ready, but learns of its promotion from the mounted configuration.
             self.check_mounted_objects(spec).await;
         }
         let checked = backup::check(&self.queue, &spec.backup, spec.endpoint.as_ref()).await;
@@ -541,7 +532,7 @@ impl Worker {
         };
         let tenants = from.message_queue.as_ref().map(|name| TenantMigration {
             client: &self.client,
-            source: QueueRef::new(&self.queue.namespace, name),
+            source: MessageQueueKey::new(&self.queue.namespace, name),
             destination: &self.queue,
             spec,
             from,
@@ -633,27 +624,28 @@ impl Worker {
             Some((known, api)) if *known == endpoint => api.clone(),
             _ => BrokerApi::new(&endpoint)?,
         };
+        let default_user = endpoint.credentials.username.clone();
         self.broker = Some((endpoint, api.clone()));
-        // The version is read first, so that a change during the synchronization is found the next
-        // time.
+        // Read the version first, so the next tick notices any change made during this sync.
         let version = Some(api.topology_version().await?);
         if version == self.synced_version {
             return Ok(());
         }
-        // The declarations come second, so that they take precedence.
-        let import_problem = match &mut self.definitions {
-            Some(definitions) => definitions.import(&api).await?,
+        // Import definitions first, so that the declarations override them.
+        let import_problem = match &self.definitions {
+            Some(definitions) => definitions.import(&api, &default_user).await?,
             None => None,
         };
         let desired = self.desired_state(spec);
         let mut report =
             synchronize(&api, &spec.uid, &desired, &mut self.cache, Instant::now()).await?;
-        report.topology.extend(import_problem);
         let is_synced = report.users.is_empty() && report.topology.is_empty();
-        // Without a stored version, the next call synchronizes again.
+        // Remember only a clean sync, so that problems are retried.
         self.synced_version = if is_synced { version } else { None };
-        self.is_empty = is_synced && desired.objects().is_empty();
-        // The connection can close, because no call follows until the declaration changes.
+        // A refused import is tried again whenever the topology changes, because it may need a declared virtual host.
+        report.topology.extend(import_problem);
+        self.is_empty = is_synced && desired.objects().is_empty() && self.definitions.is_none();
+        // Drop the connection: there is nothing to sync until the spec changes.
         if self.is_empty {
             self.broker = None;
         }
@@ -710,7 +702,7 @@ impl Worker {
         let is_new = {
             let mut output = lock(&self.channels.output);
             let is_new = output.status.as_ref() != Some(&status) || has_changes;
-            // If the declarations have changed meanwhile, the status belongs to the old ones.
+            // Discard the status if the spec changed during the sync.
             if !self.channels.specs.has_changed().unwrap_or(true) {
                 output.status = Some(status);
             }
@@ -728,7 +720,7 @@ impl Worker {
     }
 
     fn request_reconcile(&self) {
-        // The receiver is gone when the operator ends.
+        // The receiver is dropped on shutdown.
         let _ = self.channels.changed.send(self.queue.object_ref());
     }
 

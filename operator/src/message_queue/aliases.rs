@@ -1,8 +1,8 @@
-//! `spec.service.aliases`: further Services that lead to the brokers, such as that of a RabbitMQ before a migration.
+//! `spec.service.aliases`: extra Services that point at the brokers, typically the Service of a RabbitMQ being migrated.
 //!
-//! The operator creates and owns an alias that does not exist. At the switch of a migration, it *borrows* an existing Service: it
-//! replaces the selector and the ports, and keeps the earlier ones in an annotation for an undo. If Helm or a GitOps tool later
-//! deletes that Service, the operator creates it again.
+//! A reconcile calls `apply` after validation. It creates and owns any missing alias. At a migration's cutover it *borrows* an
+//! existing Service instead: it replaces the selector and ports, and saves the originals in an annotation in case of an abort. If
+//! Helm or a GitOps tool later deletes that Service, the operator recreates it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,16 +24,16 @@ use crate::platform::api_server::{REQUEST_TIMEOUT, error_message, with_timeout};
 use warren_crds::names::{FIELD_MANAGER, MANAGED_BY_LABEL};
 use warren_crds::{MigrateFrom, MigrationPhase};
 
-/// Annotation with which the owner of a Service lets a MessageQueue borrow it. The admission policies require it.
+/// Annotation by which a Service's owner allows a MessageQueue to borrow it. Required by the admission policies.
 const REDIRECT_TO: &str = "warrenmq.dev/redirect-to";
 
 /// Annotation of an alias: the name of its MessageQueue.
 const ALIAS_OF: &str = "warrenmq.dev/alias-of";
 
-/// Annotation of a borrowed Service: its earlier [`Target`], until the migration is finished.
+/// Annotation holding a borrowed Service's original [`Target`] until the migration finishes.
 const BEFORE_SWITCH: &str = "warrenmq.dev/before-switch";
 
-/// Time between two checks of an alias that the operator does not own, and therefore does not watch.
+/// Polling interval for aliases that we don't own, and therefore don't watch.
 const PERIOD: Duration = Duration::from_secs(5);
 
 /// The state of all aliases after a reconcile.
@@ -43,7 +43,7 @@ pub(super) struct Aliases {
     pub(super) due_in: Option<Duration>,
 }
 
-/// The pods and the ports that a Service leads to.
+/// A Service's selector and ports.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Target {
     selector: BTreeMap<String, String>,
@@ -57,7 +57,8 @@ enum Stage {
     Undone,
     Switched,
     Finished,
-    /// Other virtual hosts stay at the source, and need its Service. Aliases from earlier migrations stay as they are.
+    /// Only some virtual hosts migrate, and the rest still need the source's Service. Aliases from earlier migrations are left
+    /// alone.
     Partial,
     NoMigration,
 }
@@ -80,7 +81,6 @@ impl Stage {
     }
 }
 
-/// The wanted state of the aliases of a MessageQueue.
 struct Rules<'a> {
     queue: &'a str,
     brokers: Target,
@@ -91,12 +91,12 @@ struct Rules<'a> {
 #[derive(Debug, Default)]
 struct Decision {
     patch: Option<Value>,
-    /// The API server only checks the patch, so that a refusal is known before the switch.
+    /// Dry-run the patch, to find out before the cutover whether it would be rejected.
     is_dry_run: bool,
     problem: Option<&'static str>,
 }
 
-/// Creates, borrows, repairs and returns the aliases. `phase`: that of the migration in the broker.
+/// Creates, borrows, repairs or restores each alias, according to the migration `phase` that the broker reports.
 pub(super) async fn apply(client: &Client, plan: &Plan, phase: Option<MigrationPhase>) -> Aliases {
     let rules = Rules {
         queue: &plan.queue.name,
@@ -110,7 +110,7 @@ pub(super) async fn apply(client: &Client, plan: &Plan, phase: Option<MigrationP
     let mut aliases = Aliases::default();
     let mut names = BTreeSet::from_iter(plan.spec.service.aliases.clone());
     if rules.stage == Stage::Undone {
-        // A rollback may have removed the alias together with the step Switch.
+        // A rollback may have removed the alias from the spec along with the Switch step, so look for borrowed Services too.
         match with_timeout(REQUEST_TIMEOUT, api.list_metadata(&ListParams::default())).await {
             Ok(all) => names.extend(
                 all.iter()
@@ -227,7 +227,7 @@ impl Rules<'_> {
         let wanted = self.brokers.with_node_ports_of(&current);
         let mut decision = Decision::default();
         if before.is_some() && self.stage == Stage::Finished {
-            // A later migration must not return this Service.
+            // Forget the original target, so that aborting a later migration doesn't restore it.
             decision.patch = Some(patch(found, &wanted, &json!({BEFORE_SWITCH: null})));
         } else if current != wanted {
             decision.patch = Some(patch(found, &wanted, &json!({})));
@@ -326,7 +326,7 @@ impl Target {
         self.ports.iter().find(|it| it.port == number)
     }
 
-    /// Keeps the ports at which clients outside the cluster reach a Service.
+    /// Preserves the node ports that external clients use.
     fn with_node_ports_of(&self, current: &Self) -> Self {
         let mut target = self.clone();
         for port in &mut target.ports {
@@ -336,7 +336,7 @@ impl Target {
     }
 }
 
-/// Returns the merge patch that leads a Service to `target`.
+/// Returns the merge patch that points a Service at `target`.
 fn patch(found: &Service, target: &Target, annotations: &Value) -> Value {
     let mut selector = json!(target.selector);
     for label in Target::of(found).selector.keys() {

@@ -1,4 +1,4 @@
-//! State that the reconciles of one controller share, and their background tasks.
+//! State shared by all reconciles of a controller, including the background tasks that they start, update and stop.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use crate::metrics::Metrics;
 use crate::scaling::tasks::{ScalingSpec, ScalingTasks, declared_queues};
 use warren_client::{Endpoint, MANAGEMENT_PORT, MANAGEMENT_TLS_PORT};
 use warren_crds::ConsumerStatus;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 
 /// Clients, settings and shared state of all reconciles.
 pub struct Context {
@@ -34,19 +34,19 @@ pub struct Context {
     pub metrics: Arc<Metrics>,
     /// Publisher of Events. It aggregates repeated Events.
     pub recorder: Recorder,
-    /// Objects as the operator has applied them last.
+    /// Fingerprints of the last applied objects.
     pub applied: AppliedObjects,
-    /// Requests to other operators that manage the same MessageQueues.
+    /// Takeover requests sent to other operators.
     pub operator_requests: Requests,
     /// Metadata of all watched objects.
     pub watches: Watches,
-    /// Tasks that keep users and topology in the brokers.
+    /// Tasks that sync users and topology to the brokers.
     pub declarations: Arc<DeclarationTasks>,
     /// Tasks that scale consumers.
     pub scaling: Arc<ScalingTasks>,
     /// Brokers for the Queues and QueueAccesses of all namespaces.
     pub shared_brokers: SharedBrokers,
-    /// Right of brokers to use the TokenReview API.
+    /// Manages the brokers' access to the TokenReview API.
     pub token_reviews: TokenReviews,
     /// Settings that apply to all MessageQueues.
     pub settings: Settings,
@@ -65,7 +65,7 @@ impl Context {
             .set(&plan.queue, spec, consumer_statuses(observed));
     }
 
-    /// Starts or updates the task that keeps users and topology in the broker.
+    /// Starts or updates the task that syncs users and topology to the broker.
     pub(crate) fn declare(&self, plan: &Plan, observed: &Observed) {
         self.declarations.set(
             &plan.queue,
@@ -74,8 +74,7 @@ impl Context {
         self.share_broker(plan, observed);
     }
 
-    /// Updates how that task reaches the broker. Users and topology stay those of the last valid
-    /// specification.
+    /// Updates the declaration task's endpoint, keeping the users and topology of the last valid spec.
     pub(crate) fn update_declaration_endpoint(&self, plan: &Plan, observed: &Observed) {
         self.declarations.update_endpoint(
             &plan.queue,
@@ -99,8 +98,8 @@ impl Context {
         self.token_reviews.permission_of(&observed.queue)?.err()
     }
 
-    /// Stops both tasks of a MessageQueue.
-    pub(crate) fn stop_tasks(&self, queue: &QueueRef) {
+    /// Stops the scaling and declaration tasks, and withdraws the broker from tenants.
+    pub(crate) fn stop_tasks(&self, queue: &MessageQueueKey) {
         self.scaling.remove(queue);
         self.declarations.remove(queue);
         self.shared_brokers.retain(|other| other != queue);
@@ -177,11 +176,10 @@ pub(crate) fn endpoint(tls: &PlannedTls, observed: &Observed) -> Endpoint {
     } else {
         MANAGEMENT_PORT
     };
-    let host = QueueRef::of(&observed.queue).node_host(ready.unwrap_or(0));
+    let host = MessageQueueKey::of(&observed.queue).node_host(ready.unwrap_or(0));
     Endpoint {
         address: format!("{host}:{port}"),
-        // With TLS and no known CA, the client must refuse to connect: otherwise it would send its
-        // password to any server.
+        // If the CA is unknown, trust nothing rather than send the password to an unverified server.
         ca_certificates: tls
             .is_enabled()
             .then(|| tls.trust_bundle().unwrap_or_default()),

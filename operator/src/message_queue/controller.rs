@@ -1,4 +1,4 @@
-//! Watches MessageQueues and their objects, and reconciles each MessageQueue that may have changed.
+//! The controller loop. [`run`] starts the watches, then calls `reconcile` on each change and requeues based on the outcome.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,32 +35,28 @@ use crate::platform::backoff::{Backoff, jittered};
 use crate::platform::scope::Scope;
 use crate::scaling::Claims;
 use crate::scaling::tasks::ScalingTasks;
-use warren_crds::QueueMeta;
-use warren_crds::names::{QUEUE_LABEL, QueueRef};
+use warren_crds::MessageQueueMeta;
+use warren_crds::names::{MessageQueueKey, QUEUE_LABEL};
 
-/// Concurrent reconciles of one controller.
+/// Maximum concurrent reconciles per controller.
 const CONCURRENCY_MAX: u16 = 16;
 
-/// Time until a settled MessageQueue is reconciled again without a change.
+/// Requeue interval for a settled or paused MessageQueue.
 const RESYNC_PERIOD: Duration = Duration::from_secs(300);
 
-/// Time until a MessageQueue is reconciled again while the cluster works on a change. Not every
-/// state change reaches a watch.
+/// Requeue interval during a rollout, since not every state change triggers a watch.
 const PROGRESS_PERIOD: Duration = Duration::from_secs(15);
 
-/// Time until a refused MessageQueue is reconciled again. The cause may be an object that is not
-/// watched.
+/// Requeue interval after a refusal, whose cause may be an unwatched object.
 const REFUSED_PERIOD: Duration = Duration::from_secs(30);
 
-/// Delay after the due time of a certificate or password, because due times are whole seconds.
+/// Added to certificate and password deadlines, which are rounded to whole seconds.
 const DUE_MARGIN: Duration = Duration::from_secs(1);
 
-/// Time between two checks for deleted MessageQueues, whose tasks must end. No watch reports a
-/// deletion.
+/// How often to stop the tasks of deleted MessageQueues. A deletion doesn't trigger a reconcile.
 const CLEANUP_PERIOD: Duration = Duration::from_secs(5);
 
-/// Limit for one reconcile. An API server that does not respond must not block the other
-/// MessageQueues for longer.
+/// Keeps an unresponsive API server from tying up a reconcile slot indefinitely.
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Clients and settings of one controller.
@@ -75,22 +71,20 @@ pub struct ControllerOptions {
     pub recorder: Recorder,
     /// Brokers for the Queues and QueueAccesses of all namespaces.
     pub shared_brokers: SharedBrokers,
-    /// Targets that the consumers of all MessageQueues and Queues scale.
+    /// Tracks which workloads are autoscaled by the consumers of a MessageQueue or Queue.
     pub claims: Claims,
-    /// Right of brokers to use the TokenReview API.
+    /// Manages the brokers' access to the TokenReview API.
     pub token_reviews: TokenReviews,
     /// Settings that apply to all MessageQueues.
     pub settings: Settings,
 }
 
-/// State that all reconciles of one controller share.
 struct State {
     context: Context,
-    backoff: Backoff<QueueRef>,
+    backoff: Backoff<MessageQueueKey>,
 }
 
-/// Runs a controller until `shutdown`, and lets running reconciles finish. Calls `synced` when the
-/// watches know the existing objects.
+/// Runs a controller until `shutdown`, then drains in-flight reconciles. Calls `synced` once the watch caches have synced.
 pub async fn run(options: ControllerOptions, synced: impl FnOnce() + Send, shutdown: Shutdown) {
     let ControllerOptions {
         client,
@@ -102,7 +96,7 @@ pub async fn run(options: ControllerOptions, synced: impl FnOnce() + Send, shutd
         token_reviews,
         settings,
     } = options;
-    // Requests for reconciles that no watch causes.
+    // Lets background tasks trigger a reconcile.
     let (changed, mut requests) = mpsc::unbounded_channel();
     let requests = futures::stream::poll_fn(move |context| requests.poll_recv(context));
     let (installed, apis) = watch::channel(InstalledApis::default());
@@ -179,16 +173,14 @@ pub async fn run(options: ControllerOptions, synced: impl FnOnce() + Send, shutd
     }
 }
 
-/// Waits until the watches know all MessageQueues and their objects.
-async fn wait_until_synced(queues: &Store<QueueMeta>, watches: &Watches) {
+async fn wait_until_synced(queues: &Store<MessageQueueMeta>, watches: &Watches) {
     // Both fail only if the controller has ended.
     let result = futures::join!(queues.wait_until_ready(), watches.wait_until_ready());
     debug!(?result, "watches are in sync");
 }
 
-/// Resolves at a shutdown before the first reconcile. The controller would wait for its first watch
-/// event for ever.
-async fn shutdown_before_start(queues: &Store<QueueMeta>, shutdown: Shutdown) {
+/// Resolves if shutdown comes before the cache has synced. The controller would otherwise wait forever for its first event.
+async fn shutdown_before_start(queues: &Store<MessageQueueMeta>, shutdown: Shutdown) {
     tokio::select! {
         biased;
         _ = queues.wait_until_ready() => std::future::pending().await,
@@ -197,9 +189,8 @@ async fn shutdown_before_start(queues: &Store<QueueMeta>, shutdown: Shutdown) {
 }
 
 /// Ends the tasks of deleted MessageQueues, and drops their state. Never returns.
-async fn clean_up(scope: &Scope, queues: &Store<QueueMeta>, state: &State) {
-    // An incomplete store would look like deletions. The writer is gone only if the controller has
-    // ended.
+async fn clean_up(scope: &Scope, queues: &Store<MessageQueueMeta>, state: &State) {
+    // Objects missing from an unsynced cache would look deleted. This fails only once the controller has stopped.
     if queues.wait_until_ready().await.is_err() {
         return std::future::pending().await;
     }
@@ -220,12 +211,15 @@ async fn clean_up(scope: &Scope, queues: &Store<QueueMeta>, state: &State) {
     }
 }
 
-fn exists(queue: &QueueRef, queues: &Store<QueueMeta>) -> bool {
+fn exists(queue: &MessageQueueKey, queues: &Store<MessageQueueMeta>) -> bool {
     queues.get(&queue.object_ref()).is_some()
 }
 
-async fn run_reconcile(queue: Arc<QueueMeta>, state: Arc<State>) -> Result<Action, ReconcileError> {
-    let queue = QueueRef::of(&*queue);
+async fn run_reconcile(
+    queue: Arc<MessageQueueMeta>,
+    state: Arc<State>,
+) -> Result<Action, ReconcileError> {
+    let queue = MessageQueueKey::of(&*queue);
     let metrics = &state.context.metrics;
     let timer = metrics.reconcile_duration.start_timer();
     let reconcile = reconcile(&state.context, &queue);
@@ -252,7 +246,7 @@ fn next_reconcile(reconciled: &Reconciled) -> Action {
         Outcome::Refused => REFUSED_PERIOD,
         Outcome::Gone => return Action::await_change(),
     };
-    // If a renewal is due now, a refusal has prevented it. Another attempt at once would fail too.
+    // A renewal that is still due was blocked by a refusal, so an immediate requeue would just spin.
     let due = reconciled
         .due_in
         .filter(|due| !due.is_zero())
@@ -260,8 +254,8 @@ fn next_reconcile(reconciled: &Reconciled) -> Action {
     Action::requeue(jittered(period).min(due + DUE_MARGIN))
 }
 
-fn retry(queue: Arc<QueueMeta>, error: &ReconcileError, state: Arc<State>) -> Action {
-    let queue = QueueRef::of(&*queue);
+fn retry(queue: Arc<MessageQueueMeta>, error: &ReconcileError, state: Arc<State>) -> Action {
+    let queue = MessageQueueKey::of(&*queue);
     let step = error.step();
     let errors = &state.context.metrics.reconcile_errors;
     errors.with_label_values(&[step]).inc();
@@ -271,7 +265,7 @@ fn retry(queue: Arc<QueueMeta>, error: &ReconcileError, state: Arc<State>) -> Ac
 }
 
 /// The MessageQueue that a broker pod or its volume claim belongs to.
-fn labelled_queue(object: impl ResourceExt) -> Option<ObjectRef<QueueMeta>> {
+fn labelled_queue(object: impl ResourceExt) -> Option<ObjectRef<MessageQueueMeta>> {
     let name = object.labels().get(QUEUE_LABEL)?;
     Some(ObjectRef::new(name).within(&object.namespace()?))
 }

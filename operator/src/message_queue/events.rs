@@ -1,7 +1,6 @@
-//! Kubernetes Events for changes of a MessageQueue.
+//! Kubernetes Events for a MessageQueue. A reconcile builds them with the `for_*` functions and publishes them after the status.
 //!
-//! Events describe transitions, so a state that stays causes none. The recorder counts repeated
-//! Events with the same reason and action instead of creating new ones.
+//! Only transitions produce Events. The recorder aggregates repeats that have the same reason and action.
 
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};
@@ -24,8 +23,7 @@ const NOTE_LENGTH_MAX: usize = 1024;
 /// Limit for the action of an Event, in bytes (field `action`).
 const ACTION_LENGTH_MAX: usize = 128;
 
-/// Reason of an Event. The Event contains the name of the variant. Events about a new problem or
-/// state have the reason of their condition instead.
+/// Event reason, emitted as the variant name. Events about a condition use that condition's reason instead.
 #[derive(Clone, Copy, Debug)]
 enum EventReason {
     /// The operator has created Kubernetes objects.
@@ -39,7 +37,7 @@ enum EventReason {
     /// The operator has created or changed objects in the broker.
     Declared,
     /// The operator has deleted objects in the broker.
-    Withdrawn,
+    Removed,
     /// A namespace has objects that were declared only for an earlier MessageQueue.
     Inherited,
     /// A deleted Queue has left messages or consumers behind.
@@ -101,7 +99,7 @@ pub(crate) fn for_warnings(previous: &[ConsumerStatus], next: &[ConsumerStatus])
             if known.iter().any(|it| it.reason == *reason) {
                 continue;
             }
-            // Very short jobs look the same, and acknowledging early is Celery's default.
+            // Not a warning: very short jobs look the same, and early acks are Celery's default.
             let type_ = if reason == "EarlyAcknowledgements" {
                 EventType::Normal
             } else {
@@ -127,14 +125,14 @@ pub(crate) fn for_placement(queue: &MessageQueue, next: &MessageQueueStatus) -> 
 pub(crate) fn for_declarations(report: &SyncReport) -> Vec<Event> {
     let mut events = Vec::new();
     events.extend(list_event(EventReason::Declared, &report.written));
-    events.extend(list_event(EventReason::Withdrawn, &report.deleted));
+    events.extend(list_event(EventReason::Removed, &report.deleted));
     events
 }
 
 /// The Event for objects of a namespace that stay in the broker, because they were declared only for
 /// an earlier MessageQueue.
 pub(crate) fn inherited(namespace: &str, objects: &[String]) -> Event {
-    // Events with the same beginning are merged and keep the first text, so the number comes first.
+    // Events with the same prefix are aggregated and keep the first note, so put the count early.
     let note = format!(
         "namespace {namespace} has {} objects that were declared only for an earlier MessageQueue. They stay until the tenant \
          declares them again, or an administrator deletes them: {}",
@@ -257,7 +255,7 @@ impl Transition<'_> {
     /// The Event for a problem with consumers, unless [`Self::degraded_event`] reports it.
     fn consumers_event(self) -> Option<Event> {
         let previous = self.previous?;
-        // While the broker starts or is down, missing statistics are expected, and other Events say why.
+        // Missing statistics are expected while the broker is starting or down, and other Events cover that.
         let has_started = find(previous, CONSUMERS_READY).is_some();
         if !has_started || !is_ready(previous) || !is_ready(self.next) {
             return None;
@@ -277,7 +275,7 @@ impl Transition<'_> {
                 let note = format!("clients can connect to {address}");
                 Some(normal(EventReason::Ready, &note))
             }
-            // A problem has its own Event.
+            // Skip this if the Degraded Event already explains it.
             (true, false) if self.degraded_event().is_none() => {
                 Some(of_condition(EventType::Normal, ready))
             }
@@ -335,7 +333,7 @@ pub(crate) fn event(type_: EventType, reason: &str, note: &str) -> Event {
         type_,
         reason: reason.into(),
         note: Some(cut(note, NOTE_LENGTH_MAX)),
-        // With the same action, the recorder would count this Event as the last one and drop its note.
+        // The recorder aggregates by action, so vary it or a different note would be dropped as a repeat.
         action: cut(note, ACTION_LENGTH_MAX),
         secondary: None,
     }

@@ -1,9 +1,8 @@
-//! Protection against two operators that manage the same MessageQueue, for example because their
-//! namespaces overlap.
+//! Stops two operators from fighting over a MessageQueue, for example when their watched namespaces overlap.
 //!
-//! An annotation of the StatefulSet names the operator that manages it. Another operator asks for it
-//! with a second annotation, and makes no other changes. The managing operator removes the request at
-//! once. If it does not, it no longer runs, and the other operator takes over.
+//! Every reconcile checks this before applying anything. An annotation on the StatefulSet names the managing operator. Any other
+//! operator only adds a second annotation, a takeover request, which a live manager removes immediately. If the request times
+//! out, the manager is presumed dead and the requester takes over.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, PoisonError};
@@ -15,38 +14,37 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 
 use crate::platform::api_server::{REQUEST_TIMEOUT, with_timeout};
-use warren_crds::names::{FIELD_MANAGER, QueueRef};
+use warren_crds::names::{FIELD_MANAGER, MessageQueueKey};
 
 /// Annotation of the StatefulSet: name of the operator that manages it.
 pub(crate) const OPERATOR_ANNOTATION: &str = "warrenmq.dev/operator";
 
-/// Annotation of the StatefulSet: name of another operator, and the time of its request in seconds
-/// since 1970.
+/// StatefulSet annotation holding a takeover request: `<operator name> <Unix time>`.
 const REQUEST_ANNOTATION: &str = "warrenmq.dev/operator-request";
 
 /// Time that the managing operator has to remove a request, in seconds.
 const ANSWER_TIMEOUT_SECS: i64 = 60;
 
-/// Time between two requests to an operator that has answered.
+/// How long to wait before asking a live operator again.
 const REQUEST_PERIOD: Duration = Duration::from_secs(600);
 
 /// The next step of an operator that finds a StatefulSet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// The operator manages it.
+    /// We are the manager.
     Manage,
-    /// The operator manages it, and removes the request of another one.
+    /// We are the manager and must clear another operator's request.
     Answer,
-    /// Another operator manages it. The operator asks whether that one still runs.
+    /// Another operator is the manager; check whether it is alive.
     Request,
     /// Another operator manages it.
     Wait,
 }
 
-/// Requests of this operator.
+/// When this operator last requested a takeover of each MessageQueue.
 #[derive(Default)]
 pub struct Requests {
-    times: Mutex<HashMap<QueueRef, Instant>>,
+    times: Mutex<HashMap<MessageQueueKey, Instant>>,
 }
 
 /// Another operator that manages a MessageQueue.
@@ -54,13 +52,13 @@ pub struct Requests {
 pub(crate) struct OtherOperator {
     /// Name of the other operator.
     pub(crate) name: String,
-    /// True if this operator has just asked whether the other one runs.
+    /// True if this reconcile has just sent it a takeover request.
     pub(crate) is_asked: bool,
 }
 
 impl Requests {
-    /// Finds out whether another operator than `operator` manages `set`. `now` is in seconds since
-    /// 1970.
+    /// Returns the operator that manages `set` if it isn't `operator`, sending or clearing a takeover request as needed. `now` is
+    /// Unix time in seconds.
     ///
     /// # Errors
     /// The API server does not respond, or rejects the annotation.
@@ -71,7 +69,7 @@ impl Requests {
         operator: &str,
         now: i64,
     ) -> Result<Option<OtherOperator>, kube::Error> {
-        let queue = QueueRef::of(set);
+        let queue = MessageQueueKey::of(set);
         let step = next_step(set.annotations(), operator, self.is_recent(&queue), now);
         let request = match step {
             Step::Manage => return Ok(None),
@@ -103,18 +101,18 @@ impl Requests {
     }
 
     /// Forgets all MessageQueues that do not exist.
-    pub fn retain(&self, exists: impl Fn(&QueueRef) -> bool) {
+    pub fn retain(&self, exists: impl Fn(&MessageQueueKey) -> bool) {
         self.times().retain(|queue, _| exists(queue));
     }
 
-    fn is_recent(&self, queue: &QueueRef) -> bool {
+    fn is_recent(&self, queue: &MessageQueueKey) -> bool {
         let times = self.times();
         times
             .get(queue)
             .is_some_and(|at| at.elapsed() < REQUEST_PERIOD)
     }
 
-    fn times(&self) -> std::sync::MutexGuard<'_, HashMap<QueueRef, Instant>> {
+    fn times(&self) -> std::sync::MutexGuard<'_, HashMap<MessageQueueKey, Instant>> {
         self.times.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,24 +1,18 @@
-//! The controller of MessageQueues: it turns each one into a StatefulSet of brokers with its
-//! Services, Secrets and ConfigMaps.
+//! The MessageQueue controller, which turns each MessageQueue into a StatefulSet of brokers and its supporting objects.
 //!
-//! [`controller`] receives changes from [`watch`], and calls [`reconcile`] for each MessageQueue
-//! that may have changed. A reconcile runs these steps:
+//! [`controller`] receives changes from [`watch`] and calls [`reconcile`], which runs these steps in order:
 //!
-//! | step | result |
-//! | --- | --- |
-//! | [`observe`] | the MessageQueue and its objects, as found in the cluster |
-//! | [`validate`] | a plan, or a refusal with a message for the user |
-//! | [`resources`] | the objects that the plan needs |
-//! | [`apply`] | changed objects are written, and obsolete ones are deleted |
-//! | [`status`], `events` | conditions and Events |
+//! 1. [`observe`] reads the MessageQueue and its objects from the API server.
+//! 2. [`validate`] produces a plan, or a refusal with a message for the user.
+//! 3. [`resources`] builds the desired objects from the plan.
+//! 4. [`apply`] writes the objects that changed and prunes obsolete ones.
+//! 5. [`status`] and `events` report the result.
 //!
-//! `validate`, `resources` and `status` are pure, so unit tests cover them without a cluster.
+//! `validate`, `resources` and `status` do no I/O, so they are unit-tested without a cluster. Operations that span several
+//! reconciles live in `aliases`, [`auth`], [`tls`], [`volumes`], `replication`, `upgrade` and [`managing_operator`].
 //!
-//! `resources` describes only Kubernetes objects. Changes that take several reconciles have their
-//! own modules: `aliases`, [`auth`], [`tls`], [`volumes`], `replication`, `upgrade` and [`managing_operator`].
-//!
-//! Through its [`context`], a reconcile also starts the tasks of [`crate::declarations`] and
-//! [`crate::scaling`], and offers its broker to tenants in [`shared_brokers`].
+//! Through its [`context`], a reconcile also starts the background tasks in [`crate::declarations`] and [`crate::scaling`], and
+//! registers the broker for tenants in [`shared_brokers`].
 
 mod aliases;
 pub mod apply;

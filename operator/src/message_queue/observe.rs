@@ -1,7 +1,6 @@
-//! Reads the state of the cluster once at the start of each reconcile.
+//! The first step of a reconcile: `observe_queue` reads the MessageQueue, then `observe` reads its objects.
 //!
-//! Objects come from the API server and not from a cache. A cache lags behind the operator's own
-//! writes, so a reconcile would write objects again that are already up to date.
+//! Reads go straight to the API server. A cache would lag behind the operator's own writes and cause redundant updates.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -37,13 +36,13 @@ use crate::platform::api_server::{
     KubernetesObject, REQUEST_TIMEOUT, error_message, is_rejection, with_timeout,
 };
 use warren_client::credentials::{Credentials, NextPassword};
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 use warren_crds::{Issuer, MessageQueue, Tls, TlsMode};
 
-/// Annotation of a MessageQueue. Each new value replaces the CA once.
+/// MessageQueue annotation. Each new value triggers one CA rotation.
 pub(crate) const ROTATE_CA_ANNOTATION: &str = "warrenmq.dev/rotate-ca";
 
-/// Annotation of a MessageQueue. Each new value replaces the password of the default user once.
+/// MessageQueue annotation. Each new value triggers one rotation of the default user's password.
 pub(crate) const ROTATE_PASSWORD_ANNOTATION: &str = "warrenmq.dev/rotate-password";
 
 /// Error while reading the state of a MessageQueue.
@@ -59,8 +58,7 @@ pub enum ObserveError {
         /// Error of the Kubernetes client.
         source: Box<kube::Error>,
     },
-    /// The cluster has the definition of another release, and the MessageQueue does not match the
-    /// types of this one.
+    /// The MessageQueue failed to deserialize, because the installed CRD is from another release.
     #[error("the MessageQueue does not match the definition of this release: {reason}")]
     Malformed {
         /// Metadata of the MessageQueue.
@@ -79,7 +77,7 @@ pub enum ObserveError {
 }
 
 impl ObserveError {
-    /// Returns whether a retry cannot succeed until a user changes the cluster.
+    /// Returns whether the error is permanent, so that retrying won't help until a user intervenes.
     pub(crate) fn is_rejection(&self) -> bool {
         matches!(self, Self::Read { source, .. } if is_rejection(source))
     }
@@ -90,12 +88,11 @@ impl ObserveError {
 pub struct Observed {
     /// The MessageQueue.
     pub queue: MessageQueue,
-    /// Objects with the names of owned objects. They may have another owner.
+    /// Live objects under the names that the operator uses. They may belong to someone else.
     pub objects: Objects,
-    /// Volume claim of the first broker pod. An earlier MessageQueue of the same name may have left
-    /// it, so it can differ from the specification.
+    /// The first broker's PVC. It may be left over from an earlier MessageQueue and differ from the spec.
     pub volume_claim: Option<PersistentVolumeClaim>,
-    /// Default user from its Secret. It is new, or has a new password, if that is due.
+    /// The default user, generated or rotated as needed.
     pub default_user: DefaultUser,
     /// True if `spec.auth.defaultUserSecretRef` names a Secret that is missing or incomplete.
     pub lacks_default_user: bool,
@@ -107,28 +104,28 @@ pub struct Observed {
     pub replication: Option<ObservedReplication>,
     /// ConfigMaps with the CA certificates of token issuers.
     pub issuer_config_maps: ConfigMaps,
-    /// Optional APIs that the cluster has.
+    /// Installed optional APIs.
     pub apis: InstalledApis,
 }
 
 impl Observed {
-    /// Returns the name that clients must verify, if the certificate in the user's Secret lacks the names of the Services.
+    /// Returns the TLS server name that clients must verify, if the provided certificate doesn't cover the Service names.
     pub(crate) fn server_name(&self) -> Option<String> {
         let ObservedTls::Secret { secret, .. } = &self.tls else {
             return None;
         };
         let Some(chain) = secret.as_deref().and_then(|it| text(it, CERTIFICATE_ENTRY)) else {
-            // The brokers keep serving the certificate that they have read.
+            // The Secret is gone, but brokers still serve the certificate they loaded, so keep the published name.
             let published = self.objects.ca_config_map.as_ref()?.data.as_ref()?;
             return published.get(SERVER_NAME_ENTRY).cloned();
         };
-        let queue = QueueRef::of(&self.queue);
+        let queue = MessageQueueKey::of(&self.queue);
         other_server_name(&chain, &[queue.client_host(), queue.node_host(0)])
     }
 
-    /// Returns the names of the deleted claims of the first `pods` brokers.
+    /// Returns the names of the terminating PVCs among the first `pods` brokers.
     pub(crate) fn deleted_claims(&self, pods: i32) -> Vec<String> {
-        let queue = QueueRef::of(&self.queue);
+        let queue = MessageQueueKey::of(&self.queue);
         let others = self.replication.iter().flat_map(|it| &it.claims);
         self.volume_claim
             .iter()
@@ -158,16 +155,16 @@ pub enum ObservedTls {
     },
 }
 
-/// State that the operator has in memory, without a request to the API server.
+/// In-memory operator state that `observe` needs.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalState<'a> {
     /// DNS domain of the cluster.
     pub(crate) cluster_domain: &'a str,
-    /// Optional APIs that the cluster has.
+    /// Installed optional APIs.
     pub(crate) apis: InstalledApis,
     /// Next password of the default user, if the broker accepted it.
     pub(crate) accepted_password: Option<NextPassword>,
-    /// Seconds since 1970.
+    /// Current Unix time, in seconds.
     pub(crate) now: i64,
 }
 
@@ -177,7 +174,7 @@ pub(crate) struct LocalState<'a> {
 /// See [`ObserveError`].
 pub(crate) async fn observe_queue(
     client: &Client,
-    queue: &QueueRef,
+    queue: &MessageQueueKey,
 ) -> Result<Option<MessageQueue>, ObserveError> {
     let api: Api<DeserializeGuard<MessageQueue>> =
         Api::namespaced(client.clone(), &queue.namespace);
@@ -196,7 +193,7 @@ pub(crate) async fn observe_queue(
         })
 }
 
-/// Reads the objects of `queue`, all at the same time because an API server can be slow.
+/// Reads the objects of `queue` concurrently.
 ///
 /// # Errors
 /// See [`ObserveError`].
@@ -205,7 +202,7 @@ pub(crate) async fn observe(
     queue: MessageQueue,
     local: &LocalState<'_>,
 ) -> Result<Observed, ObserveError> {
-    let queue_ref = QueueRef::of(&queue);
+    let queue_ref = MessageQueueKey::of(&queue);
     let reader = Reader {
         client,
         queue_ref: &queue_ref,
@@ -261,7 +258,7 @@ fn observe_replication<'a>(
     objects: &'a Objects,
     local: &'a LocalState<'a>,
 ) -> BoxFuture<'a, Result<Option<ObservedReplication>, ObserveError>> {
-    // In a box, because the future would fill the stack of its caller.
+    // Boxed to keep this large future off the caller's stack.
     Box::pin(read_replication(reader, objects, local))
 }
 
@@ -310,7 +307,7 @@ async fn read_replication(
 /// See [`ObserveError`].
 pub(crate) async fn observe_pods(
     client: &Client,
-    queue: &QueueRef,
+    queue: &MessageQueueKey,
     replicas: i32,
 ) -> Result<Vec<Pod>, ObserveError> {
     let mut pods = Vec::new();
@@ -320,7 +317,7 @@ pub(crate) async fn observe_pods(
     Ok(pods)
 }
 
-/// Reads the reason why the controller of `set` cannot create a pod. Only Events contain it.
+/// Returns why the StatefulSet controller can't create a pod, which it reports only in Events.
 pub(crate) async fn observe_pod_refusal(client: &Client, set: &StatefulSet) -> Option<String> {
     let api: Api<Event> = Api::namespaced(client.clone(), &set.namespace()?);
     let selector = format!("regarding.uid={}", set.uid()?);
@@ -338,7 +335,7 @@ pub(crate) async fn observe_pod_refusal(client: &Client, set: &StatefulSet) -> O
                 return None;
             }
             let note = last.note?;
-            // The controller puts its own words before the error of the API server.
+            // Strip the controller's prefix from the API server's error.
             let (_, error) = note.split_once(" failed error: ").unwrap_or(("", &note));
             Some(error.to_owned())
         }
@@ -362,8 +359,7 @@ fn last_occurrence(event: &Event) -> Option<Timestamp> {
     series.or(last).or(first)
 }
 
-/// The discovered APIs, and those of objects that exist. Shortly after a start, discovery has not
-/// finished yet.
+/// Adds the APIs of existing objects to the discovered ones, since discovery may not have finished just after startup.
 fn known_apis(discovered: &InstalledApis, objects: &Objects) -> InstalledApis {
     let mut apis = discovered.clone();
     for resource in ALL {
@@ -375,7 +371,7 @@ fn known_apis(discovered: &InstalledApis, objects: &Objects) -> InstalledApis {
 }
 
 /// Name of the Secret with the certificate, if the user or cert-manager fills it.
-fn external_secret(tls: &Tls, queue: &QueueRef) -> Option<String> {
+fn external_secret(tls: &Tls, queue: &MessageQueueKey) -> Option<String> {
     match tls.mode {
         TlsMode::CertManager => Some(TlsCertificate::name(queue)),
         TlsMode::Secret => tls.secret_name.clone(),
@@ -384,7 +380,7 @@ fn external_secret(tls: &Tls, queue: &QueueRef) -> Option<String> {
 }
 
 /// All names and IP addresses of the brokers, without duplicates.
-fn broker_names(tls: &Tls, queue: &QueueRef, cluster_domain: &str) -> Vec<String> {
+fn broker_names(tls: &Tls, queue: &MessageQueueKey, cluster_domain: &str) -> Vec<String> {
     let mut all = queue.broker_names(cluster_domain);
     let addresses = tls.ip_addresses.iter().map(|text| canonical_address(text));
     for name in tls.dns_names.iter().cloned().chain(addresses) {
@@ -395,13 +391,13 @@ fn broker_names(tls: &Tls, queue: &QueueRef, cluster_domain: &str) -> Vec<String
     all
 }
 
-/// An IP address can be written in several ways. Certificates have only one.
+/// Normalizes an IP address, so that it compares equal to the one in a certificate.
 fn canonical_address(text: &str) -> String {
     text.parse::<IpAddr>()
         .map_or_else(|_| text.to_owned(), |address| address.to_string())
 }
 
-/// Reads the credentials in the user's own Secret. Like the broker, it ignores the line break at the end of a file.
+/// Reads user-provided credentials, ignoring trailing newlines as the broker does.
 fn provided_credentials(secret: &Secret) -> Option<Credentials> {
     let entry = |key| {
         let value = text(secret, key)?.trim_end_matches(['\r', '\n']).to_owned();
@@ -479,7 +475,7 @@ fn renew_trust_bundle(
             let overlap = queue.spec.tls.lifetimes().overlap;
             Some(distributed.renewed(&text(secret, CA_ENTRY)?, overlap, now))
         }
-        // Brokers still use the certificate that they have read.
+        // The Secret is gone, but brokers still serve the certificate they loaded.
         None => Some(distributed).filter(|bundle| !bundle.certificates.is_empty()),
     }
 }
@@ -509,10 +505,10 @@ async fn read_issuer_config_maps(
 pub(crate) struct Reader<'a> {
     client: &'a Client,
     /// Namespace and name of the MessageQueue.
-    pub(crate) queue_ref: &'a QueueRef,
+    pub(crate) queue_ref: &'a MessageQueueKey,
     /// The MessageQueue.
     pub(crate) queue: &'a MessageQueue,
-    /// Optional APIs that the cluster has.
+    /// Installed optional APIs.
     pub(crate) apis: &'a InstalledApis,
 }
 
@@ -545,7 +541,7 @@ async fn read_object<K: KubernetesObject>(
     name: &str,
 ) -> Result<Option<K>, ObserveError> {
     let api: Api<K> = Api::namespaced(client.clone(), namespace);
-    // A reconcile reads many objects at the same time. Boxes keep their futures off its stack.
+    // Boxed because many of these reads run concurrently and would overflow the stack.
     match with_timeout(REQUEST_TIMEOUT, Box::pin(api.get(name))).await {
         Ok(found) => Ok(Some(found)),
         // Either the object does not exist, or the cluster lost its API after the last discovery.

@@ -1,21 +1,21 @@
-//! Finds placement rules that were copied from a `RabbitmqCluster` and select none of the broker's pods.
+//! Warns, through an Event, about placement rules copied from a `RabbitmqCluster` that match no broker pod.
 //!
-//! RabbitMQ's operator sets `app.kubernetes.io/name` to the name of the cluster. The scheduler accepts
-//! a rule with this label for Warren's pods too, but may then place all of them on one node.
+//! RabbitMQ's operator sets `app.kubernetes.io/name` to the cluster name. A rule that selects on it is still valid here, but has
+//! no effect, so all brokers may land on one node.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::ResourceExt;
 
-use warren_crds::names::{NAME_LABEL, QUEUE_LABEL, QueueRef};
+use warren_crds::names::{MessageQueueKey, NAME_LABEL, QUEUE_LABEL};
 use warren_crds::{MessageQueue, MessageQueueSpec};
 
 /// Returns a warning if a rule requires a label of RabbitMQ's pods that the broker's pods do not have.
 pub(crate) fn warning(queue: &MessageQueue) -> Option<String> {
     let name = queue.name_any();
     let mut own = queue.spec.pod_labels.clone();
-    own.extend(QueueRef::of(queue).labels());
+    own.extend(MessageQueueKey::of(queue).labels());
     let of_rabbitmq = [
         (NAME_LABEL, name.as_str()),
         ("app.kubernetes.io/component", "rabbitmq"),
@@ -52,7 +52,7 @@ fn selectors(spec: &MessageQueueSpec) -> impl Iterator<Item = (&'static str, &La
         .chain(spread.map(|selector| ("spec.topologySpreadConstraints", selector)))
 }
 
-/// Returns whether the selector names the label, and excludes pods with the labels `own` by its key.
+/// Returns whether the selector asks for `key=value` and thereby excludes pods labelled `own`.
 fn selects_only_others(
     selector: &LabelSelector,
     (key, value): (&str, &str),

@@ -1,4 +1,4 @@
-//! The brokers that tenants can use. The reconciles of MessageQueues keep this list.
+//! Registry of the brokers available to tenants. MessageQueue reconciles write to it, and tenant workers subscribe to it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
@@ -11,25 +11,30 @@ use crate::message_queue::observe::Observed;
 use crate::message_queue::resources::config_map::trust_entries;
 use crate::message_queue::validate::Plan;
 use warren_client::{BrokerApi, BrokerError, Endpoint};
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 use warren_crds::{MigrationPhase, MigrationStatus, MovingTenants, VhostLimits};
 
-/// Calls per second of all tenants to one broker. By default, a broker accepts 1,000 from each user.
+/// Rate limit for all tenants' calls to one broker. The broker's default limit is 1,000/s per user.
 const CALLS_PER_SECOND: u32 = 500;
 
-pub(crate) type Brokers = HashMap<QueueRef, Arc<SharedBroker>>;
+pub(crate) type Brokers = HashMap<MessageQueueKey, Arc<SharedBroker>>;
 
-/// The brokers of all MessageQueues that this operator manages. Clones share them.
+/// The brokers of all MessageQueues that this operator manages. Clones share state.
 #[derive(Clone, Default)]
 pub struct SharedBrokers {
     brokers: watch::Sender<Brokers>,
-    /// Namespaces whose virtual host has another owner, by MessageQueue. The workers of tenants keep this list.
-    locked_out: watch::Sender<HashMap<QueueRef, BTreeSet<String>>>,
+    /// Per MessageQueue, the namespaces whose virtual host belongs to someone else. Maintained by the tenant workers.
+    locked_out: watch::Sender<HashMap<MessageQueueKey, BTreeSet<String>>>,
 }
 
 impl SharedBrokers {
     /// Records whether a namespace is locked out of a broker.
-    pub(crate) fn set_locked_out(&self, queue: &QueueRef, namespace: &str, is_locked_out: bool) {
+    pub(crate) fn set_locked_out(
+        &self,
+        queue: &MessageQueueKey,
+        namespace: &str,
+        is_locked_out: bool,
+    ) {
         self.locked_out.send_if_modified(|all| {
             let namespaces = all.entry(queue.clone()).or_default();
             let has_changed = if is_locked_out {
@@ -45,7 +50,7 @@ impl SharedBrokers {
     }
 
     /// Returns the namespaces that are locked out of a broker.
-    pub(crate) fn locked_out(&self, queue: &QueueRef) -> BTreeSet<String> {
+    pub(crate) fn locked_out(&self, queue: &MessageQueueKey) -> BTreeSet<String> {
         self.locked_out
             .borrow()
             .get(queue)
@@ -54,7 +59,7 @@ impl SharedBrokers {
     }
 
     /// Calls `changed` with each MessageQueue whose locked-out namespaces have changed. Never returns.
-    pub(crate) async fn watch_lockouts(&self, changed: impl Fn(&QueueRef)) {
+    pub(crate) async fn watch_lockouts(&self, changed: impl Fn(&MessageQueueKey)) {
         let mut receiver = self.locked_out.subscribe();
         let mut before = HashMap::new();
         loop {
@@ -65,7 +70,7 @@ impl SharedBrokers {
                 }
             }
             before = now;
-            // `self` has the sender.
+            // Can't fail: `self` holds the sender.
             let _ = receiver.changed().await;
         }
     }
@@ -109,8 +114,8 @@ impl SharedBrokers {
         });
     }
 
-    /// Removes the brokers of all other MessageQueues.
-    pub(crate) fn retain(&self, stays: impl Fn(&QueueRef) -> bool) {
+    /// Keeps only the brokers for which `stays` returns true.
+    pub(crate) fn retain(&self, stays: impl Fn(&MessageQueueKey) -> bool) {
         self.brokers.send_if_modified(|brokers| {
             let before = brokers.len();
             brokers.retain(|queue, _| stays(queue));
@@ -126,7 +131,7 @@ impl SharedBrokers {
 /// The broker of one MessageQueue.
 pub(crate) struct SharedBroker {
     pub(crate) settings: BrokerSettings,
-    /// Client that all tenants share. Most MessageQueues have no tenants and never need it.
+    /// Client shared by all tenants. Created lazily, since most MessageQueues have none.
     api: OnceLock<BrokerApi>,
 }
 

@@ -1,10 +1,8 @@
-//! Upgrades of the operator: a new release, or another default image, does not restart brokers.
+//! Keeps operator upgrades (a new release or default image) from restarting brokers.
 //!
-//! One release of the operator makes the pod template and the configuration of a broker. A later
-//! release keeps both until a change of the specification restarts the broker anyway, the user asks
-//! for a restart, or `spec.upgradePolicy` is Automatic. Two annotations of the StatefulSet record
-//! the release and a hash of the user's settings. The part of the configuration that brokers reload
-//! always comes from the current release.
+//! `annotations` stamps the StatefulSet with the operator release and a hash of the user's settings. After an upgrade,
+//! `keep_release` preserves the old pod template and configuration until a spec change forces a restart anyway, the user requests
+//! one, or `spec.upgradePolicy` is Automatic. Hot-reloaded configuration always comes from the current release.
 
 use std::collections::BTreeMap;
 
@@ -21,10 +19,10 @@ use crate::message_queue::validate::{Plan, PlannedTls};
 use crate::platform::fingerprint::fingerprint;
 use warren_crds::{BrokerConfig, MessageQueueSpec, Service, UpgradePolicy};
 
-/// Annotation of the StatefulSet: release of the operator that made pod template and configuration.
+/// StatefulSet annotation: the operator release that generated the pod template and configuration.
 pub(crate) const RELEASE_ANNOTATION: &str = "warrenmq.dev/release";
 
-/// Annotation of the StatefulSet: hash of the user's settings at that time.
+/// StatefulSet annotation: hash of the user's settings that the pod template was generated from.
 pub(crate) const REQUEST_ANNOTATION: &str = "warrenmq.dev/request";
 
 /// Annotation of a MessageQueue. Each new value restarts the broker once.
@@ -39,12 +37,10 @@ pub(crate) fn annotations(plan: &Plan) -> BTreeMap<String, String> {
     ])
 }
 
-/// Keeps pod template and configuration of another release if no change needs a restart. Returns
-/// that release. The caller must not use it for a broker that has never started: the new release may
-/// have the correction.
+/// Carries over another release's pod template and configuration unless a restart is due anyway, and returns that release. Don't
+/// call this for a broker that has never started, since the new release may contain the fix.
 ///
-/// A kept template is not repaired if a user changed it. If the configuration does not match the
-/// template, neither is kept.
+/// Manual edits to a kept template are not reverted. If the configuration doesn't match the template, neither is kept.
 pub(crate) fn keep_release(desired: &mut Objects, plan: &Plan, found: &Objects) -> Option<String> {
     let set = found.stateful_set.as_ref()?;
     let annotations = set.annotations();
@@ -73,14 +69,13 @@ fn keep_template(desired: &mut StatefulSet, found: &StatefulSet, release: &str) 
         .insert(RELEASE_ANNOTATION.to_owned(), release.to_owned());
 }
 
-/// Hash of all settings of the user that restart the broker.
+/// Hashes the user settings that require a broker restart.
 ///
-/// Unset fields are left out, so a new field in a later release does not change the hash. Token
-/// issuers and `config.cluster` are left out too: brokers reload them. If an issuer gets a setting that brokers of
-/// earlier releases reject, that setting must be added here.
+/// Unset fields are skipped, so adding a field in a later release doesn't change the hash. Token issuers and `config.cluster` are
+/// skipped because brokers reload them, but a new issuer setting that older brokers reject must be added here.
 fn settings_hash(plan: &Plan) -> String {
-    // The patterns list all fields, so that the compiler asks about each new one: does it restart the
-    // broker? Then it needs a setting below, or brokers of earlier releases ignore it.
+    // Destructure exhaustively, so that a new field won't compile until it is classified. If it needs a restart, add it to
+    // `settings` below, or brokers kept on an earlier release will ignore it.
     let MessageQueueSpec {
         image,
         image_pull_policy,
@@ -121,7 +116,7 @@ fn settings_hash(plan: &Plan) -> String {
         pod_disruption_budget: _,
     } = &plan.spec;
     let Service {
-        // It decides about the broker's listen address.
+        // Determines the broker's listen address.
         ip_family_policy,
         type_: _,
         annotations: _,

@@ -1,4 +1,4 @@
-//! Requests to the API server: time limits and error messages.
+//! Timeouts and error handling for API server requests.
 
 use std::fmt::Debug;
 use std::future::Future;
@@ -9,7 +9,7 @@ use kube::Resource;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Time limit for a request that the operator repeats. The client itself waits for ever.
+/// Timeout for requests that will be retried. The client would otherwise wait forever.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A namespaced Kubernetes type that the operator can read, watch and write.

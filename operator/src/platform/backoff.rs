@@ -12,7 +12,6 @@ use tokio::time::Instant;
 /// Delay after the first failure.
 const DELAY_MIN: Duration = Duration::from_millis(500);
 
-/// Longest delay.
 const DELAY_MAX: Duration = Duration::from_secs(300);
 
 /// Consecutive failures of each object, by a key `K`.
@@ -43,7 +42,7 @@ impl<K: Clone + Eq + Hash> Backoff<K> {
         failures.remove(object);
     }
 
-    /// Forgets all objects that do not exist.
+    /// Drops every object for which `exists` returns false.
     pub(crate) fn retain(&self, exists: impl Fn(&K) -> bool) {
         let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         failures.retain(|object, _| exists(object));

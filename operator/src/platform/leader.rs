@@ -21,8 +21,8 @@ const LEASE_DURATION: Duration = Duration::from_secs(15);
 /// Time between two renewals. A standby checks the Lease just as often.
 const RENEW_PERIOD: Duration = Duration::from_secs(5);
 
-/// Time limit for a request about the Lease, and for how long the leader retries a failed renewal. Three of these and
-/// [`RENEW_PERIOD`] must fit into [`LEASE_DURATION`], so that the leader stops before another one starts.
+/// Timeout for a Lease request, and how long the leader retries a failed renewal. Three of these plus [`RENEW_PERIOD`] must fit
+/// in [`LEASE_DURATION`], so that the old leader stops before a new one starts.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 /// Delay after a failed request.
@@ -132,7 +132,8 @@ impl Candidate {
         }
     }
 
-    /// Waits one [`RENEW_PERIOD`] for the Lease. A manager would sleep until the Lease expires, and so miss an early release.
+    /// Waits at most one [`RENEW_PERIOD`] for the Lease. Left alone, the manager would sleep until expiry and miss an early
+    /// release.
     async fn try_acquire(
         &self,
         on_standby: &impl Fn(),
@@ -160,7 +161,7 @@ impl Candidate {
                 return;
             };
             warn!(lease = %self.lease, %error, "cannot renew the Lease");
-            // A call that outlasts a request has slept after a successful renewal.
+            // A call this long must have slept after a successful renewal, so this is a new run of failures.
             if started.elapsed() > PATIENCE + RETRY_DELAY {
                 first_failure = Instant::now();
             } else if first_failure.elapsed() >= PATIENCE {

@@ -1,4 +1,4 @@
-//! Setup of the log.
+//! Logging setup. Call [`start`] once at startup.
 
 use clap::ValueEnum;
 use tracing_subscriber::EnvFilter;

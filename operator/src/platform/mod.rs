@@ -10,5 +10,5 @@ pub(crate) mod server;
 
 use futures::future::{BoxFuture, Shared};
 
-/// Future that resolves when the operator must end. All clones resolve at the same time.
+/// Resolves, for all clones at once, when the operator should shut down.
 pub type Shutdown = Shared<BoxFuture<'static, ()>>;

@@ -14,7 +14,7 @@ use warren_crds::names::FIELD_MANAGER;
 /// Port of health checks and metrics.
 const DEFAULT_PORT: u16 = 8080;
 
-/// Port of the webhook. Firewalls of private clusters let the API server reach this port, because kubelets use it.
+/// The kubelet's port, which the firewalls of private clusters already open to the API server.
 const WEBHOOK_PORT: u16 = 10250;
 
 /// Broker image of the operator's release.
@@ -127,7 +127,7 @@ impl Config {
             .unwrap_or_else(|| FIELD_MANAGER.to_owned())
     }
 
-    /// The settings that reconciles use. `has_assigned_ids` is whether the cluster assigns users to pods.
+    /// Builds the settings for reconciles. `has_assigned_ids` is true if the cluster assigns user IDs to pods, as OpenShift does.
     pub fn settings(&self, has_assigned_ids: bool) -> Settings {
         Settings {
             broker_image: self.broker_image.clone(),

@@ -17,8 +17,7 @@ use tracing::warn;
 use crate::metrics::Metrics;
 use crate::platform::{Shutdown, server};
 
-/// Longest time without a reconcile. Each MessageQueue is reconciled at least every five minutes,
-/// also if the API server does not respond.
+/// Liveness threshold. Every MessageQueue is reconciled at least every five minutes, even if the API server is down.
 const RECONCILE_GAP_MAX: Duration = Duration::from_secs(600);
 
 /// Value of [`Health::unsynced`] until an election has decided which operator is the leader.
@@ -30,14 +29,14 @@ pub(super) struct Health {
     metrics: Arc<Metrics>,
     /// File with the bearer token that unlocks the metrics of tenants.
     token_file: Option<PathBuf>,
-    /// Controllers whose watches do not know all existing objects yet, or [`UNKNOWN`].
+    /// Number of controllers whose caches haven't synced yet, or [`UNKNOWN`].
     unsynced: Arc<AtomicUsize>,
     /// True until the API server trusts the certificate of this pod's webhook.
     awaits_webhook: Arc<AtomicBool>,
 }
 
 impl Health {
-    /// The state of an operator that does not know the leader. It is not ready.
+    /// Starts out not ready, until the leader is known.
     pub(super) fn new(metrics: Arc<Metrics>, token_file: Option<PathBuf>) -> Self {
         Self {
             metrics,
@@ -60,7 +59,7 @@ impl Health {
         self.unsynced.store(0, Ordering::Relaxed);
     }
 
-    /// Records that the watches of one controller know all existing objects.
+    /// Records that one controller's caches have synced.
     pub(super) fn controller_synced(&self) {
         self.unsynced.fetch_sub(1, Ordering::Relaxed);
     }
@@ -142,7 +141,7 @@ mod tests {
     use axum::http::Request;
     use futures::FutureExt;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use warren_crds::names::QueueRef;
+    use warren_crds::names::MessageQueueKey;
 
     async fn status(health: &Health, path: &str) -> StatusCode {
         let request = Request::get(path).body(Body::empty()).unwrap();
@@ -197,7 +196,7 @@ mod tests {
         );
         health
             .metrics
-            .record_reconcile(&QueueRef::new("a", "b"), "error");
+            .record_reconcile(&MessageQueueKey::new("a", "b"), "error");
         tokio::time::advance(RECONCILE_GAP_MAX / 2).await;
         assert_eq!(status(&health, "/livez").await, StatusCode::OK);
         tokio::time::advance(RECONCILE_GAP_MAX / 2).await;

@@ -1,5 +1,7 @@
-//! The operator's process: starts the controllers, the leader election and the HTTP endpoints, and
-//! ends them at a signal.
+//! The entry point of `warren-operator run`.
+//!
+//! [`run`] serves health checks, metrics and the webhook on every replica, and runs the controllers while this one is the leader.
+//! It shuts down on SIGTERM or SIGINT.
 
 pub mod config;
 mod health;

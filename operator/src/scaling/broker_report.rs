@@ -1,4 +1,4 @@
-//! Reports the numbers of pods to the broker, whose management UI shows them.
+//! Sends replica counts to the broker, for display in its management UI.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::tasks::{ScalingSpec, SharedOutput};
 use warren_client::{BrokerApi, BrokerError};
 use warren_crds::{Consumer, ConsumerStatus, Target};
 
-/// Time after which a report is repeated. The broker forgets it when it restarts.
+/// Resend interval, because the broker loses the report on restart.
 const PERIOD: Duration = Duration::from_secs(60);
 
 /// The broker's limit for the entries of a report.
@@ -23,7 +23,7 @@ pub(super) async fn report_changes(spec: &ScalingSpec, output: &SharedOutput) ->
         if let Err(error) = report(spec, output).await {
             debug!(%error, "cannot report the numbers of pods to the broker");
         }
-        // The end of the time is no error.
+        // A timeout just means it's time to resend.
         let _ = timeout(PERIOD, output.changed()).await;
     }
 }
@@ -47,7 +47,6 @@ async fn report(spec: &ScalingSpec, output: &SharedOutput) -> Result<(), BrokerE
         .await
 }
 
-/// The entry for one queue of a consumer.
 fn entry(consumer: &Consumer, queue: &str, status: &ConsumerStatus) -> Value {
     json!({
         "name": consumer.name,

@@ -1,9 +1,10 @@
-//! The scaler of one workload: gives its target the number of pods that its queues need.
+//! The control loop for one workload.
 //!
-//! Additional pods are requested as soon as the statistics show that they are needed. Fewer pods are
-//! requested when the pods to remove have no messages. Without a target, the scaler only publishes
-//! the number. Scaling and draining have separate retries, so that a target can grow while its pods
-//! cannot be drained.
+//! [`ConsumerScaler::run`] wakes on new statistics, a pod change or a timer. It computes the replica count, drains surplus pods,
+//! updates the scale, publishes the status, and finally protects busy pods. Without a target it only publishes the count.
+//!
+//! Scale-out is immediate, while scale-in waits for the surplus pods to go idle. Scaling and draining retry separately, so a
+//! failing drain never blocks a scale-out.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -37,11 +38,10 @@ use warren_crds::Target;
 /// Time between two decisions without new statistics.
 const PERIOD: Duration = Duration::from_secs(2);
 
-/// Limit for changes that no Event has reported yet. They wait while the API server rejects the
-/// status.
+/// Cap on scale changes awaiting an Event. They pile up while the API server rejects status updates.
 const CHANGES_MAX: usize = 64;
 
-/// Time that the previous scaler of a target has to end, before a conflict is reported.
+/// How long a target's previous scaler gets to exit before we report a conflict.
 const HANDOVER_TIME: Duration = Duration::from_secs(3);
 
 /// Time between two checks of a rollout's progress deadline.
@@ -50,7 +50,6 @@ const ROLLOUT_CHECK_PERIOD: Duration = Duration::from_secs(10);
 /// Time that the operator or the first worker has to declare the queues of a new workload.
 const DECLARATION_TIME: Duration = Duration::from_secs(60);
 
-/// Scales the target of one workload.
 pub(super) struct ConsumerScaler {
     context: ScalingContext,
     /// The first entry of the workload.
@@ -70,7 +69,6 @@ pub(super) struct ConsumerScaler {
     retry: Retry,
 }
 
-/// A target with its pods.
 struct ScaledTarget {
     scale: TargetScale,
     pods: PodWatch,
@@ -131,8 +129,8 @@ impl ConsumerScaler {
         }
     }
 
-    /// Runs until the sender of its input is dropped. Then it stops at once, and ends all drains and protections.
-    /// The target never changes.
+    /// Runs until the input sender is dropped, then releases its drains and pod protections. The target is fixed for the whole
+    /// run.
     pub(super) async fn run(mut self, mut inputs: watch::Receiver<ScalerInput>) {
         let target_ref = inputs.borrow().workload.target.clone();
         let mut target = target_ref.map(|target| {
@@ -196,7 +194,7 @@ impl ConsumerScaler {
             match self.scale(&workload, target, broker.as_ref()).await {
                 Ok(()) => self.retry.succeeded(),
                 Err(error) => {
-                    // A retry that skips the check would not repeat a failed scale-in, and so count as a success.
+                    // Force a drain check, or the retry would skip the failed scale-in and count as a success.
                     target.drains.make_due();
                     self.handle_failure(&workload, &mut target.scale, &error);
                 }
@@ -233,14 +231,14 @@ impl ConsumerScaler {
         };
         let mut desired = self.decide(workload, current.replicas);
         let mut replicas = desired.replicas;
-        // Without statistics, the number never decreases.
+        // Never scale in without statistics.
         if replicas <= current.replicas
             && let Some(statistics) = self.statistics()
         {
             let remaining = tokio::select! {
                 biased;
                 remaining = self.drain(workload, target, broker, &statistics, replicas) => remaining,
-                // More pods are requested at once, and not after the drain of others.
+                // Don't make a scale-out wait for the drain.
                 () = self.needs_more_than(workload, current.replicas) => {
                     DesiredReplicas::new(current.replicas, Reason::Draining)
                 }
@@ -321,14 +319,14 @@ impl ConsumerScaler {
             if !workload.protects_busy_pods {
                 protection.release(&access, pods).await;
             } else if let Some(statistics) = self.statistics() {
-                // Without statistics, each pod stays as it is.
+                // Without statistics, leave the annotations alone.
                 protection.protect(&access, pods, &statistics).await;
             }
         };
         tokio::select! {
             biased;
             () = update => {}
-            // More pods are requested at once, and the annotations follow.
+            // A scale-out goes first. The annotations catch up on the next pass.
             () = self.needs_more_than(workload, replicas) => self.load.updated.notify_one(),
         }
         let error = target.pods.error().or(target.protection.error.as_deref());
@@ -374,7 +372,7 @@ impl ConsumerScaler {
         self.claim.is_some()
     }
 
-    /// Handles an error of the API server. A repeated one is published, because the target no longer follows its queues.
+    /// Backs off after an API server error. Repeated errors go in the status, since the target is no longer being scaled.
     fn handle_failure(
         &mut self,
         workload: &Workload,
@@ -416,7 +414,6 @@ impl ConsumerScaler {
         }
     }
 
-    /// Decides on the number of pods, while `current` are requested.
     fn decide(&self, workload: &Workload, current: u32) -> DesiredReplicas {
         let demand = &mut self.load.lock().demand;
         demand.desired_replicas(workload, current, self.clock.now_ms())
@@ -484,7 +481,7 @@ impl ConsumerScaler {
                 self.output.set_status(status, queue_names(&load, entry));
                 let published = PublishedReport::new(report.clone(), Instant::now());
                 self.published.insert(entry.name.clone(), published);
-                // The receiver is gone when the operator ends.
+                // The receiver is dropped on shutdown.
                 let _ = self.context.changed.send(self.consumer.queue.object_ref());
             }
             self.context.metrics.record(&self.reference(entry), report);

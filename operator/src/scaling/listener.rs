@@ -1,4 +1,6 @@
-//! Reads the statistics of one broker for all consumers of its MessageQueue.
+//! Runs one scaler per workload of a MessageQueue, and feeds each the broker's statistics.
+//!
+//! On every spec change, [`Listener::run`] updates the set of scalers and resubscribes to their queues.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -20,7 +22,7 @@ use warren_autoscaler::Demand;
 use warren_autoscaler::Line;
 use warren_autoscaler::Workload;
 use warren_client::{BrokerApi, fits_one_stream};
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 use warren_crds::{Consumer, ConsumerStatus};
 
 /// Longest delay between two attempts.
@@ -29,10 +31,9 @@ pub(super) const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 /// Delay before a scaler that has panicked is started again.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
-/// Reads statistics for the consumers of one MessageQueue.
 pub(super) struct Listener {
     context: ScalingContext,
-    queue: QueueRef,
+    queue: MessageQueueKey,
     output: SharedOutput,
     /// Statuses from before the start of this process.
     known_statuses: Vec<ConsumerStatus>,
@@ -47,7 +48,6 @@ struct ScalerHandle {
     load: Arc<SharedLoad>,
 }
 
-/// Input of a scaler.
 #[derive(Clone)]
 pub(super) struct ScalerInput {
     pub(super) workload: Arc<Workload>,
@@ -89,7 +89,7 @@ impl SharedLoad {
 impl Listener {
     pub(super) fn new(
         context: ScalingContext,
-        queue: QueueRef,
+        queue: MessageQueueKey,
         output: SharedOutput,
         known_statuses: Vec<ConsumerStatus>,
     ) -> Self {
@@ -112,8 +112,7 @@ impl Listener {
             let output = self.output.clone();
             let reports = self.context.reports_to_broker;
             tokio::select! {
-                // The new input can have another broker or other consumers, or the broker has
-                // become ready.
+                // The broker or the consumers changed, or the broker became ready.
                 result = specs.changed() => if result.is_err() {
                     break;
                 },
@@ -130,7 +129,7 @@ impl Listener {
     /// another.
     fn update_scalers(&mut self, spec: &ScalingSpec, tasks: &mut JoinSet<()>) {
         let workloads = Workload::all(&spec.consumers, &spec.declared);
-        // For other queues or another target a new scaler starts, because the old load does not apply.
+        // Restart a scaler whose queues or target changed, because its load history no longer applies.
         self.scalers.retain(|_, scaler| {
             let old = scaler.workload();
             workloads.iter().any(|new| new.is_same_work(&old)) && !scaler.input.is_closed()
@@ -224,14 +223,14 @@ impl Listener {
             listeners.push(self.listen_for(spec, queues, scalers));
         }
         join_all(listeners).await;
-        // A stream keeps the sender for as long as the subscription exists.
+        // Only reached without scalers: a stream stays open as long as it has a subscription.
         pending().await
     }
 
     async fn listen_for(&self, spec: &ScalingSpec, queues: Queues, scalers: Vec<&ScalerHandle>) {
         let mut subscription = self.context.streams.subscribe(&spec.endpoint, queues);
         let mut updates = Vec::new();
-        // The lines of one moment arrive together, and a workload adds up its queues only once for them.
+        // Batch lines that arrive together, so each workload sums its queues once per batch.
         while subscription.updates.recv_many(&mut updates, UPDATES).await > 0 {
             let error = updates
                 .last()

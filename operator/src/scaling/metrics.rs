@@ -1,6 +1,4 @@
-//! Metrics of all consumers, for Prometheus.
-//!
-//! The series are built during each scrape. A deleted consumer therefore has none.
+//! Prometheus metrics for scaled consumers. Series are rebuilt on every scrape, so deleted consumers leave none behind.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,7 +10,7 @@ use prometheus::{CounterVec, GaugeVec, Opts};
 use super::ConsumerRef;
 use super::report::Report;
 use warren_autoscaler::Goal;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 
 /// Labels of all series. For a tenant's Queue, `messagequeue` is `NAME.NAMESPACE` and `consumer` is `QUEUE/NAME`.
 const LABELS: [&str; 4] = ["namespace", "messagequeue", "consumer", "workload"];
@@ -147,8 +145,8 @@ impl ConsumerMetrics {
         }
     }
 
-    /// Forgets all consumers of a MessageQueue that do not exist.
-    pub fn retain(&self, queue: &QueueRef, exists: impl Fn(&str) -> bool) {
+    /// Drops the consumers of `queue` for which `exists` returns false.
+    pub fn retain(&self, queue: &MessageQueueKey, exists: impl Fn(&str) -> bool) {
         self.consumers()
             .retain(|consumer, _| consumer.queue != *queue || exists(&consumer.name));
     }
@@ -239,7 +237,7 @@ mod tests {
 
     fn consumer(name: &str) -> ConsumerRef {
         ConsumerRef {
-            queue: QueueRef::new("shop", "hello"),
+            queue: MessageQueueKey::new("shop", "hello"),
             name: name.into(),
         }
     }
@@ -357,14 +355,14 @@ mod tests {
             known.map(|name| format!("warren_operator_consumer_{name}"))
         );
         metrics.record(&consumer("d"), report(1, Reason::Idle, None));
-        metrics.retain(&QueueRef::new("shop", "hello"), |name| name == "d");
-        metrics.retain(&QueueRef::new("shop", "other"), |_| false);
+        metrics.retain(&MessageQueueKey::new("shop", "hello"), |name| name == "d");
+        metrics.retain(&MessageQueueKey::new("shop", "other"), |_| false);
         assert!(
             lines(&metrics)
                 .iter()
                 .all(|line| line.contains("consumer=\"d\""))
         );
-        metrics.retain(&QueueRef::new("shop", "hello"), |_| false);
+        metrics.retain(&MessageQueueKey::new("shop", "hello"), |_| false);
         assert_eq!(lines(&metrics), Vec::<String>::new());
     }
 }

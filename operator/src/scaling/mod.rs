@@ -23,13 +23,13 @@ mod target_claims;
 pub mod tasks;
 
 pub use target_claims::Claims;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 
 /// An entry of `spec.consumers`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ConsumerRef {
     /// MessageQueue of the entry.
-    pub(crate) queue: QueueRef,
+    pub(crate) queue: MessageQueueKey,
     /// Name of the entry.
     pub(crate) name: String,
 }

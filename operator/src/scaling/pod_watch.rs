@@ -1,4 +1,6 @@
-//! Watches the pods of a target, so that the operator notices each deletion at once.
+//! Watches a target's pods, so terminating ones are noticed immediately.
+//!
+//! [`PodWatch::follow`] starts or stops the watch, and polling [`PodWatch::changed`] keeps [`PodWatch::pods`] up to date.
 
 use std::future::pending;
 use std::time::Duration;
@@ -26,7 +28,7 @@ pub(super) struct PodWatch {
     pods: Vec<Pod>,
     /// The pods of a list that is not complete yet.
     listed: Vec<Pod>,
-    /// The shortest grace period of the pods, or of the last ones.
+    /// The shortest grace period among the pods. Retained after scaling to zero.
     grace_period: Option<Duration>,
     error: Option<String>,
 }
@@ -82,7 +84,7 @@ impl PodWatch {
         self.error.as_deref()
     }
 
-    /// Waits until a pod has changed. An interrupted call loses no change.
+    /// Waits for a pod to change. Cancel safe.
     pub(super) async fn changed(&mut self) {
         loop {
             let Some(watch) = &mut self.watch else {
@@ -133,6 +135,8 @@ fn trimmed(pod: Pod) -> Pod {
     for value in annotations.values_mut() {
         *value = value.chars().take(256).collect();
     }
+    let mut owners = pod.metadata.owner_references.unwrap_or_default();
+    owners.retain(|owner| owner.controller == Some(true));
     let spec = pod.spec.unwrap_or_default();
     let status = pod.status.unwrap_or_default();
     let containers = status.container_statuses.into_iter().flatten();
@@ -146,6 +150,7 @@ fn trimmed(pod: Pod) -> Pod {
             resource_version: pod.metadata.resource_version,
             deletion_timestamp: pod.metadata.deletion_timestamp,
             annotations: Some(annotations),
+            owner_references: Some(owners),
             ..ObjectMeta::default()
         },
         spec: Some(PodSpec {

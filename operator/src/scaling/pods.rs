@@ -31,8 +31,7 @@ const LOWEST_COST: &str = "-2147483648";
 /// Concurrent requests about single pods.
 pub(super) const CONCURRENCY: usize = 8;
 
-/// Time in which a scheduled pod gets its IP address, in seconds. It can have none before its image
-/// is pulled.
+/// How long a scheduled pod may take to get an IP, in seconds. This can include the image pull.
 const START_SECONDS: i64 = 300;
 
 /// Kubernetes' default for `terminationGracePeriodSeconds`.
@@ -60,7 +59,7 @@ impl TargetPods<'_> {
         Ok(pods)
     }
 
-    /// Returns whether the target rolls out. It is then unknown which of its `pods` a lower number removes.
+    /// Returns whether a rollout is in progress, in which case we can't predict which `pods` a scale-in removes.
     pub(super) async fn is_rolling_out(
         &self,
         pods: &[Pod],
@@ -72,7 +71,7 @@ impl TargetPods<'_> {
         if resize.desired >= resize.current || has_ordinals(pods) {
             return Ok(false);
         }
-        // A quota or an admission policy can refuse all pods of the new ReplicaSet.
+        // Check ReplicaSets too: a quota or admission policy may have rejected every pod of the new one.
         let api: Api<ReplicaSet> = Api::namespaced(self.client.clone(), self.namespace);
         let parameters = ListParams::default().labels(self.selector);
         let mut sets = with_timeout(TIMEOUT, api.list(&parameters)).await?.items;
@@ -104,7 +103,7 @@ impl TargetPods<'_> {
         let Some(owner) = stateful_set(pods) else {
             return Ok(None);
         };
-        // The operator may not read the StatefulSets of other projects, such as OpenKruise.
+        // We may lack permission to read third-party StatefulSets, such as OpenKruise's.
         if owner.api_version != "apps/v1" {
             return Ok(Some(estimated_first_ordinal(pods, replicas)));
         }
@@ -264,8 +263,8 @@ pub(super) struct Resize {
     pub(super) desired: u32,
 }
 
-/// The pods beyond `desired`, in the order of their removal. Idle pods come before busy ones, and start with the pod that has
-/// the fewest consumers. Among equal pods, those that `is_drained` selects come first, so that the selection is stable.
+/// The pods beyond `desired`, in removal order. Within a [`removal_rank`], idle pods go first, starting with the fewest
+/// consumers. Ties go to already drained pods, which keeps the selection stable.
 pub(super) fn surplus_pods<'a>(
     pods: &'a [Pod],
     desired: u32,
@@ -322,8 +321,7 @@ fn peers<'a>(pod: &'a Pod, statistics: &'a Statistics) -> impl Iterator<Item = &
         .filter(move |peer| clients.contains(&peer.client.as_str()))
 }
 
-/// Names of this pod's consumers at the broker: the UID after a login with the pod's token, and
-/// otherwise an IP address.
+/// The IDs the broker may know this pod by: its UID if it logged in with its token, otherwise its IPs.
 pub(super) fn clients(pod: &Pod) -> Vec<&str> {
     let uid = pod.metadata.uid.as_deref();
     uid.into_iter().chain(addresses(pod)).collect()
@@ -402,8 +400,7 @@ pub(super) fn is_starting(pod: &Pod, now: Timestamp) -> bool {
     scheduled.is_some_and(|at| now.as_second() - at.0.as_second() < START_SECONDS)
 }
 
-/// Rank by which a ReplicaSet removes pods: the lowest first. Of equal ranks it removes the pod
-/// with the lowest deletion cost.
+/// A ReplicaSet removes the lowest rank first, and breaks ties by deletion cost.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RemovalRank {
     is_scheduled: bool,

@@ -1,4 +1,4 @@
-//! Protection of busy pods from voluntary eviction, with the annotations that node autoscalers read.
+//! Annotates busy pods so that node autoscalers don't evict them.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -23,7 +23,7 @@ const ANNOTATIONS: [(&str, &str); 2] = [
     ("cluster-autoscaler.kubernetes.io/safe-to-evict", "false"),
 ];
 
-/// Annotation that lists those of [`ANNOTATIONS`] that the operator has set. The others belong to the pod's template.
+/// Records which [`ANNOTATIONS`] the operator added, so that those from the pod template are left alone.
 const PROTECTED: &str = "warrenmq.dev/protected";
 
 /// Time without messages after which a pod loses its protection. Short jobs would otherwise cost two writes each.
@@ -33,7 +33,7 @@ const IDLE_TIME: Duration = Duration::from_secs(10);
 pub(super) struct Protection {
     /// Times since which the statistics have shown pods without messages, by name.
     idle_since: HashMap<String, Instant>,
-    /// Resource versions that the operator has changed, by name. The watch reports the new version later.
+    /// Resource versions we have already patched, by pod name. Avoids patching again before the watch catches up.
     replaced: HashMap<String, Option<String>>,
     retry: Retry,
     /// Error of the last change.
@@ -76,7 +76,7 @@ impl Protection {
                 protected.insert(name);
                 continue;
             }
-            // An outage is no idle time: after it, a busy pod looks idle until its sidecar has claimed its messages.
+            // Don't count an outage as idle time: afterwards, a busy pod looks idle until its sidecar has resumed its messages.
             let since = before.get(&name).copied().unwrap_or(now);
             if pod.annotations().contains_key(PROTECTED) && now.duration_since(since) < IDLE_TIME {
                 protected.insert(name.clone());

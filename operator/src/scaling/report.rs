@@ -1,4 +1,4 @@
-//! Reports about a consumer, for the status of its MessageQueue and for metrics.
+//! Turns a consumer's scaling state into a status entry, and rate-limits status updates.
 
 use tokio::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ const STATISTICS_PERIOD: Duration = Duration::from_secs(60);
 /// Time between status updates for a new reason or queue depth, both of which can change every second.
 const DEPTH_PERIOD: Duration = Duration::from_secs(10);
 
-/// Consecutive failures of a request from which the status reports them. A busy server fails single requests.
+/// Consecutive failures before the status reports an error. A busy server fails the odd request.
 pub(super) const REPORTED_FAILURES: u32 = 3;
 
 /// Limit for a message, in bytes. Messages can contain errors of the API server and the broker.
@@ -61,8 +61,7 @@ impl Report {
         }
     }
 
-    /// Returns whether a number of pods, a problem or a warning has changed. The status must contain such
-    /// changes at once.
+    /// Returns whether a replica count, problem or warning changed. These bypass the rate limit.
     fn has_urgent_change(&self, before: &Self) -> bool {
         self.current != before.current
             || self.desired.replicas != before.desired.replicas
@@ -76,7 +75,7 @@ impl Report {
     }
 
     fn has_work(&self) -> bool {
-        // The mean of the arrivals only approaches zero.
+        // The average arrival rate decays but never reaches zero.
         self.depth() > 0 || self.traffic.is_some_and(|traffic| traffic.arrivals >= 0.1)
     }
 
@@ -119,8 +118,7 @@ fn to_i64(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-/// Formats a rate with three significant digits. A pod with jobs of an hour completes few messages
-/// per second.
+/// Formats a rate with at least three significant digits, since hour-long jobs give tiny rates.
 fn format_rate(rate: f64) -> String {
     let decimals = (3..=12)
         .find(|decimals| rate * 10_f64.powi(*decimals) >= 100.0)

@@ -1,4 +1,5 @@
-//! The scale subresource of a target.
+//! Cached access to a target's scale subresource: [`TargetScale::get`], then [`TargetScale::set`]. Also detects competing
+//! autoscalers.
 
 use std::time::Duration;
 
@@ -15,19 +16,16 @@ use crate::platform::api_server::with_timeout;
 use warren_crds::Target;
 use warren_crds::names::FIELD_MANAGER;
 
-/// Time for which the number of pods is cached. The operator never overwrites a newer number of
-/// another client.
+/// Cache lifetime for the replica count. Writes are conditional, so a stale value never overwrites another client's change.
 const CACHE_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// Time for which the number is cached after a recent change by the operator, so that the operator
-/// soon notices another autoscaler.
+/// Shorter cache lifetime after our own change, to notice a competing autoscaler quickly.
 const CHANGED_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// Time for which a change by the operator is treated as recent.
 const RECENT: Duration = Duration::from_secs(60);
 
-/// Time in which another client must undo two changes to be treated as an autoscaler. A person changes
-/// the number once.
+/// A client that overrides us twice within this period is treated as another autoscaler. A person would do it only once.
 const CONTEST_PERIOD: Duration = Duration::from_secs(300);
 
 /// Time for which the absence of a target is cached.
@@ -36,7 +34,6 @@ const ABSENCE_AGE_MAX: Duration = Duration::from_secs(5);
 /// Time limit for a request to the API server.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The scale of one target.
 pub(super) struct TargetScale {
     client: Client,
     namespace: String,
@@ -49,11 +46,10 @@ pub(super) struct TargetScale {
     read_at: Option<Instant>,
     /// Time of the last change by the operator, unless another client has changed the number since.
     changed_at: Option<Instant>,
-    /// Times at which the operator noticed the last two changes by another client after its own.
+    /// The last two times another client overrode our change.
     contests: [Option<Instant>; 2],
 }
 
-/// The scale at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct CurrentScale {
     /// Number of pods that the target requests.
@@ -147,7 +143,7 @@ impl TargetScale {
                 Err(kube::Error::Api(status)) if status.code == 409 => {}
                 Err(error) => return Err(error),
             }
-            // Most conflicts come from a change of the status.
+            // Most conflicts are just status updates, so retry if the replica count is unchanged.
             match self.read().await? {
                 Some(now) if now.replicas == current.replicas && now.version != version => {
                     version = now.version;
@@ -194,7 +190,7 @@ impl TargetScale {
         }
     }
 
-    /// The version causes a conflict if another client has changed the target meanwhile.
+    /// Patches the replica count. Fails with a conflict if `version` is stale.
     async fn patch(
         &mut self,
         replicas: u32,
@@ -218,7 +214,7 @@ impl TargetScale {
         if let Some(api) = &self.api {
             return Ok(api.clone());
         }
-        // A tenant chooses these texts, and the discovery request already has them in its path.
+        // Validate before discovery: these strings come from a tenant and end up in the request path.
         if !self.target.is_valid() {
             let message = "the apiVersion, kind or name of the target is invalid";
             return Err(kube::Error::Service(message.into()));

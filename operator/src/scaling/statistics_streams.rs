@@ -1,7 +1,7 @@
-//! Streams of statistics that the listeners of one broker share.
+//! Multiplexes the listeners of a broker onto shared statistics streams.
 //!
-//! A broker serves a limited number of streams, and each needs a connection. Each namespace with scaled consumers has a
-//! listener. A listener therefore joins a stream whose request has room for its queues.
+//! A broker serves a limited number of streams, each on its own connection, and every namespace with scaled consumers has a
+//! listener. [`StatisticsStreams::subscribe`] therefore reuses an existing stream if the extra queues fit in its request.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -19,12 +19,10 @@ use warren_autoscaler::STATISTICS_AGE_MAX_MS;
 use warren_autoscaler::{Line, QueueSelector};
 use warren_client::{BrokerApi, BrokerError, Endpoint, fits_one_stream};
 
-/// Shortest duration of a normal response. The broker ends each response after a while, and the next request follows at
-/// once. A shorter response has failed.
+/// The broker ends each response periodically and we reconnect at once. A response shorter than this counts as a failure.
 const RESPONSE_TIME_MIN: Duration = Duration::from_secs(60);
 
-/// Time for which a response continues after a listener has joined. Further listeners share the next request, and the
-/// others get statistics however often one of them changes.
+/// Delay before reconnecting after a listener joins. Batches joins, and keeps one flapping listener from starving the others.
 const JOIN_DELAY: Duration = Duration::from_secs(1);
 
 /// Updates that can wait for a listener.
@@ -75,7 +73,7 @@ impl StatisticsStreams {
             stream.add(subscriber);
             stream
         } else {
-            // If the queues exceed a request, the broker rejects only this stream.
+            // If the queues don't fit in one request, the broker rejects only this new stream.
             let stream = Stream::open(endpoint.clone(), subscriber);
             streams.push(Arc::downgrade(&stream));
             stream
@@ -170,7 +168,7 @@ async fn read_response(
 ) -> Result<(), BrokerError> {
     let queues = queues_of(subscribers.iter());
     let mut lines = BrokerApi::new(endpoint)?.statistics(&queues).await?;
-    // If the broker's node is lost, the connection reports no error.
+    // A lost node produces no connection error, so time out on silence.
     let silence_max = Duration::from_millis(STATISTICS_AGE_MAX_MS);
     while let Some(line) = timeout(silence_max, lines.next())
         .await

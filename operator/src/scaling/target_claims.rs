@@ -1,5 +1,4 @@
-//! Claims on targets. The scalers of two listeners would undo each other's changes of a target, so
-//! the first one gets it.
+//! Ensures that each target has only one scaler, since two would undo each other's changes. The first to claim it wins.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! The copy of a broker's CA certificates in the namespace of a tenant, which the sidecar mounts.
+//! Copies a broker's CA certificates into a tenant's namespace for the sidecar to mount.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -82,7 +82,7 @@ fn is_managed(found: &ConfigMap) -> bool {
 
 fn contains(found: &ConfigMap, desired: &ConfigMap) -> bool {
     let mut owners = desired.owner_references().iter();
-    // Entries that a person has added stay.
+    // Compare only our own entries, so those a user added are left alone.
     let is_same = |key| entry(found, key) == entry(desired, key);
     is_same(CA_ENTRY)
         && is_same(SERVER_NAME_ENTRY)

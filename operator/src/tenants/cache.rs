@@ -1,5 +1,5 @@
-//! Limits for the objects in the stores of the watches. Each namespace can create them, also one that
-//! no MessageQueue allows.
+//! Trims watched objects before caching them. Any namespace can create them, even one that no MessageQueue allows, so their size
+//! must be bounded.
 
 use std::collections::HashSet;
 
@@ -13,10 +13,10 @@ use warren_crds::{NamespaceQueue, QueueAccess, QueueSettings};
 /// Limit for the specification of a Queue, in bytes of JSON.
 pub(super) const SPEC_LENGTH_MAX: usize = 8 << 10;
 
-/// Annotation of a stored Queue that lacks the long parts of its specification.
+/// Marks a cached Queue whose oversized spec was trimmed.
 const TOO_LONG: &str = "too-long";
 
-/// Removes the metadata whose length a user chooses.
+/// Strips metadata of user-controlled size.
 pub(super) fn shrink_metadata(object: &mut impl Resource) {
     let metadata = object.meta_mut();
     metadata.managed_fields = None;
@@ -60,7 +60,7 @@ pub(super) fn is_too_long(queue: &NamespaceQueue) -> bool {
     queue.annotations().contains_key(TOO_LONG)
 }
 
-/// Removes the names after the first one that exceeds a pattern, so the QueueAccess stays too long.
+/// Truncates each name list just past [`PATTERN_LENGTH_MAX`], so an oversized QueueAccess is still reported as too long.
 pub(super) fn shrink_access(access: &mut QueueAccess) {
     shrink_metadata(access);
     let spec = &mut access.spec;

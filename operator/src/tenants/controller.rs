@@ -24,8 +24,8 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 use tracing::{debug, warn};
-use warren_crds::names::QueueRef;
-use warren_crds::{NamespaceQueue, QueueAccess, QueueMeta};
+use warren_crds::names::MessageQueueKey;
+use warren_crds::{MessageQueueMeta, NamespaceQueue, QueueAccess};
 
 use super::cache::{shrink_access, shrink_metadata, shrink_queue};
 use super::grouping::group;
@@ -56,7 +56,7 @@ const WITHOUT_BROKER: [Reason; 3] = [
 ];
 
 /// The object that the controller reconciles. It has only the name and namespace of [`Tenant::key`].
-type TenantMeta = QueueMeta;
+type TenantMeta = MessageQueueMeta;
 
 type Changes = BoxStream<'static, Result<(), watcher::Error>>;
 
@@ -100,7 +100,7 @@ pub(crate) async fn run(options: TenantsOptions) {
 }
 
 async fn reconcile(tenant: Arc<TenantMeta>, context: Arc<Context>) -> Result<Action, SyncError> {
-    let key = QueueRef::of(&*tenant);
+    let key = MessageQueueKey::of(&*tenant);
     let Some(entry) = context.tenants().entries.get(&key).cloned() else {
         return Ok(Action::await_change());
     };
@@ -119,7 +119,7 @@ async fn reconcile(tenant: Arc<TenantMeta>, context: Arc<Context>) -> Result<Act
 }
 
 fn retry(tenant: Arc<TenantMeta>, error: &SyncError, context: Arc<Context>) -> Action {
-    let key = QueueRef::of(&*tenant);
+    let key = MessageQueueKey::of(&*tenant);
     let delay = context.backoff.failed(&key).min(jittered(RETRY_DELAY_MAX));
     if !error.is_expected() {
         warn!(tenant = %key, %error, ?delay, "cannot reconcile the tenant; retrying");
@@ -133,12 +133,12 @@ struct Context {
     scaling: Arc<ScalingTasks>,
     tenants: Mutex<Tenants>,
     trigger: mpsc::UnboundedSender<ObjectRef<TenantMeta>>,
-    backoff: Backoff<QueueRef>,
+    backoff: Backoff<MessageQueueKey>,
 }
 
 /// The tenants that have objects in Kubernetes or in a broker.
 struct Tenants {
-    entries: HashMap<QueueRef, Entry>,
+    entries: HashMap<MessageQueueKey, Entry>,
     /// Gives the controller's store the same keys as `entries`.
     writer: Writer<TenantMeta>,
 }
@@ -153,7 +153,7 @@ struct Entry {
 
 impl Tenants {
     /// Forgets a tenant that has nothing left, unless it got new input during its reconcile.
-    fn remove_unchanged(&mut self, key: &QueueRef, reconciled: &Arc<TenantInput>) {
+    fn remove_unchanged(&mut self, key: &MessageQueueKey, reconciled: &Arc<TenantInput>) {
         let entry = self.entries.get(key);
         if entry.is_some_and(|it| Arc::ptr_eq(&it.input, reconciled)) {
             self.entries.remove(key);
@@ -162,7 +162,7 @@ impl Tenants {
     }
 }
 
-fn meta(key: &QueueRef) -> TenantMeta {
+fn meta(key: &MessageQueueKey) -> TenantMeta {
     let metadata = ObjectMeta {
         namespace: Some(key.namespace.clone()),
         name: Some(key.name.clone()),
@@ -214,7 +214,7 @@ impl Context {
             &migrations,
         );
         self.record_missing_brokers(&inputs);
-        // In a namespace that we don't watch, missing objects prove no deletion.
+        // In an unwatched namespace, seeing no objects doesn't mean they were deleted.
         let scopes = &self.options.scopes;
         let is_watched = |tenant: &Tenant| scopes.iter().any(|it| it.contains(&tenant.namespace));
         let mut tenants = self.tenants();
@@ -349,7 +349,7 @@ fn reports(input: &TenantInput, reason: Reason) -> bool {
 }
 
 /// Returns the tenants that have a virtual host in the broker, as soon as it responds.
-async fn search(queue: QueueRef, brokers: watch::Receiver<Brokers>) -> Vec<Tenant> {
+async fn search(queue: MessageQueueKey, brokers: watch::Receiver<Brokers>) -> Vec<Tenant> {
     let found = loop {
         let Some(broker) = brokers.borrow().get(&queue).cloned() else {
             break BTreeSet::new();

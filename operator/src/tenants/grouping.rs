@@ -1,10 +1,10 @@
-//! Sorts Queues and QueueAccesses into tenants, and resolves the exchanges that tenants offer to each other.
+//! Groups Queues and QueueAccesses by tenant, and resolves the exchanges that tenants offer each other.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use kube::ResourceExt;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 use warren_crds::{ForeignExchange, NamespaceExchange, NamespaceQueue, QueueAccess, TenantObject};
 
 use super::placement::{Migrations, Placement};
@@ -69,7 +69,7 @@ fn place(object: &impl TenantObject, migrations: &Migrations) -> (Tenant, Vec<Te
 /// Adds the exchanges of `queue` to the tenants of its `broker` that it names.
 fn open_exchanges(
     queue: &NamespaceQueue,
-    broker: &QueueRef,
+    broker: &MessageQueueKey,
     tenants: &mut HashMap<Tenant, TenantInput>,
 ) {
     if !queue.status.as_ref().is_some_and(has_own_vhost) {
@@ -88,7 +88,7 @@ fn open_exchanges(
 /// Adds the exchanges of `queue` to their subscribers in its `broker`.
 fn offer_exchanges(
     queue: &NamespaceQueue,
-    broker: &QueueRef,
+    broker: &MessageQueueKey,
     tenants: &mut HashMap<Tenant, TenantInput>,
 ) {
     for exchange in &queue.spec.exchanges {
@@ -115,7 +115,7 @@ fn add_offer(
         is_declared: false,
     });
     let status = queue.status.as_ref();
-    // Another Queue can name a type that the exchange does not have.
+    // Prefer the type from a declared Queue: another Queue may list the exchange with the wrong one.
     if status.is_some_and(|it| is_declared(it, queue.metadata.generation)) {
         offer.type_.clone_from(&exchange.type_);
         offer.is_declared = true;

@@ -1,7 +1,7 @@
-//! The health of a tenant's virtual host, in both directions.
+//! Exchanges a tenant's health with the broker.
 //!
-//! The broker knows which limits a tenant has reached, and the statuses show them. The operator knows whether the tenant's objects
-//! are ready, and records that in a tag of the virtual host. The broker exports it for an alert.
+//! [`VhostHealth::read`] fetches the limits the tenant has hit, for its statuses. [`VhostHealth::record_readiness`] then tags the
+//! virtual host if any of the tenant's objects isn't ready, which the broker exports for alerting.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ const NOT_READY_TAG: &str = "declarations-not-ready";
 
 const COLUMNS: &str = "description,tags,default_queue_type,publishers_blocked,warnings,migration";
 
-/// The part of a virtual host in an unfinished migration.
+/// A virtual host's role in an unfinished migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum MigrationRole {
@@ -71,7 +71,7 @@ impl VhostHealth {
         MigrationRole::deserialize(&self.found["migration"]).ok()
     }
 
-    /// Returns the verdict for a Queue without a problem of its own, if a limit affects it, or if its messages do not arrive.
+    /// Returns a verdict for an otherwise healthy Queue that has hit a limit or whose messages aren't being delivered.
     pub(super) fn of_queue(&self, queue: &NamespaceQueue, limits: &VhostLimits) -> Option<Verdict> {
         if let Some(limit) = &limits.stored_bytes
             && self.found["publishers_blocked"] == true
@@ -99,8 +99,8 @@ impl VhostHealth {
             })
     }
 
-    /// Returns the verdict for a QueueAccess without a problem of its own, if a limit affects its applications, or if the dead
-    /// letters of a queue outside the tenant's `queues` do not arrive.
+    /// Returns a verdict for an otherwise healthy QueueAccess if its applications have hit a limit, or if a queue outside
+    /// `queues` can't deliver its dead letters.
     pub(super) fn of_access(&self, queues: &[Arc<NamespaceQueue>]) -> Option<Verdict> {
         let is_undeclared = |queue: &Value| queues.iter().all(|it| *queue != it.queue_name());
         self.queue_warning(
@@ -170,7 +170,7 @@ impl VhostHealth {
     }
 
     fn changed_tags(&self, is_ready: bool) -> Option<Vec<Value>> {
-        // The virtual host of an administrator can have the name of a namespace.
+        // Leave untagged virtual hosts alone: an administrator's can share a namespace's name.
         tag_value(&self.found, OWNER_TAG)?;
         // A migration gives a copy the tags of its source.
         if self.migration_role() == Some(MigrationRole::Copy) {
@@ -190,7 +190,7 @@ impl VhostHealth {
     }
 }
 
-/// Returns the number of messages in each queue of a virtual host. The numbers are only shown, so an error gives none.
+/// Returns the depth of each queue in a virtual host. Depths are informational, so an error yields an empty map.
 pub(super) async fn queue_depths(api: &BrokerApi, vhost: &str) -> HashMap<String, i64> {
     #[derive(Deserialize)]
     struct Depth {

@@ -77,7 +77,7 @@ mod tests {
 
     use super::*;
     use crate::tenants::placement::Migration;
-    use warren_crds::names::QueueRef;
+    use warren_crds::names::MessageQueueKey;
     use warren_crds::{NamespaceQueue, TenantObject};
 
     fn queue(named: &str, accepted_by: &str, moving_to: Option<&str>) -> Arc<NamespaceQueue> {
@@ -91,7 +91,10 @@ mod tests {
 
     /// Returns the decision of the worker in the MessageQueue `here`.
     fn hold(input: &TenantInput, vhost: Value) -> Option<Hold> {
-        let tenant = Tenant::new(QueueRef::new("platform", "here"), Some("shop".into()));
+        let tenant = Tenant::new(
+            MessageQueueKey::new("platform", "here"),
+            Some("shop".into()),
+        );
         Hold::of(&tenant, input, &VhostHealth::new("shop", vhost))
     }
 
@@ -110,8 +113,8 @@ mod tests {
             let mut input = TenantInput {
                 queues: vec![queue("here", "here", None)],
                 migration: phase.map(|phase| Migration {
-                    source: QueueRef::new("platform", "old"),
-                    destination: QueueRef::new("platform", "new"),
+                    source: MessageQueueKey::new("platform", "old"),
+                    destination: MessageQueueKey::new("platform", "new"),
                     phase,
                 }),
                 ..TenantInput::default()

@@ -41,7 +41,7 @@ use crate::platform::scope::Scope;
 use crate::scaling::Claims;
 pub(crate) use controller::run;
 use placement::Migration;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 use warren_crds::{ForeignExchange, Location, NamespaceQueue, QueueAccess, TenantObject};
 
 /// Clients and settings of all tenants.
@@ -64,13 +64,13 @@ pub(crate) struct TenantsOptions {
 /// A namespace in a MessageQueue.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Tenant {
-    queue: QueueRef,
+    queue: MessageQueueKey,
     /// Name of the namespace, and of its virtual host.
     namespace: String,
 }
 
 impl Tenant {
-    fn new(queue: QueueRef, namespace: Option<String>) -> Self {
+    fn new(queue: MessageQueueKey, namespace: Option<String>) -> Self {
         Self {
             queue,
             namespace: namespace.unwrap_or_default(),
@@ -79,8 +79,8 @@ impl Tenant {
 
     /// Names the MessageQueue as the tenant's pods do: `NAME.NAMESPACE`, in the tenant's namespace. The controller, the
     /// scaling tasks and the metrics identify a tenant by this key.
-    fn key(&self) -> QueueRef {
-        QueueRef::new(&self.namespace, &self.queue.qualified_name())
+    fn key(&self) -> MessageQueueKey {
+        MessageQueueKey::new(&self.namespace, &self.queue.qualified_name())
     }
 }
 
@@ -104,7 +104,7 @@ struct TenantInput {
     /// QueueAccesses, in the order of their names.
     accesses: Vec<Arc<QueueAccess>>,
     /// The MessageQueue that the namespace's applications use, if it has no QueueAccess for this one.
-    accessed_instead: Option<QueueRef>,
+    accessed_instead: Option<MessageQueueKey>,
     /// Objects that another MessageQueue declares now, and that move to or from this one.
     elsewhere: Vec<Location>,
     /// The QueueAccesses among them.

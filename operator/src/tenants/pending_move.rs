@@ -99,14 +99,14 @@ impl PendingMove {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use warren_crds::names::QueueRef;
+    use warren_crds::names::MessageQueueKey;
 
     /// Returns the verdict for an object in the MessageQueue `old`.
     fn verdict(pending: &PendingMove, named: &str) -> Option<Verdict> {
-        let tenant = Tenant::new(QueueRef::new("platform", "old"), Some("shop".into()));
+        let tenant = Tenant::new(MessageQueueKey::new("platform", "old"), Some("shop".into()));
         let object = Location {
             uid: String::new(),
-            named: QueueRef::new("platform", named),
+            named: MessageQueueKey::new("platform", named),
             accepted_by: Some(tenant.queue.clone()),
             moving_to: None,
         };

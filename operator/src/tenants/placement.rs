@@ -6,14 +6,14 @@
 use std::collections::{BTreeSet, HashMap};
 
 use crate::message_queue::shared_brokers::Brokers;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 use warren_crds::{Location, MigrationPhase};
 
 /// The migration of a namespace between two MessageQueues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Migration {
-    pub(super) source: QueueRef,
-    pub(super) destination: QueueRef,
+    pub(super) source: MessageQueueKey,
+    pub(super) destination: MessageQueueKey,
     pub(super) phase: MigrationPhase,
 }
 
@@ -35,7 +35,7 @@ impl Migration {
     }
 
     /// Returns the MessageQueue that refuses the clients while the other one serves.
-    pub(super) fn closed(&self) -> &QueueRef {
+    pub(super) fn closed(&self) -> &MessageQueueKey {
         if self.does_destination_serve() {
             &self.source
         } else {
@@ -61,7 +61,7 @@ impl Migration {
     }
 
     /// Several MessageQueues can prepare a copy, but only one can switch. That one comes first.
-    fn rank(&self) -> (bool, bool, QueueRef) {
+    fn rank(&self) -> (bool, bool, MessageQueueKey) {
         let is_waiting = matches!(
             self.phase,
             MigrationPhase::Prepared | MigrationPhase::Undone
@@ -78,9 +78,9 @@ pub(super) struct Migrations(HashMap<String, Vec<Migration>>);
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Placement {
     /// The one that declares the object.
-    pub(super) active: QueueRef,
+    pub(super) active: MessageQueueKey,
     /// Those that it moves to or from.
-    pub(super) others: BTreeSet<QueueRef>,
+    pub(super) others: BTreeSet<MessageQueueKey>,
 }
 
 impl Migrations {
@@ -91,7 +91,7 @@ impl Migrations {
                 continue;
             };
             let migration = Migration {
-                source: QueueRef::new(&destination.namespace, &tenants.from),
+                source: MessageQueueKey::new(&destination.namespace, &tenants.from),
                 destination: destination.clone(),
                 phase: *phase,
             };
@@ -141,8 +141,8 @@ mod tests {
 
     use super::*;
 
-    fn queue(name: &str) -> QueueRef {
-        QueueRef::new("platform", name)
+    fn queue(name: &str) -> MessageQueueKey {
+        MessageQueueKey::new("platform", name)
     }
 
     fn object(named: &str, accepted_by: Option<&str>, moving_to: Option<&str>) -> Location {

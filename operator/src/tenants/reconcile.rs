@@ -69,7 +69,7 @@ impl SyncError {
     }
 }
 
-/// A synchronization without problems.
+/// The state at the last clean sync. While it is unchanged, the next sync can be skipped.
 #[derive(PartialEq)]
 struct Synced {
     topology_version: String,
@@ -118,10 +118,14 @@ impl Reconciler {
         &mut self,
         input: &Arc<TenantInput>,
     ) -> Result<Option<Duration>, SyncError> {
-        // This needs no broker, so a change to Retain always takes effect.
+        // This needs no ready broker, so a change of the policy always takes effect.
+        let mut finalized = Ok(());
         for queue in &input.queues {
             let deletes = queue.spec.deletion_policy == DeletionPolicy::Delete;
-            finalizer::set(&self.options.client, queue, deletes).await?;
+            if !deletes || input.broker.is_some() {
+                finalized =
+                    finalized.and(finalizer::set(&self.options.client, queue, deletes).await);
+            }
         }
         // Most triggers are status changes, which don't concern the broker.
         let outcome = match self.last.take() {
@@ -132,15 +136,20 @@ impl Reconciler {
             }
             _ => self.synchronize(input).await?,
         };
-        for queue in &input.deleting {
-            finalizer::set(&self.options.client, queue, false).await?;
+        // Without a MessageQueue there are no messages to delete, and the operator may be uninstalled next.
+        let is_gone = matches!(&outcome, Outcome::Refused(verdict) if verdict.reason == Reason::MessageQueueMissing);
+        let orphans = input.queues.iter().filter(|_| is_gone);
+        let released: Vec<_> = input.deleting.iter().chain(orphans).collect();
+        for queue in released {
+            finalized = finalized.and(finalizer::set(&self.options.client, queue, false).await);
         }
         if matches!(outcome, Outcome::Finished) {
+            finalized?;
             return Ok(None);
         }
         let written = self.statuses.write(input, &outcome, &self.findings).await;
         self.last = Some((input.clone(), outcome));
-        written?;
+        finalized.and(written)?;
         Ok(Some(self.next_check.duration_since(Instant::now())))
     }
 
@@ -165,7 +174,7 @@ impl Reconciler {
             message: format!("MessageQueue {}: {error}", self.tenant.queue),
             is_lasting,
         };
-        // If the error concerns only this tenant, no alert about the broker fires.
+        // Flag the tenant as not ready: an error that affects only this tenant wouldn't trigger any broker alert.
         if is_lasting
             && matches!(error, SyncError::Broker(_))
             && let Err(error) = self.check_health(input, &mut outcome).await
@@ -197,13 +206,13 @@ impl Reconciler {
                 Continue(_) => self.release(broker, input).await,
             };
         }
-        // A cached namespace could have the UID of its predecessor.
+        // Bypass the cache, which could still hold the UID of a deleted namespace with the same name.
         let namespaces: Api<Namespace> = Api::all(self.options.client.clone());
         let namespace = namespaces.get_metadata(&self.tenant.namespace);
         let namespace = with_timeout(REQUEST_TIMEOUT, namespace).await?;
         let uid = namespace.uid().unwrap_or_default();
         let admission = admit(&self.tenant, &broker.settings, namespace.labels());
-        // The kubelet adds a ConfigMap to a running pod only after a minute, so it comes first.
+        // Copy the CA early: the kubelet takes up to a minute to mount a new ConfigMap in a running pod.
         let ca_problem = match admission {
             Ok(()) => self.copy_ca(broker, input).await,
             Err(_) => None,
@@ -228,7 +237,7 @@ impl Reconciler {
             .as_ref()
             .is_some_and(Migration::is_backlog_late)
         {
-            // A retained queue looks empty before its messages arrive, and would be deleted with its policy and its routes.
+            // A retained queue looks empty until its backlog arrives, and would be deleted along with its policy and bindings.
             plan.desired.keeps_topology = true;
         }
         plan.desired.home = home_uid(&self.options, &self.tenant).await?;
@@ -240,20 +249,21 @@ impl Reconciler {
         self.scale(broker, &plan, input);
         let mut verdicts = plan.verdicts(&report);
         if let Some(problem) = ca_problem {
-            let verdict = Verdict::accepted(Reason::CaNotCopied, problem);
+            let verdict = Verdict::accepted(Reason::CACopyFailed, problem);
             replace_ready(&mut verdicts, &input.accesses, &verdict);
         }
         self.check_service_accounts(input, &mut verdicts).await?;
         Ok(Outcome::Applied(verdicts))
     }
 
-    /// Returns the reason for leaving the queues as they are, or else the role of the virtual host in a migration.
+    /// Breaks if a migration has put the tenant on hold. Otherwise continues with the virtual host's role in the migration, if
+    /// any.
     async fn check_migration(
         &mut self,
         broker: &SharedBroker,
         input: &TenantInput,
     ) -> Result<ControlFlow<Hold, Option<MigrationRole>>, BrokerError> {
-        // Without a ready broker, the worker only writes statuses.
+        // Without a ready broker, the reconcile only writes statuses.
         if broker.settings.endpoint.is_none() {
             return Ok(Continue(None));
         }
@@ -307,7 +317,7 @@ impl Reconciler {
                 &accesses,
                 &Verdict::accepted(Reason::ServiceAccountMissing, message),
             );
-            // The account usually arrives with the same manifest. No watch reports it.
+            // The ServiceAccount is usually applied with the same manifest, and we don't watch those.
             if accesses.iter().any(|access| is_recent(access.meta())) {
                 self.retry_soon();
             }
@@ -347,7 +357,7 @@ impl Reconciler {
         let mut pending = PendingMove::default();
         if let Some(migration) = &input.migration {
             pending = PendingMove::read(&self.options.client, &self.tenant, migration).await?;
-            // No watch reports its changes.
+            // We don't watch the migration's progress, so poll.
             self.next_check = self.next_check.min(Instant::now() + MIGRATION_CHECK_PERIOD);
         }
         pending.report(&self.tenant, input.locations(), verdicts);
@@ -413,7 +423,7 @@ impl Reconciler {
             if sync.has_inherited_users() && !is_admitted {
                 sync.revoke_users().await?;
             }
-            // The namespaces of a restored broker can arrive later. One that was deleted here never returns.
+            // After a restore in another cluster, the namespace may not exist yet. One deleted in this cluster is gone for good.
             if namespace.is_none()
                 && !sync
                     .is_from_elsewhere(&home_uid(&self.options, &self.tenant).await?)
@@ -456,7 +466,7 @@ impl Reconciler {
         queues.sort();
         let has_new = queues.iter().any(|it| !self.findings.retained.contains(it));
         if has_new {
-            // The Queue is gone, and the tenant may have no other object.
+            // Attach the Event to the tenant's key: the Queue is gone, and there may be no other object.
             let key = self.tenant.key();
             let regarding = events::regarding(&ObjectMeta {
                 namespace: Some(key.namespace),
@@ -469,7 +479,7 @@ impl Reconciler {
         self.findings.retained = queues;
     }
 
-    /// Ends the access of a tenant. Its queues stay. `uid` is that of its namespace.
+    /// Revokes a tenant's access but keeps its queues. `uid` is the namespace's UID.
     async fn refuse(
         &mut self,
         broker: &SharedBroker,
@@ -477,7 +487,7 @@ impl Reconciler {
         verdict: Verdict,
     ) -> Result<Outcome, SyncError> {
         self.scaling.remove(&self.tenant.key());
-        // The input changes when the broker becomes ready.
+        // No retry is needed: the broker becoming ready triggers another reconcile.
         if broker.settings.endpoint.is_some() {
             let api = broker.api()?;
             let mut sync = NamespaceSync::new(
@@ -486,7 +496,7 @@ impl Reconciler {
                 &self.tenant.namespace,
                 &mut self.cache,
             );
-            // A new owner of the virtual host has not agreed to the subscriptions.
+            // If the virtual host changed owner, revoke subscriptions too: the new owner never agreed to them.
             let is_owner = !broker.settings.own_vhosts.contains(&self.tenant.namespace)
                 && sync.owner().await? == VhostOwner::Namespace(uid);
             if is_owner {
@@ -507,7 +517,7 @@ impl Reconciler {
         plan: &TenantPlan,
     ) -> Result<Result<SyncReport, Verdict>, BrokerError> {
         let api = broker.api()?;
-        // The version is read first, so that the next check finds a change during this one.
+        // Read the version first, so the next check notices any change made during this sync.
         let synced = Some(Synced {
             topology_version: api.topology_version().await?,
             message_queue_uid: broker.settings.uid.clone(),
@@ -555,7 +565,7 @@ impl Reconciler {
             return Ok(Err(Verdict::refused(Reason::VirtualHostTaken, message)));
         }
         self.report_inherited(broker, &report.inherited).await;
-        // Without a stored state, the next call retries the objects that have a problem.
+        // Remember only a clean sync, so that objects with problems are retried.
         let is_synced =
             report.users.is_empty() && report.topology.is_empty() && report.retained.is_empty();
         self.synced = if is_synced { synced } else { None };
@@ -564,7 +574,7 @@ impl Reconciler {
 
     /// Copies the CA certificates if the tenant has a QueueAccess. Returns the problem.
     async fn copy_ca(&mut self, broker: &SharedBroker, input: &TenantInput) -> Option<String> {
-        // The pods of a tenant that moves start before the switch.
+        // Include incoming QueueAccesses: a migrating tenant's pods start before the cutover.
         let accesses = [&input.accesses[..], &input.accesses_elsewhere].concat();
         if accesses.is_empty() {
             return None;
@@ -608,7 +618,7 @@ impl Reconciler {
     }
 }
 
-/// Returns the outcome for a tenant without objects. `is_gone`: the broker has nothing of it.
+/// The outcome for a tenant without objects. `is_gone` means that nothing is left in the broker either.
 fn finished_if(is_gone: bool, input: &TenantInput) -> Outcome {
     // A tenant with objects elsewhere or a migration would be added again at once.
     if is_gone && input.has_left() && input.migration.is_none() {

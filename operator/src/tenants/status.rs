@@ -1,4 +1,4 @@
-//! Status of a Queue or QueueAccess, with the conditions of kstatus: Ready, Reconciling and Stalled.
+//! Builds the status of a Queue or QueueAccess from a [`Verdict`], using the kstatus conditions Ready, Reconciling and Stalled.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
@@ -23,15 +23,15 @@ pub(super) enum Reason {
     ExchangeMissing,
     QueueMissing,
     QueueAccessMissing,
-    NotOpened,
+    ExchangeNotShared,
     ServiceAccountMissing,
-    CaNotCopied,
+    CACopyFailed,
     AwaitingMigration,
     Migrating,
     NotAllowed,
     VirtualHostTaken,
-    TakenBy,
-    TooLong,
+    NameConflict,
+    SizeLimitExceeded,
     ExchangeConflict,
     ArgumentsDiffer,
     Refused,
@@ -39,8 +39,8 @@ pub(super) enum Reason {
 }
 
 impl Reason {
-    /// Type of the condition that accompanies Ready. GitOps tools apply objects in any order and
-    /// fail at Stalled, so a missing object is Reconciling.
+    /// The condition that accompanies Ready. GitOps tools apply objects in any order and fail on Stalled, so a missing dependency
+    /// is Reconciling.
     fn condition(self) -> Option<&'static str> {
         match self {
             Self::Declared
@@ -54,15 +54,15 @@ impl Reason {
             | Self::ExchangeMissing
             | Self::QueueMissing
             | Self::QueueAccessMissing
-            | Self::NotOpened
+            | Self::ExchangeNotShared
             | Self::ServiceAccountMissing
-            | Self::CaNotCopied
+            | Self::CACopyFailed
             | Self::AwaitingMigration
             | Self::Migrating => Some(RECONCILING),
             Self::NotAllowed
             | Self::VirtualHostTaken
-            | Self::TakenBy
-            | Self::TooLong
+            | Self::NameConflict
+            | Self::SizeLimitExceeded
             | Self::ExchangeConflict
             | Self::ArgumentsDiffer
             | Self::Refused
@@ -92,8 +92,8 @@ impl Verdict {
         )
     }
 
-    /// The verdict for a Queue while its namespace has reached `limit`. The Queue stays ready, because GitOps tools
-    /// must be able to deploy the consumers that end this state.
+    /// The verdict for a Queue whose namespace has hit `limit`. It stays ready, so GitOps tools can still deploy the consumers
+    /// that would clear the backlog.
     pub(super) fn publishers_blocked(limit: &str) -> Self {
         let message = format!(
             "the messages of this namespace have reached its limit of {limit}, so its publishes are nacked or blocked, except for a small reserve, and messages of its subscriptions are dropped. Consume or purge messages, \
@@ -154,8 +154,8 @@ impl StatusInput<'_> {
         }
     }
 
-    /// The status while the broker does not respond. A short outage changes no current status,
-    /// because each restart would cost two writes for each object.
+    /// The status while the broker is unreachable. Short outages leave an up-to-date status alone, or every broker restart would
+    /// cost two writes per object.
     pub(super) fn unavailable(&self, message: &str, is_lasting: bool) -> QueueStatus {
         let missing = Reason::MessageQueueMissing.name();
         let is_current = self.previous.observed_generation == self.generation
@@ -175,9 +175,9 @@ impl StatusInput<'_> {
         self.status(&Verdict {
             reason,
             message: message.to_owned(),
-            // The status loses the reason TooLong, from which senders know that the virtual host belongs to the tenant.
+            // This overwrites SizeLimitExceeded, which `has_own_vhost` relies on, so record the virtual host instead.
             is_accepted: self.previous.virtual_host.is_some()
-                || has_reason(&self.previous.conditions, Reason::TooLong),
+                || has_reason(&self.previous.conditions, Reason::SizeLimitExceeded),
         })
     }
 
@@ -269,10 +269,10 @@ pub(super) fn is_declared(status: &QueueStatus, generation: Option<i64>) -> bool
 
 /// Returns whether the virtual host with the name of the Queue's namespace is known to belong to that namespace.
 pub(super) fn has_own_vhost(status: &QueueStatus) -> bool {
-    // Only the objects of an admitted namespace get these reasons. A renamed Queue is TakenBy until its predecessor is deleted.
+    // Only the objects of an admitted namespace get these reasons. A renamed Queue is NameConflict until its predecessor is deleted.
     status.virtual_host.is_some()
-        || has_reason(&status.conditions, Reason::TooLong)
-        || has_reason(&status.conditions, Reason::TakenBy)
+        || has_reason(&status.conditions, Reason::SizeLimitExceeded)
+        || has_reason(&status.conditions, Reason::NameConflict)
 }
 
 /// Returns whether one of the conditions has this reason.
@@ -316,15 +316,15 @@ mod tests {
         let status = |reason| input(&none, 1).status(&Verdict::refused(reason, "no".into()));
         let waiting = ["Ready=False QueueMissing", "Reconciling=True QueueMissing"];
         assert_eq!(conditions(&status(Reason::QueueMissing)), waiting);
-        let stalled = ["Ready=False TakenBy", "Stalled=True TakenBy"];
-        assert_eq!(conditions(&status(Reason::TakenBy)), stalled);
+        let stalled = ["Ready=False NameConflict", "Stalled=True NameConflict"];
+        assert_eq!(conditions(&status(Reason::NameConflict)), stalled);
     }
 
     #[test]
     fn queue_that_waits_for_another_tenant_is_declared() {
         let none = QueueStatus::default();
         let status = |reason| input(&none, 1).status(&Verdict::accepted(reason, String::new()));
-        assert!(is_declared(&status(Reason::NotOpened), Some(1)));
+        assert!(is_declared(&status(Reason::ExchangeNotShared), Some(1)));
         assert!(!is_declared(&status(Reason::Declared), Some(2)));
         assert!(!is_declared(&status(Reason::Refused), Some(1)));
         assert!(!is_declared(&status(Reason::BrokerUnavailable), Some(1)));
@@ -334,12 +334,12 @@ mod tests {
     fn queue_that_is_too_long_or_taken_still_has_its_own_virtual_host() {
         let none = QueueStatus::default();
         let status = |reason| input(&none, 1).status(&Verdict::refused(reason, String::new()));
-        let too_long = status(Reason::TooLong);
+        let too_long = status(Reason::SizeLimitExceeded);
         assert!(has_own_vhost(&too_long));
         assert!(has_own_vhost(
             &input(&too_long, 1).unavailable("down", true)
         ));
-        assert!(has_own_vhost(&status(Reason::TakenBy)));
+        assert!(has_own_vhost(&status(Reason::NameConflict)));
         assert!(!has_own_vhost(&status(Reason::VirtualHostTaken)));
     }
 

@@ -55,7 +55,7 @@ pub(super) struct StatusWriter {
     options: TenantsOptions,
     tenant: Tenant,
     scaling: Arc<ScalingTasks>,
-    /// Resource versions whose status we have replaced, by UID. The watch reports the new version later.
+    /// Resource versions we have already patched, by UID. Avoids patching again before the watch catches up.
     replaced: HashMap<String, Option<String>>,
 }
 
@@ -222,7 +222,7 @@ impl StatusWriter {
 
     async fn publish(&self, object: &(impl Resource<DynamicType = ()> + Sync), events: &[Event]) {
         let mut regarding = object.object_ref(&());
-        // With a version, the recorder would never count repeated Events.
+        // The recorder can't deduplicate Events whose resource versions differ.
         regarding.resource_version = None;
         events::publish(&self.options.recorder, &regarding, events).await;
     }
@@ -247,7 +247,7 @@ impl StatusWriter {
             return input.previous.clone();
         };
         let mut status = input.status(verdict);
-        // An object that a later edit has made invalid moves with the others.
+        // An object that was accepted before an invalid edit still migrates with the others.
         let is_in_broker = verdict.is_accepted || input.previous.message_queue.is_some();
         if is_in_broker && matches!(outcome, Outcome::Applied(_)) {
             self.record_location(&mut status, &object.location(), tenant);

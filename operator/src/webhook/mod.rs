@@ -10,20 +10,23 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Bytes;
-use axum::extract::State;
+use axum::extract::{DefaultBodyLimit, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use kube::Client;
-use kube::core::DynamicObject;
-use kube::core::admission::{AdmissionRequest, AdmissionResponse, AdmissionReview};
+use serde::Deserialize;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::platform::{Shutdown, server};
 use certificate::Rotation;
-use sidecar::Sidecar;
+use sidecar::{Pod, Sidecar};
+
+/// Limit for a request, in bytes. Every pod in the cluster can send one.
+const BODY_LENGTH_MAX: usize = 1 << 20;
 
 /// The webhook of one operator pod.
 pub(crate) struct Webhook {
@@ -43,6 +46,7 @@ impl Webhook {
         let rotation = Rotation::new(self.identity).run(self.client, &self.configuration, sender);
         let router = Router::new()
             .route("/inject", post(inject))
+            .layer(DefaultBodyLimit::max(BODY_LENGTH_MAX))
             .with_state(Arc::new(self.sidecar));
         let serve = async {
             // `rotation` keeps the sender.
@@ -59,23 +63,37 @@ impl Webhook {
     }
 }
 
+#[derive(Deserialize)]
+struct AdmissionReview {
+    request: AdmissionRequest,
+}
+
+#[derive(Deserialize)]
+struct AdmissionRequest {
+    uid: String,
+    namespace: String,
+    object: Pod,
+}
+
 async fn inject(State(sidecar): State<Arc<Sidecar>>, body: Bytes) -> Response {
     match review(&sidecar, &body) {
         Ok(review) => ([(header::CONTENT_TYPE, "application/json")], review).into_response(),
-        Err(error) => (StatusCode::BAD_REQUEST, format!("{error:#}")).into_response(),
+        Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
     }
 }
 
 /// Answers an AdmissionReview with the patch that adds the sidecar.
-fn review(sidecar: &Sidecar, body: &[u8]) -> anyhow::Result<Vec<u8>> {
-    // An untyped pod keeps the fields of Kubernetes versions that are newer than this operator.
-    let review: AdmissionReview<DynamicObject> = serde_json::from_slice(body)?;
-    let request: AdmissionRequest<DynamicObject> = review.try_into()?;
-    let pod = json!(request.object);
-    let namespace = request.namespace.as_deref().unwrap_or_default();
-    let patch = json_patch::diff(&pod, &sidecar.inject(&pod, namespace));
-    let response = AdmissionResponse::from(&request).with_patch(patch)?;
-    Ok(serde_json::to_vec(&response.into_review())?)
+fn review(sidecar: &Sidecar, body: &[u8]) -> serde_json::Result<String> {
+    let AdmissionReview { request } = serde_json::from_slice(body)?;
+    let patch = json!(sidecar.patch(&request.object, &request.namespace));
+    let response = json!({
+        "uid": request.uid,
+        "allowed": true,
+        "patchType": "JSONPatch",
+        "patch": BASE64_STANDARD.encode(patch.to_string()),
+    });
+    let review = json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response});
+    Ok(review.to_string())
 }
 
 #[cfg(test)]
@@ -83,13 +101,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn malformed_requests_are_errors_or_change_nothing() {
-        let sidecar = Sidecar::default();
-        assert!(review(&sidecar, b"{}").is_err());
+    fn malformed_requests_are_errors() {
         let metadata = json!({"labels": {"warrenmq.dev/connect": "orders"}});
-        for spec in [json!(7), json!({"initContainers": [7], "volumes": "none"})] {
-            sidecar.inject(&json!({"metadata": metadata, "spec": spec}), "shop");
-        }
-        assert_eq!(sidecar.inject(&json!(null), "shop"), json!(null));
+        let is_answered = |spec| {
+            let pod = json!({"metadata": metadata, "spec": spec});
+            let body = json!({"request": {"uid": "1", "namespace": "shop", "object": pod}});
+            review(&Sidecar::default(), body.to_string().as_bytes()).is_ok()
+        };
+        assert!(is_answered(json!({"fieldOfANewerKubernetes": 7})));
+        assert!(!is_answered(json!(7)));
+        assert!(!is_answered(json!({"initContainers": [7]})));
     }
 }

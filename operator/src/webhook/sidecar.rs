@@ -1,15 +1,12 @@
 //! Adds the sidecar to a pod. The chart's MutatingAdmissionPolicy does the same in CEL, and a test compares the two.
 
 use k8s_openapi::api::core::v1::ResourceRequirements;
-use serde_json::{Map, Value, json};
-use warren_crds::names::{CONNECT_LABEL, CONNECT_NAMESPACE_LABEL};
+use serde::Deserialize;
+use serde_json::{Value, json};
 
 const CONTAINER: &str = "warren";
 const VOLUME: &str = "warren-sidecar";
 const COMMAND: &str = "/warren-sidecar";
-
-/// Flags of the sidecar that a pod sets with the annotation `warrenmq.dev/FLAG`.
-const FLAGS: [&str; 2] = ["vhost", "accept-timeout"];
 
 /// The unprivileged user of the sidecar's image.
 const NONROOT_ID: i64 = 65532;
@@ -25,41 +22,110 @@ pub struct Sidecar {
     pub resources: ResourceRequirements,
 }
 
+/// The fields of a pod that the sidecar depends on. Parsing only these keeps the memory for a request small.
+#[derive(Deserialize)]
+pub struct Pod {
+    metadata: Metadata,
+    spec: PodSpec,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Metadata {
+    labels: Labels,
+    annotations: Annotations,
+}
+
+#[derive(Default, Deserialize)]
+struct Labels {
+    #[serde(rename = "warrenmq.dev/connect")]
+    name: Option<String>,
+    #[serde(rename = "warrenmq.dev/connect-namespace")]
+    namespace: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+struct Annotations {
+    #[serde(rename = "warrenmq.dev/vhost")]
+    vhost: Option<String>,
+    #[serde(rename = "warrenmq.dev/accept-timeout")]
+    accept_timeout: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct PodSpec {
+    init_containers: Vec<Container>,
+    volumes: Vec<Named>,
+    image_pull_secrets: Vec<Named>,
+    security_context: SecurityContext,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Container {
+    name: String,
+    #[serde(default)]
+    command: Vec<String>,
+    restart_policy: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Named {
+    name: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct SecurityContext {
+    run_as_user: Option<i64>,
+}
+
 impl Sidecar {
-    /// Returns `pod`, which is being created in `namespace`, with whatever it lacks of the sidecar. A pod without the label
-    /// `warrenmq.dev/connect` stays as it is.
-    pub fn inject(&self, pod: &Value, namespace: &str) -> Value {
-        let mut injected = pod.clone();
-        let spec = injected.get_mut("spec").and_then(Value::as_object_mut);
-        let (Some(queue), Some(spec)) = (message_queue(pod), spec) else {
-            return injected;
+    /// Returns the JSON Patch operations that add whatever `pod`, which is being created in `namespace`, lacks of the sidecar.
+    /// A pod without the label `warrenmq.dev/connect` needs none.
+    pub fn patch(&self, pod: &Pod, namespace: &str) -> Vec<Value> {
+        let Some(queue) = pod.metadata.labels.message_queue() else {
+            return Vec::new();
         };
         let host = if queue.contains('.') {
             format!("{queue}.svc")
         } else {
             format!("{queue}.{namespace}.svc")
         };
-
-        let container = self.container(pod, &host, flags(pod, &queue, namespace));
-        edit_list(spec, "initContainers", |containers| {
-            match containers.iter_mut().find(|it| it["name"] == CONTAINER) {
-                // The sidecar comes first, so that init containers can use it too.
-                None => containers.insert(0, container),
-                // Webhooks that were built for Kubernetes before 1.28 remove this field.
-                Some(own) if own["command"][0] == COMMAND && own["restartPolicy"].is_null() => {
-                    own["restartPolicy"] = json!("Always");
+        let mut patch = Vec::new();
+        let containers = &pod.spec.init_containers;
+        let mut indexed = containers.iter().enumerate();
+        match indexed.find(|(_, it)| it.name == CONTAINER) {
+            None => {
+                if containers.is_empty() {
+                    patch.push(add("initContainers", json!([])));
                 }
-                Some(_) => {}
+                let flags = pod.metadata.annotations.flags(&queue, namespace);
+                // The sidecar comes first, so that init containers can use it too.
+                patch.push(add("initContainers/0", self.container(pod, &host, flags)));
             }
-        });
-        add_named(spec, "volumes", volume(&queue, &host));
-        for name in &self.pull_secrets {
-            add_named(spec, "imagePullSecrets", json!({ "name": name }));
+            // Webhooks that were built for Kubernetes before 1.28 remove `restartPolicy`.
+            Some((index, own)) if own.is_sidecar() && own.restart_policy.is_none() => {
+                let path = format!("initContainers/{index}/restartPolicy");
+                patch.push(add(&path, json!("Always")));
+            }
+            Some(_) => {}
         }
-        injected
+        let volumes = vec![volume(&queue, &host)];
+        patch.extend(append_missing("volumes", &pod.spec.volumes, volumes));
+        let secrets = self.pull_secrets.iter().map(|name| json!({ "name": name }));
+        let present = &pod.spec.image_pull_secrets;
+        patch.extend(append_missing(
+            "imagePullSecrets",
+            present,
+            secrets.collect(),
+        ));
+        patch
     }
 
-    fn container(&self, pod: &Value, host: &str, flags: Vec<String>) -> Value {
+    fn container(&self, pod: &Pod, host: &str, flags: Vec<String>) -> Value {
         let mut arguments = vec!["--upstream".to_owned(), format!("{host}:5671")];
         arguments.extend(flags);
         let mut container = json!({
@@ -81,37 +147,44 @@ impl Sidecar {
             "volumeMounts": [{"name": VOLUME, "mountPath": "/run/warren", "readOnly": true}],
         });
         // A pod that runs as root would override the image's user.
-        if pod["spec"]["securityContext"]["runAsUser"] == 0 {
+        if pod.spec.security_context.run_as_user == Some(0) {
             container["securityContext"]["runAsUser"] = json!(NONROOT_ID);
         }
         container
     }
 }
 
-/// Returns the MessageQueue in the pod's labels: `NAME` in its own namespace, or `NAME.NAMESPACE` for a shared one.
-fn message_queue(pod: &Value) -> Option<String> {
-    let labels = &pod["metadata"]["labels"];
-    let name = labels[CONNECT_LABEL].as_str()?;
-    Some(match labels[CONNECT_NAMESPACE_LABEL].as_str() {
-        Some(namespace) => format!("{name}.{namespace}"),
-        None => name.to_owned(),
-    })
+impl Container {
+    fn is_sidecar(&self) -> bool {
+        self.command.first().is_some_and(|it| it == COMMAND)
+    }
 }
 
-fn flags(pod: &Value, queue: &str, namespace: &str) -> Vec<String> {
-    let annotation = |flag| pod["metadata"]["annotations"][format!("warrenmq.dev/{flag}")].as_str();
-    let mut flags = Vec::new();
-    // In a shared MessageQueue, each namespace has the virtual host of its name.
-    if queue.contains('.') && annotation("vhost").is_none() {
-        flags.push(format!("--vhost={namespace}"));
+impl Labels {
+    /// Returns `NAME` for a MessageQueue in the pod's own namespace, or `NAME.NAMESPACE` for a shared one.
+    fn message_queue(&self) -> Option<String> {
+        let name = self.name.as_ref()?;
+        Some(match &self.namespace {
+            Some(namespace) => format!("{name}.{namespace}"),
+            None => name.clone(),
+        })
     }
-    for flag in FLAGS {
-        if let Some(value) = annotation(flag) {
+}
+
+impl Annotations {
+    fn flags(&self, queue: &str, namespace: &str) -> Vec<String> {
+        // In a shared MessageQueue, each namespace has the virtual host of its name.
+        let default_vhost = queue.contains('.').then_some(namespace);
+        let values = [
+            ("vhost", self.vhost.as_deref().or(default_vhost)),
+            ("accept-timeout", self.accept_timeout.as_deref()),
+        ];
+        values
+            .into_iter()
             // The kubelet would expand $(NAME), and turns $$ into a dollar sign.
-            flags.push(format!("--{flag}={}", value.replace('$', "$$")));
-        }
+            .filter_map(|(flag, value)| Some(format!("--{flag}={}", value?.replace('$', "$$"))))
+            .collect()
     }
-    flags
 }
 
 fn volume(queue: &str, host: &str) -> Value {
@@ -120,17 +193,19 @@ fn volume(queue: &str, host: &str) -> Value {
     json!({"name": VOLUME, "projected": {"sources": [{"serviceAccountToken": token}, {"configMap": ca}]}})
 }
 
-/// Appends `item` to a list in `spec`, unless the list has an item with its name.
-fn add_named(spec: &mut Map<String, Value>, field: &str, item: Value) {
-    edit_list(spec, field, |items| {
-        if items.iter().all(|it| it["name"] != item["name"]) {
-            items.push(item);
-        }
-    });
+/// Returns the operations that append `items` to a list in the pod's spec, except those whose names are `present`.
+fn append_missing(list: &str, present: &[Named], mut items: Vec<Value>) -> Vec<Value> {
+    items.retain(|item| present.iter().all(|it| item["name"] != it.name));
+    if present.is_empty() && !items.is_empty() {
+        return vec![add(list, json!(items))];
+    }
+    let end = format!("{list}/-");
+    items.into_iter().map(|item| add(&end, item)).collect()
 }
 
-fn edit_list(spec: &mut Map<String, Value>, field: &str, edit: impl FnOnce(&mut Vec<Value>)) {
-    if let Value::Array(items) = spec.entry(field).or_insert_with(|| json!([])) {
-        edit(items);
-    }
+/// Returns an `add` operation for `path`, which is relative to the pod's spec.
+fn add(path: &str, value: Value) -> Value {
+    let mut operation = json!({"op": "add", "path": format!("/spec/{path}")});
+    operation["value"] = value;
+    operation
 }

@@ -136,7 +136,7 @@ async fn a_refused_message_queue_keeps_certificates_and_scaling() {
     assert_eq!(setup.reconcile("hello").await, Outcome::Refused);
     assert_eq!(
         find(&setup.status("hello").await, DEGRADED).unwrap().reason,
-        "ForeignObject"
+        "OwnershipConflict"
     );
     assert_ne!(
         setup.entry("hello-tls", "tls.crt").await,
@@ -178,11 +178,11 @@ async fn a_missed_renewal_by_cert_manager_is_reported() {
         .clone();
     assert_eq!(
         (condition.status.as_str(), condition.reason.as_str()),
-        ("False", "NotRenewed")
+        ("False", "RenewalOverdue")
     );
     assert_eq!(
         find(&setup.status("hello").await, DEGRADED).unwrap().reason,
-        "NotRenewed"
+        "RenewalOverdue"
     );
     setup.end().await;
 }

@@ -181,7 +181,7 @@ async fn an_operator_upgrade_restarts_no_broker_until_requested() {
         find(&setup.status("hello").await, UPGRADE_PENDING)
             .unwrap()
             .reason,
-        "OtherRelease"
+        "OperatorVersionChanged"
     );
     assert!(
         setup

@@ -22,7 +22,7 @@ async fn a_foreign_object_is_left_as_it_is() {
     let degraded = find(&status, DEGRADED).unwrap();
     assert_eq!(
         (degraded.status.as_str(), degraded.reason.as_str()),
-        ("True", "ForeignObject")
+        ("True", "OwnershipConflict")
     );
     assert!(
         degraded

@@ -353,6 +353,10 @@ fn consumers() -> Vec<(Value, &'static str)> {
             "consumers: protectBusyPods needs a target",
         ),
         (
+            json!({"consumers": [{"name": "c", "queue": "q", "maxReplicas": 2, "depthPerReplica": 1, "paused": true}]}),
+            "consumers: paused needs a target",
+        ),
+        (
             consumer(json!({})),
             "consumers: set either depthPerReplica or drainWithin",
         ),

@@ -43,7 +43,7 @@ async fn a_cluster_with_unknown_members_keeps_its_pods() {
     assert_eq!(set.spec.unwrap().replicas, Some(3));
     let status = setup.status("orders").await;
     let degraded = find(&status, DEGRADED).unwrap();
-    assert_eq!(degraded.reason, "ReplicasKept", "{}", degraded.message);
+    assert_eq!(degraded.reason, "ScaleDownBlocked", "{}", degraded.message);
     setup.apply("orders", spec(0)).await.unwrap();
     setup.reconcile("orders").await;
     setup.await_stateful_set("orders", 0).await;

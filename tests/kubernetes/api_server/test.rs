@@ -323,7 +323,7 @@ async fn a_retained_volume_of_another_size_is_reported() {
         .clone();
     assert_eq!(
         (degraded.status.as_str(), degraded.reason.as_str()),
-        ("True", "VolumeDiffers")
+        ("True", "VolumeMismatch")
     );
     let sentence = "the volume claim data-hello-0 has 65Mi, but spec.storage.size is 64Mi; ";
     assert!(

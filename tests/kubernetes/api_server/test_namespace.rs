@@ -21,7 +21,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use tower::service_fn;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 use warren_crds::{ConsumerStatus, MessageQueue, MessageQueueStatus};
 use warren_operator::declarations::tasks::DeclarationTasks;
 use warren_operator::message_queue::apply::applied_objects::AppliedObjects;
@@ -70,8 +70,8 @@ impl TestNamespace {
         })
     }
 
-    pub(crate) fn queue(&self, name: &str) -> QueueRef {
-        QueueRef::new(&self.namespace, name)
+    pub(crate) fn queue(&self, name: &str) -> MessageQueueKey {
+        MessageQueueKey::new(&self.namespace, name)
     }
 
     pub(crate) fn api<K>(&self) -> Api<K>

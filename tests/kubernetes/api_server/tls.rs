@@ -166,7 +166,7 @@ async fn ca_certificates_of_an_issuer_reach_the_broker_without_a_restart() {
         .clone();
     assert_eq!(
         (missing.status.as_str(), missing.reason.as_str()),
-        ("False", "AuthorityMissing")
+        ("False", "IssuerCAMissing")
     );
     assert!(
         missing

@@ -358,7 +358,7 @@ fn becomes_ready(orders: Orders<'_>) -> Result<()> {
     eprintln!("Ready {:.1} s after apply", elapsed.as_secs_f64());
     let replicas = replicas().to_string();
     let header = [
-        "NAME", "REPLICAS", "READY", "STATUS", "HEALTH", "ADDRESS", "AGE",
+        "NAME", "REPLICAS", "READY", "STATUS", "HEALTH", "MESSAGES", "WORKERS", "ADDRESS", "AGE",
     ];
     let row = [
         "orders",
@@ -385,7 +385,7 @@ fn becomes_ready(orders: Orders<'_>) -> Result<()> {
 fn status_reports_a_volume_that_cannot_grow(orders: Orders<'_>) -> Result<()> {
     let degraded = "jsonpath={.status.conditions[?(@.type==\"Degraded\")].reason}";
     orders.patch(&json!({"storage": {"size": "2Gi"}}))?;
-    orders.wait_for(&format!("{degraded}=VolumeCannotGrow"), "mq/orders")?;
+    orders.wait_for(&format!("{degraded}=VolumeExpansionFailed"), "mq/orders")?;
     orders.patch(&json!({"storage": {"size": "1Gi"}}))?;
     orders.wait_for(&format!("{degraded}=AsExpected"), "mq/orders")?;
     let shrunk = orders.patch(&json!({"storage": {"size": "512Mi"}}));

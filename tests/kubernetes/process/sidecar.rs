@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use kube::api::{DeleteParams, DynamicObject, PostParams};
 use kube::{Api, Client};
 use serde_json::{Value, json};
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 use warren_operator::message_queue::resources::config_map::CaConfigMap;
 use warren_operator::message_queue::resources::owned::OwnedResource;
 use warren_operator::webhook::sidecar::Sidecar;
@@ -87,7 +87,7 @@ impl NamespaceWithPolicies {
             pull_secrets: Vec::new(),
             resources: serde_json::from_value(resources).unwrap(),
         };
-        let mut injected = sidecar.inject(pod, &self.namespace);
+        let mut injected = inject(&sidecar, pod, &self.namespace);
         // Without the label, the API server only adds its defaults.
         injected["metadata"]["labels"] = json!({});
         let by_webhook = self.try_create(&injected).await.unwrap();
@@ -99,6 +99,15 @@ impl NamespaceWithPolicies {
         let refusal = self.try_create(pod).await.expect_err(reason);
         assert!(refusal.contains(reason), "{refusal}");
     }
+}
+
+/// Returns `pod` with the webhook's patch applied.
+fn inject(sidecar: &Sidecar, pod: &Value, namespace: &str) -> Value {
+    let patch = sidecar.patch(&serde_json::from_value(pod.clone()).unwrap(), namespace);
+    let patch: json_patch::Patch = serde_json::from_value(json!(patch)).unwrap();
+    let mut injected = pod.clone();
+    json_patch::patch(&mut injected, &patch).unwrap();
+    injected
 }
 
 /// A pod that names a MessageQueue, with more fields in `spec`.
@@ -128,7 +137,7 @@ async fn pod_that_has_the_sidecar_gets_no_second_one() {
 #[tokio::test]
 async fn sidecar_uses_the_names_of_the_operator() {
     let setup = NamespaceWithPolicies::new("names").await;
-    let queue = QueueRef::new(&setup.namespace, "orders");
+    let queue = MessageQueueKey::new(&setup.namespace, "orders");
     let host = queue.client_host();
     let spec = setup.create(&labelled("orders", json!({}))).await["spec"].take();
     let arguments = json!(["--upstream", format!("{host}:5671")]);
@@ -249,7 +258,7 @@ async fn removed_restart_policy_of_the_sidecar_is_restored() {
     assert_eq!(pod["spec"]["initContainers"][0]["restartPolicy"], "Always");
     let complete = pod.clone();
     pod["spec"]["initContainers"][0]["restartPolicy"].take();
-    assert_eq!(Sidecar::default().inject(&pod, name), complete);
+    assert_eq!(inject(&Sidecar::default(), &pod, name), complete);
     for api in created {
         api.delete(name, &DeleteParams::default()).await.unwrap();
     }

@@ -1,15 +1,14 @@
-//! The number of pods that a workload needs. All functions are pure.
+//! Decides how many replicas a workload needs, without IO.
 //!
-//! The needs of its queues add up. Each is in pods, which is time of work, and not in messages.
+//! Feed statistics to [`Demand::record`], call [`Demand::desired_replicas`], and report each scale-out with
+//! [`Demand::record_scale_up`]. Demand is summed across queues in pods, because messages differ in cost.
 //!
-//! **Growing:** the number grows in one step at the end of a burst. It grows again when the last pods
-//! have had time to help. Without pods it grows with the first message, unless that message belongs
-//! to a large burst.
+//! **Scale-out** happens in one step at the end of a burst, and again only after the new pods have had time to help. From zero,
+//! the first message starts a pod unless it is part of a large burst.
 //!
-//! **Shrinking:** the number shrinks to the largest need of the last [`SHRINK_AFTER_MS`]. It never
-//! shrinks while statistics are missing.
+//! **Scale-in** goes to the peak demand of the last [`SHRINK_AFTER_MS`], and never happens while statistics are missing.
 //!
-//! The replay in `tests/simulation` measures these rules with typical loads.
+//! `tests/simulation` replays typical loads against these rules.
 
 use std::collections::BTreeSet;
 
@@ -25,48 +24,46 @@ use crate::statistics::Line;
 use crate::statistics::Statistics;
 use crate::workload::{Entry, Goal, ScalingRule, Workload};
 
-/// Part of the arrivals that counts when more pods are requested. The measured arrivals of a steady
-/// load vary, and would otherwise change the number again and again.
+/// Discount on the arrival rate when scaling out, so that noise in a steady load doesn't make the replica count flap.
 const GROW_PART: f64 = 0.95;
 
-/// Time for which fewer pods must be enough before pods are removed.
+/// Stabilization window for scale-in.
 pub(crate) const SHRINK_AFTER_MS: u64 = 15_000;
 
-/// Drains end if no pod has taken a waiting message for this time.
+/// A scale-in is called off if no pod has taken a ready message for this long.
 const DRAIN_STARVATION_MS: u64 = 3_000;
 
-/// Time that running pods have to help before more are requested.
+/// Delay between all new pods connecting and the next scale-out.
 const GROW_AFTER_MS: u64 = 5_000;
 
-/// Time that requested pods have to start before more are requested.
+/// Longest wait for new pods to start before scaling out again.
 const START_MS: u64 = 30_000;
 
-/// Arrivals no longer count after this idle time. Their mean decreases slowly, and would keep pods
-/// for minutes after the last message.
+/// Idle time after which the arrival rate counts as zero. The average decays slowly and would keep pods up for minutes.
 const QUIET_MS: u64 = 3_000;
 
-/// Statistics expire after this time.
+/// Age in milliseconds after which statistics are too stale to use.
 pub const STATISTICS_AGE_MAX_MS: u64 = 10_000;
 
-/// Longest burst that is awaited while pods are running.
+/// Longest time a scale-out waits for a burst to end.
 const BURST_MS: u64 = 5_000;
 
-/// Longest burst that is awaited while no pods are running.
+/// Like [`BURST_MS`], when scaling from zero.
 const FIRST_BURST_MS: u64 = 2_000;
 
-/// Without pods, fewer messages than this are no burst. Each of them may be the only one.
+/// Below this queue depth, scale from zero without waiting for a burst: no more messages may be coming.
 const BURST_MIN: u64 = 100;
 
-/// A burst is awaited for at most this part of `drainWithin`.
+/// Caps the wait for a burst at 1/N of `drainWithin`.
 const BURST_PART: u64 = 10;
 
-/// Time after which more pods are tested again with a saturated downstream.
+/// How long to wait before probing a saturated downstream with more pods.
 const SATURATION_TEST_MS: u64 = 300_000;
 
-/// A test with a saturated downstream adds one pod for this number of pods.
+/// A probe adds one pod per N current pods.
 const TEST_PART: u32 = 4;
 
-/// Number of pods that a consumer should have, and the reason.
+/// A replica count and the reason for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DesiredReplicas {
     /// Number of pods.
@@ -82,7 +79,7 @@ impl DesiredReplicas {
     }
 }
 
-/// Traffic of the queues of an entry.
+/// Combined traffic of the queues that one `consumers` entry selects.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Traffic {
     /// Waiting messages.
@@ -97,11 +94,11 @@ pub struct Traffic {
     pub oldest_seconds: Option<u64>,
 }
 
-/// Load of a workload's queues over time, and the last decisions about its pods.
+/// Autoscaler state for one workload: load history and recent scaling decisions.
 #[derive(Debug, Default)]
 pub struct Demand {
     pub(crate) queues: Queues,
-    /// Pods of the target that have had the time to consume.
+    /// Number of pods that have been up long enough to consume.
     pub started_pods: usize,
     /// True if fewer pods than requested have consumed for a while.
     pub has_pods_without_consumers: bool,
@@ -114,16 +111,16 @@ pub struct Demand {
     waiting: Vec<QueueSelector>,
     /// Time of the last report of the broker, by the clock of the operator.
     reported_ms: Option<u64>,
-    /// Number of pods that the target requested at the last decision.
+    /// The target's replica count at the last decision.
     current: u32,
-    /// Time of the last request for more pods.
+    /// Time of the last scale-out, except from zero.
     grown_ms: Option<u64>,
     /// Time since which all requested pods have been connected.
     complete_since_ms: Option<u64>,
     last_shrink: Option<Shrink>,
 }
 
-/// A decision to remove pods.
+/// A scale-in decision.
 #[derive(Clone, Copy, Debug)]
 struct Shrink {
     at_ms: u64,
@@ -208,8 +205,8 @@ impl Demand {
         problems.into_iter().next()
     }
 
-    /// Returns whether the pods can be at work without an unacknowledged message. A worker usually acknowledges in the same way
-    /// on all queues, so one queue with late acknowledgements outweighs others with very short jobs.
+    /// Returns whether a pod can be running a job without holding an unacked message. Workers usually ack the same way on every
+    /// queue, so one queue with late acks overrules others whose jobs may just be very short.
     pub fn acknowledges_early(&self, workload: &Workload) -> bool {
         let mut verdicts = Vec::new();
         for load in self.queues.selected(&workload.selectors).values() {
@@ -239,9 +236,9 @@ impl Demand {
         None
     }
 
-    /// Records that more pods were requested.
+    /// Records a scale-out, which delays the next one.
     pub fn record_scale_up(&mut self, now_ms: u64) {
-        // The first pods are for the messages that had arrived by then. More may follow at once.
+        // Scaling from zero only covers the messages seen so far, so it doesn't delay the next scale-out.
         if self.current > 0 {
             self.grown_ms = Some(now_ms);
             self.complete_since_ms = None;
@@ -249,7 +246,7 @@ impl Demand {
         self.saturation.record_scale_up(now_ms);
     }
 
-    /// Records lines of the broker that arrived at `now_ms`.
+    /// Records a batch of statistics lines received at `now_ms`.
     pub fn record<'a>(
         &mut self,
         lines: impl IntoIterator<Item = &'a Line>,
@@ -270,7 +267,7 @@ impl Demand {
         let queues = self.queues.selected(&workload.selectors);
         let total = sum(&queues);
         let has_queues = !queues.is_empty();
-        // A queue without statistics can need any number of pods, so the history starts again and no pod is removed.
+        // A queue without statistics could need any number of pods. Resetting the history blocks scale-in.
         let problems = self.queues.problems(&workload.selectors);
         let lacks_statistics = problems.iter().any(QueueProblem::hides_messages);
         if !moment.is_continuous || has_restarted || lacks_statistics || !has_queues {
@@ -292,7 +289,7 @@ impl Demand {
         } else {
             self.complete_since_ms.get_or_insert(now_ms);
         }
-        // Only the bursts of this backlog are read. Each queue has its own served time.
+        // This backlog only detects bursts, so pass no elapsed time. Each queue tracks its own `served_ms`.
         self.backlog.record(total, self.current, 0, now_ms);
         self.record_throughput(workload, now_ms);
         let need = self.need(workload, 1.0, now_ms);
@@ -300,15 +297,15 @@ impl Demand {
             .record_need(need.replicas, SHRINK_AFTER_MS, now_ms);
     }
 
-    /// Records the throughput of the queues with waiting messages. More pods cannot raise that of the others.
+    /// Feeds the saturation detector. Only queues with a backlog count, since more pods can't speed up the others.
     fn record_throughput(&mut self, workload: &Workload, now_ms: u64) {
         let mut queues = self.queues.selected(&workload.selectors);
         queues.retain(|_, load| load.statistics.as_ref().is_some_and(|it| it.ready > 0));
-        // Long jobs after short ones lower the throughput as a saturated downstream does, but more pods help.
+        // A shift to long jobs lowers throughput just like saturation, but here more pods do help.
         if queues.values().any(|load| load.has_long_jobs()) {
             self.saturation = Saturation::default();
         }
-        // Messages of other queues take other times, so their numbers cannot be compared.
+        // Job durations differ between queues, so throughput is only comparable for the same set.
         if !queues.keys().copied().eq(&self.waiting) {
             self.waiting = queues.keys().map(|&queue| queue.clone()).collect();
             self.saturation.interrupt();
@@ -319,8 +316,7 @@ impl Demand {
             .record(&statistics, rates.reduce(f64::min), now_ms);
     }
 
-    /// Decides how many pods the workload should have at `now_ms`, while its target requests
-    /// `current` pods.
+    /// Returns the replica count the workload should have at `now_ms`, given its `current` one.
     pub fn desired_replicas(
         &mut self,
         workload: &Workload,
@@ -356,14 +352,14 @@ impl Demand {
         if with_messages >= current {
             return DesiredReplicas::new(current, Reason::Unacked);
         }
-        // A drained pod can have a free process, for example beside a task that is due in an hour.
+        // Messages are stuck, and a drained pod may have spare capacity, for example if it only holds a task due in an hour.
         if queues
             .values()
             .any(|load| load.is_starved_by_all(current, DRAIN_STARVATION_MS))
         {
             return DesiredReplicas::new(current, Reason::Unacked);
         }
-        // Time without reports must not remove pods.
+        // The window ends at the last report, so a gap in statistics can't trigger a scale-in.
         let largest = self
             .history
             .largest_need(SHRINK_AFTER_MS, reported_ms)
@@ -378,7 +374,7 @@ impl Demand {
         }
     }
 
-    /// Asks for no pods, unless missing statistics could hide a running job from the caller's drain.
+    /// Scales to zero, unless missing statistics could hide a running job from the caller's drain.
     fn paused(&self, workload: &Workload, now_ms: u64) -> DesiredReplicas {
         let problems = self.queues.problems(&workload.selectors);
         if self.has_expired(now_ms) || problems.iter().any(QueueProblem::hides_messages) {
@@ -387,8 +383,7 @@ impl Demand {
         DesiredReplicas::new(0, Reason::Paused)
     }
 
-    /// Pods that the current load needs, within the limits of the rules. It does not depend on the
-    /// current number. `arrivals_part` of the steady arrivals count.
+    /// Replicas needed for the load, clamped to the rules' bounds. `arrivals_part` scales the steady arrival rate.
     fn need(&self, workload: &Workload, arrivals_part: f64, now_ms: u64) -> DesiredReplicas {
         let is_quiet = self.history.idle_ms(now_ms) >= QUIET_MS;
         let arrivals_part = if is_quiet { 0.0 } else { arrivals_part };
@@ -429,7 +424,8 @@ impl Demand {
         }
         let rule = workload.rule();
         let replicas = need.replicas().max(rule.min_replicas).max(1);
-        // A new pod helps if another one hangs, crashes or terminates slowly. Misconfigured workers look the same, so one is the limit.
+        // An extra pod helps if another hangs, crashes or is slow to terminate. Add only one: misconfigured workers look the
+        // same.
         if self.started_pods >= replicas as usize && self.lacks_consumers(workload) {
             need.raise(f64::from(replicas) + 1.0, Reason::Backlog);
         }
@@ -451,8 +447,8 @@ impl Demand {
             || queues.values().any(|load| load.lacks_consumers)
     }
 
-    /// One pod if a queue is missing that only the workload can declare, and otherwise none. Many workers declare their
-    /// queues when they start, and publishers lose their messages until then.
+    /// Returns 1 if a queue is missing and the operator won't declare it, otherwise 0. Many workers declare their queues on
+    /// startup, and published messages are lost until they do.
     fn pods_to_declare(&self, workload: &Workload) -> u32 {
         let problems = self.queues.problems(&workload.selectors);
         let is_missing = problems.iter().any(|problem| {
@@ -461,8 +457,7 @@ impl Demand {
         u32::from(is_missing)
     }
 
-    /// Grows to `need`, unless a burst is arriving, the last pods have had no time to help, or more
-    /// pods are known to be of no use.
+    /// Scales out to `need`, unless a burst is still arriving, the last scale-out is too recent, or the downstream is saturated.
     fn grow(
         &self,
         need: DesiredReplicas,
@@ -489,7 +484,7 @@ impl Demand {
             Some(age_ms) if age_ms < SATURATION_TEST_MS => {
                 DesiredReplicas::new(current, Reason::DownstreamSaturated)
             }
-            // A few more pods show whether the downstream is still saturated.
+            // Probe with a few more pods to see whether the downstream is still saturated.
             Some(_) => {
                 let limit = current + current.div_ceil(TEST_PART);
                 DesiredReplicas::new(need.replicas.min(limit), need.reason)
@@ -507,8 +502,7 @@ impl Demand {
                     .is_some_and(|at| has_passed(at, GROW_AFTER_MS))
     }
 
-    /// Shrinks, but at most once in [`SHRINK_AFTER_MS`]. The last pods remain until
-    /// the cooldown is over.
+    /// Scales in at most once per [`SHRINK_AFTER_MS`], and to zero only after the cooldown.
     fn shrink(&mut self, to: DesiredReplicas, rule: &ScalingRule, now_ms: u64) -> DesiredReplicas {
         let DesiredReplicas { replicas, reason } = to;
         let replicas = match self.last_shrink {
@@ -533,17 +527,16 @@ impl Demand {
     }
 }
 
-/// The messages and consumers of these queues together.
 fn sum(queues: &Selected<'_>) -> Statistics {
     Statistics::sum(queues.values().filter_map(|load| load.statistics.as_ref()))
 }
 
-/// Without usable statistics the number stays, but respects `minReplicas`.
+/// Holds the replica count while statistics are unusable, but still enforces `minReplicas`.
 fn keep(current: u32, rule: &ScalingRule, problem: Reason) -> DesiredReplicas {
     DesiredReplicas::new(current.max(rule.min_replicas), problem)
 }
 
-/// Longest burst that is awaited while `current` pods are requested.
+/// How long a scale-out from `current` replicas may wait for a burst to end.
 fn burst_max_ms(rule: &ScalingRule, current: u32) -> u64 {
     let limit_ms = if current == 0 {
         FIRST_BURST_MS

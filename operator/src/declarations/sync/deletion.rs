@@ -1,7 +1,6 @@
-//! Deletion of objects that are no longer declared, if they contain no messages.
+//! Deletes objects that are no longer declared, unless they hold messages or can still receive some.
 //!
-//! The broker checks that during the deletion. After a separate check, a message could arrive
-//! before the deletion.
+//! The broker checks for emptiness as part of the delete request, since a separate check would race with publishers.
 
 use std::collections::BTreeSet;
 
@@ -19,17 +18,21 @@ pub(crate) const DELAYED_EXCHANGE: &str = "x-delayed-message";
 /// Start of the name of the queue with the messages of a delayed exchange.
 const DELAYED_QUEUE_PREFIX: &str = "amq.delayed.";
 
-/// Number of queues of a virtual host whose dead letters are considered without a declaration. Each one costs a request.
+/// How many of a virtual host's deepest queues are checked for dead-letter routes, declared or not. Each costs a request.
 const LONGEST_QUEUES: usize = 200;
 
-/// Explanation of an object on a route in use, with the remedy.
+/// Status message for an object that messages can still be routed to.
 const AWAITED: &str = "it is no longer declared, but dead letters, delayed or unroutable messages can still reach it. Declare it again, or remove \
                        their source and consume its messages";
 
 impl Sync<'_> {
-    /// Like [`Self::delete_all`], but a queue that stays keeps its policy and its queue for dead
-    /// letters, because its consumers can still reject messages. Objects also stay while the broker refuses their
-    /// replacement, and while dead letters or delayed messages can reach them. `staying`: further undeclared objects that stay.
+    /// Like [`Self::delete_all`], but keeps objects that are still needed:
+    ///
+    /// - the policy and dead-letter queue of a surviving queue, whose consumers can still reject messages
+    /// - objects whose replacement the broker refused
+    /// - objects that dead letters or delayed messages can still reach
+    ///
+    /// `staying` lists other undeclared objects that survive.
     pub(super) async fn delete_leftovers(
         &mut self,
         leftovers: Vec<BrokerObject>,
@@ -49,7 +52,7 @@ impl Sync<'_> {
             awaited.contains(old) || refused.iter().any(|new| may_replace(new, old))
         });
         let (later, first): (Vec<_>, Vec<_>) = leftovers.iter().cloned().partition(|object| {
-            // The broker deletes a virtual host only after its queues for dead letters.
+            // Virtual hosts go in the second pass, since their dead-letter queues must be deleted first.
             matches!(object, BrokerObject::Vhost(_))
                 || serves_one_of(object, &leftovers)
                 || serves_one_of(object, &kept)
@@ -74,7 +77,7 @@ impl Sync<'_> {
         if !leftovers.iter().any(|it| desired.deletes(it)) {
             return Ok(routes);
         }
-        // A declared queue counts even if it is empty. Its own deletion can follow in the next synchronization, with new messages.
+        // Include empty declared queues: one may have new messages by the time a later sync tries to delete it.
         let mut reached = desired.objects();
         reached.retain(|it| matches!(it, BrokerObject::Queue(..)));
         for object in leftovers {
@@ -94,9 +97,9 @@ impl Sync<'_> {
         }
         let mut pending = reached.clone();
         while let Some(object) = pending.pop() {
-            // The search ends at a declared exchange, because its bindings would fill the retained queues with new messages.
+            // Stop at declared exchanges: keeping their old bindings would feed the retained queues new messages.
             for next in self.next_steps(&object, leftovers).await? {
-                // The queue's own queue for dead letters stays as long as its policy does.
+                // Skip the queue's own dead-letter queue, which is kept as long as its policy is.
                 if !serves_one_of(&next, std::slice::from_ref(&object)) {
                     routes.push(next.clone());
                 }
@@ -109,7 +112,7 @@ impl Sync<'_> {
         Ok(routes)
     }
 
-    /// Returns the queues with the most messages in the virtual hosts of `leftovers`. Applications declare retry queues, too.
+    /// Returns the deepest queues in the virtual hosts of `leftovers`, to catch retry queues that applications declared.
     async fn longest_queues(
         &self,
         leftovers: &[BrokerObject],
@@ -277,8 +280,8 @@ fn serves_one_of(object: &BrokerObject, others: &[BrokerObject]) -> bool {
     queue.is_some_and(|queue| others.contains(&BrokerObject::Queue(vhost.clone(), queue.into())))
 }
 
-/// Returns whether `new` may take the place of `old`: a binding with the same destination, or the policy that ends the use of a
-/// queue for dead letters.
+/// Returns whether `new` may be replacing `old`: a binding to the same destination, or a policy that stops using a dead-letter
+/// queue.
 fn may_replace(new: &BrokerObject, old: &BrokerObject) -> bool {
     match new {
         BrokerObject::Binding { .. } => new.destination() == old.destination(),

@@ -1,4 +1,4 @@
-//! Limits of virtual hosts. Limits that are not declared are removed.
+//! Syncs virtual host limits, removing any that aren't declared.
 
 use http::Method;
 use serde_json::json;

@@ -1,9 +1,8 @@
-//! Synchronization of a broker: creates, changes and deletes objects until they match their
-//! declaration.
+//! Creates, updates and deletes broker objects until they match the desired state.
 //!
-//! The broker decides whether an existing object matches: it accepts a declaration that changes no
-//! fixed property. The operator remembers how the object looked after the last declaration, and
-//! declares it again only when it looks different.
+//! [`synchronize`] records the objects in the inventory, declares virtual hosts, topology and users in that order, then deletes
+//! leftovers. The broker decides whether an existing object matches, by rejecting changes to immutable properties. [`SyncCache`]
+//! fingerprints each declared object, so it is only redeclared after a change.
 
 mod deletion;
 mod limits;
@@ -27,8 +26,7 @@ pub(crate) use deletion::DELAYED_EXCHANGE;
 use warren_client::{Answer, BrokerApi, BrokerError};
 use warren_crds::{ObjectProblem, ObjectReason};
 
-/// Time until a rejected declaration is sent again without a change. An object that it needs may
-/// exist by then.
+/// Delay before retrying a rejected declaration. A missing dependency may exist by then.
 const REJECTION_PERIOD: Duration = Duration::from_secs(20);
 
 /// Remedy for an existing queue or exchange that differs from `spec.topology`.
@@ -56,7 +54,7 @@ pub struct SyncReport {
     pub retained: Vec<String>,
 }
 
-/// Results of earlier synchronizations. Without them the next one sends more requests.
+/// State carried between syncs to save requests.
 #[derive(Default)]
 pub struct SyncCache {
     /// Declared objects, by [`key`].
@@ -79,7 +77,6 @@ struct DeclaredObject {
     rejection: Option<Rejection>,
 }
 
-/// A declaration that the broker rejected.
 struct Rejection {
     reason: String,
     at: Instant,
@@ -132,7 +129,7 @@ pub async fn synchronize(
             let message = "its arguments are too long for a declaration: create it in the broker";
             sync.add_problem(
                 &declaration.object,
-                ObjectReason::TooLong,
+                ObjectReason::SizeLimitExceeded,
                 message.to_owned(),
             );
         } else {
@@ -140,7 +137,7 @@ pub async fn synchronize(
         }
     }
     sync.declare_all(&declarations).await?;
-    // They come last, so that an application finds its queues as soon as it can log in.
+    // Users come last, so an application's queues exist by the time it can log in.
     for user in &desired.users {
         sync.declare_user(user).await?;
     }
@@ -153,7 +150,7 @@ pub async fn synchronize(
         sync.delete_leftovers(leftovers, &stored.inherited, desired)
             .await?,
     );
-    // With the policy Retain, an undeclared object is no problem, and leaves the list.
+    // With `deletionPolicy: Retain`, undeclared objects are dropped from the inventory instead of being reported.
     let mut inherited = stored.inherited.clone();
     inherited.retain(|object| desired.deletes(object));
     let inherited = sync.keep_inherited(&inherited).await?;
@@ -180,10 +177,10 @@ struct Sync<'a> {
 }
 
 impl Sync<'_> {
-    /// Declares an object, unless it looks as after its last declaration.
+    /// Declares an object, unless nothing has changed since the last time.
     async fn declare(&mut self, declaration: &Declaration) -> Result<(), BrokerError> {
         let query = match declaration.object {
-            // A misspelt argument would go unnoticed, and could not be corrected once a queue or exchange exists.
+            // Reject misspelt arguments, which would go unnoticed and can't be fixed once the queue or exchange exists.
             BrokerObject::Queue(..) | BrokerObject::Exchange(..) | BrokerObject::Binding { .. } => {
                 "?strict=true"
             }
@@ -293,8 +290,7 @@ impl Sync<'_> {
         }
     }
 
-    /// Sends a request. Responses that are not about the object, such as an overload of the
-    /// broker, are errors.
+    /// Sends a request, turning transient failures such as overload into errors.
     async fn call(
         &self,
         method: Method,

@@ -1,11 +1,13 @@
-//! Synchronization of the virtual host and the users of one namespace.
+//! Syncs one tenant's virtual host and users.
 //!
-//! A tag of the virtual host contains the UID of its namespace. The operator uses no virtual
-//! host without this tag, so a namespace never gets the messages of an earlier namespace
-//! with its name, or those of the MessageQueue's own users.
+//! Check `NamespaceSync::owner` first, then call `declare`, `revoke` or `release`, and finish with
+//! [`NamespaceSync::into_report`].
 //!
-//! In another Kubernetes cluster, all namespaces have new UIDs. A second tag therefore has the UID of the MessageQueue's
-//! namespace. If that differs too, the broker was restored elsewhere, and the namespace with the same name gets the virtual host.
+//! The virtual host is tagged with its namespace's UID, and the operator won't use it without that tag. A namespace therefore
+//! never sees the messages of a deleted namesake, or of the MessageQueue's own users.
+//!
+//! A restore in another cluster changes every UID, so a second tag holds the UID of the MessageQueue's namespace. If that differs
+//! too, the virtual host goes to the namespace with the same name.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::{Duration, Instant};
@@ -20,10 +22,10 @@ use crate::declarations::object::BrokerObject;
 use warren_client::{BrokerApi, BrokerError};
 use warren_crds::{DEAD_LETTERS_SUFFIX, DestinationType, ObjectReason, VhostLimits};
 
-/// Start of the tag with the UID of the namespace.
+/// Prefix of the tag that holds the namespace's UID.
 pub(crate) const OWNER_TAG: &str = "namespace-uid:";
 
-/// Start of the tag with the UID of the MessageQueue's namespace.
+/// Prefix of the tag that holds the UID of the MessageQueue's namespace.
 const HOME_TAG: &str = "broker-namespace-uid:";
 
 /// Tag with which the broker lets applications repeat the declarations of existing objects.
@@ -62,14 +64,16 @@ pub struct DesiredNamespace {
     pub kept: Vec<BrokerObject>,
     /// Names of the queues whose deliveries are paused.
     pub paused: BTreeSet<String>,
-    /// True if a refused Queue may have objects in the broker, or a migration still brings messages. Only users are deleted then.
+    /// If set, only users and subscriber policies are cleaned up as leftovers, because a refused Queue may still own objects or a
+    /// migration is still transferring messages.
     pub keeps_topology: bool,
     /// UID of the MessageQueue's namespace.
     pub home: String,
 }
 
 impl DesiredNamespace {
-    /// Neither changes nor deletes a queue, its settings among `recorded`, and its dead letters. Only a recorded queue gets bindings.
+    /// Leaves a queue, its `recorded` settings and its dead-letter queue untouched. New bindings apply only if the queue is
+    /// recorded.
     fn leave_queue(&mut self, name: &str, recorded: &[BrokerObject]) {
         let names = [name.to_owned(), format!("{name}{DEAD_LETTERS_SUFFIX}")];
         let own = recorded.iter().filter(|object| match object {
@@ -84,7 +88,7 @@ impl DesiredNamespace {
         let topology = &mut self.state.topology;
         topology.queues.retain(|it| it.name != name);
         topology.policies.retain(|it| it.name != name);
-        // The retained queue of a replaced Queue has lost its bindings, and its consumers still need the messages.
+        // A replaced Queue's retained queue has lost its bindings, and its consumers still need them restored.
         let is_own = recorded
             .iter()
             .any(|it| matches!(it, BrokerObject::Queue(_, queue) if queue == name));
@@ -186,9 +190,10 @@ impl<'a> NamespaceSync<'a> {
         Ok(tag_value(&vhost, HOME_TAG).is_some_and(|stored| stored != home))
     }
 
-    /// Keeps a restore in another Kubernetes cluster from giving the virtual host to a namespace that is locked out here.
+    /// Removes the home tag, so that a restore in another cluster can't hand the virtual host to a namespace locked out here.
     ///
     /// # Errors
+    ///
     /// The broker does not respond.
     pub async fn lock_out(&mut self) -> Result<(), BrokerError> {
         let vhost = self.read_vhost().await?.unwrap_or_default();
@@ -215,7 +220,7 @@ impl<'a> NamespaceSync<'a> {
         let mut records = stored.clone();
         records.adopt(&objects);
         records.adopt(&settings_of_queues(&stored.inherited, &objects));
-        // Deleted and changed access comes first. A tenant can make each later step fail, and would keep its permissions.
+        // Revoke and update access first. A tenant could otherwise keep its permissions by making a later step fail.
         self.delete_users(&mut records.own, &needed).await?;
         records.inherited = self.keep_inherited(&records.inherited).await?;
         if !self.declare_vhost(uid, &desired.home).await? {
@@ -273,15 +278,15 @@ impl<'a> NamespaceSync<'a> {
                 accepted.paused.remove(name);
             } else if self.sync.refuses_policy(declaration, &declarations).await? {
                 accepted.leave_queue(name, &records.own);
-                // Messages from a new binding would be stored without their TTL.
+                // Without the policy, messages from a new binding would be stored with no TTL.
                 accepted.remove_bindings_to(name);
             }
         }
         Ok(accepted)
     }
 
-    /// Returns the desired objects that an application has declared first. It still needs them without the Queue, so the
-    /// operator does not record them, unless they are disposable.
+    /// Returns the desired objects that an application declared first. They must outlive the Queue, so they stay out of the
+    /// inventory unless they are disposable.
     async fn foreign_objects(
         &self,
         desired: &DesiredNamespace,
@@ -327,12 +332,12 @@ impl<'a> NamespaceSync<'a> {
     ) -> Result<Vec<BrokerObject>, BrokerError> {
         let mut inherited = inherited.to_vec();
         if inherited.iter().any(BrokerObject::is_user) {
-            // `spec.auth` can declare the ServiceAccount now, and then sets its permissions.
+            // Skip ServiceAccounts that `spec.auth` has since taken over.
             let taken = self.message_queue.read(self.sync.api).await?.own;
             inherited.retain(|object| !taken.contains(object));
         }
         for object in &inherited {
-            // Another tenant could never withdraw the permission that its `openTo` once gave.
+            // Otherwise another tenant could never revoke what it once granted through `openTo`.
             if let BrokerObject::User(name) = object {
                 self.sync.confine_user(name, self.namespace).await?;
             }
@@ -340,8 +345,7 @@ impl<'a> NamespaceSync<'a> {
         self.sync.keep_inherited(&inherited).await
     }
 
-    /// Adds the missing `objects` to the own ones. If the list with its leftovers
-    /// would be too long, only users are added.
+    /// Adds new `objects` to the inventory. If it would exceed its size limit, leftovers included, only users are added.
     fn add_new(&mut self, records: &mut Records, mut objects: Vec<BrokerObject>) {
         let mut known: HashSet<String> = records.own.iter().map(key).collect();
         objects.retain(|object| known.insert(key(object)));
@@ -357,7 +361,7 @@ impl<'a> NamespaceSync<'a> {
                 INVENTORY_LENGTH_MAX >> 10
             );
             self.sync
-                .add_problem(&object, ObjectReason::TooLong, message);
+                .add_problem(&object, ObjectReason::SizeLimitExceeded, message);
         }
     }
 
@@ -379,8 +383,7 @@ impl<'a> NamespaceSync<'a> {
         Ok(())
     }
 
-    /// Pauses the desired queues, and resumes the others that the operator has paused. A pause by an administrator is not in
-    /// the list, so it stays.
+    /// Pauses the desired queues and resumes the others we paused earlier. An administrator's pauses are left alone.
     async fn declare_pauses(&mut self, desired: &DesiredNamespace) -> Result<(), BrokerError> {
         let api = self.sync.api;
         let mut paused = Vec::new();
@@ -389,7 +392,7 @@ impl<'a> NamespaceSync<'a> {
             let path = format!("{}?columns=state", queue.path());
             let found = self.sync.get(&path).await?;
             if found.is_some_and(|found| found["state"] != "paused") {
-                // The operator ends only pauses that it has recorded, so it records this one first.
+                // Record the pause first, since we only resume queues we have recorded.
                 self.paused.extend(api, vec![queue.clone()]).await?;
                 self.set_pause(&queue, "pause").await?;
             }
@@ -598,11 +601,11 @@ impl<'a> NamespaceSync<'a> {
             .map(|it| self.object(it))
             .collect();
         let deleted: Vec<_> = desired.deleted.iter().map(|it| self.object(it)).collect();
-        // A policy that was set for an earlier MessageQueue does not apply.
+        // Ignore inherited entries: an earlier MessageQueue's deletion policy doesn't apply.
         let mut due: Vec<_> = listed.own.iter().collect();
         due.retain(|object| leftovers.contains(object) && deleted.contains(object));
-        // An edit of a Queue deletes no messages. A refused Queue may declare the exchange, and so may
-        // the missing Queue of an inherited queue.
+        // Delete delayed exchanges only along with a queue, because editing a Queue must not delete messages. Also keep them if a
+        // refused Queue, or the missing Queue of an inherited queue, might declare them.
         let is_queue = |object: &BrokerObject| matches!(object, BrokerObject::Queue(..));
         let deletes_exchanges = !desired.keeps_topology
             && !inherited.iter().any(is_queue)
@@ -688,7 +691,7 @@ pub(crate) async fn namespaces(api: &BrokerApi) -> Result<BTreeSet<String>, Brok
         .iter()
         .filter(|vhost| tag_value(vhost, OWNER_TAG).is_some());
     let names = owned.filter_map(|vhost| vhost["name"].as_str());
-    // The user chooses the broker's image, and the names become paths of the API server.
+    // These names end up in API server paths and the broker image is user-supplied, so validate them.
     let names = names.filter(|name| is_namespace(name));
     Ok(names.map(ToOwned::to_owned).collect())
 }
@@ -699,7 +702,7 @@ pub(crate) async fn namespaces(api: &BrokerApi) -> Result<BTreeSet<String>, Brok
 fn settings_of_queues(inherited: &[BrokerObject], declared: &[BrokerObject]) -> Vec<BrokerObject> {
     let mut queues = HashSet::new();
     for object in declared {
-        // A queue for dead letters is declared by its source. A Queue with its settings may still arrive.
+        // A dead-letter queue is declared implicitly, and a Queue with its settings may still arrive.
         if let BrokerObject::Queue(_, name) = object
             && !name.ends_with(DEAD_LETTERS_SUFFIX)
         {

@@ -1,5 +1,5 @@
-//! The order of declarations, and checks that accepted declarations take effect: the policies of single objects,
-//! and the exchanges that arguments name.
+//! Declares topology in a safe order, then checks that it took effect: that each policy applies to its object, and that
+//! dead-letter and alternate exchanges exist. [`Sync::declare_all`] is the entry point.
 
 use http::Method;
 use serde_json::Value;
@@ -36,7 +36,7 @@ impl Sync<'_> {
                 self.declare_one(declaration, declarations).await?;
             }
         }
-        // Such a policy can dead-letter a backlog at once, so its target has to exist before it.
+        // These policies can dead-letter a backlog immediately, so they go in after their targets.
         for policy in routes {
             if queue_of_policy(policy, declarations).is_some() && !waits_for_target(policy) {
                 self.check_targets(policy, declarations).await?;
@@ -86,13 +86,13 @@ impl Sync<'_> {
         queue: &Declaration,
         policy: &Declaration,
     ) -> Result<(), BrokerError> {
-        // A policy for another type could end the dead letters of the existing queue.
+        // A policy meant for another queue type could disable dead-lettering on the existing queue.
         let found = self.read_queue(&queue.object).await?;
         if found.is_some_and(|found| has_other_type(&found, queue)) {
             return Ok(());
         }
         if !self.has_problem(&policy.object) {
-            // So could a key for another type. With this query, the broker refuses such a policy.
+            // Have the broker reject keys that this queue type doesn't support, since they would disable the whole policy.
             let query = format!("?{}", type_parameter(queue));
             self.declare_with(policy, &query).await?;
         }
@@ -151,7 +151,8 @@ impl Sync<'_> {
         }
     }
 
-    /// Applies the route of dead letters from a refused policy without a predecessor. Its queue gets messages all the same.
+    /// If a policy was refused and has no earlier version, applies just its dead-letter route, since the queue still receives
+    /// messages.
     async fn keep_dead_letters(&self, policy: &Declaration) -> Result<(), BrokerError> {
         let Declaration { object, body } = policy;
         if !has_dead_letter_exchange(policy)
@@ -165,7 +166,7 @@ impl Sync<'_> {
             definition
                 .retain(|key, _| key == "dead-letter-exchange" || key == "dead-letter-routing-key");
         }
-        // The status has the first refusal, so a second one needs no report.
+        // Ignore a refusal: the status already reports the first one.
         self.call(Method::PUT, &object.path(), Some(&route)).await?;
         Ok(())
     }
@@ -207,7 +208,7 @@ impl Sync<'_> {
         let (BrokerObject::Queue(vhost, _) | BrokerObject::Policy(vhost, _)) = object else {
             return Ok(());
         };
-        // One of both settings can be an argument, and the other one a key of the policy. Arguments win.
+        // The exchange and routing key can each come from an argument or from the policy. Arguments win.
         let own_queue = queue_of_policy(declaration, all);
         let arguments = &own_queue.unwrap_or(declaration).body["arguments"];
         let setting = |key: &str| {
@@ -219,7 +220,7 @@ impl Sync<'_> {
         };
         let queue = BrokerObject::Queue(vhost.clone(), name.to_owned());
         let message = match setting("exchange") {
-            // The queues of a shared policy can have the exchange as an argument.
+            // Only for per-queue policies: under a shared one, each queue may set the exchange as an argument.
             None if own_queue.is_some() => format!(
                 "its dead-letter-routing-key {name} has no effect: set dead-letter-exchange, to \"\" if the key is the name of a queue"
             ),
@@ -273,7 +274,7 @@ impl Sync<'_> {
         let Some(found) = self.read_queue(&queue.object).await? else {
             return Ok(());
         };
-        // The report about the queue names this cause.
+        // Already reported as a problem with the queue.
         if has_other_type(&found, queue) {
             return Ok(());
         }

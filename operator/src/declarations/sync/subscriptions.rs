@@ -1,4 +1,4 @@
-//! Replaces a subscription exchange whose source has got another type, or which an application has declared first.
+//! Replaces a subscription exchange if its source changed type, or if an application declared it first.
 
 use http::Method;
 use serde_json::Value;
@@ -25,10 +25,10 @@ impl Sync<'_> {
         let Some(found) = self.read(object).await? else {
             return Ok(true);
         };
-        // The broker would accept a declaration that differs only in the source, and send no copies.
+        // Compare the source ourselves: the broker would accept the mismatch and then forward nothing.
         let is_current =
             found["arguments"][SOURCE_VHOST] == *source && found["type"] == body["type"];
-        // A delayed exchange can contain messages. The broker refuses the declaration instead.
+        // Never delete a delayed exchange, which may hold messages. Let the broker refuse the declaration.
         if is_current || found["type"] == DELAYED_EXCHANGE {
             return Ok(true);
         }

@@ -1,4 +1,4 @@
-//! Users: passwords, tags and permissions. Permissions that are not declared are removed.
+//! Syncs a user's password and tags, then its permissions. Undeclared permissions are revoked.
 
 use http::Method;
 use serde_json::{Value, json};
@@ -235,7 +235,7 @@ impl Sync<'_> {
         Ok(())
     }
 
-    /// Removes the permissions of a user in a virtual host. Its connections would still count against the limit there.
+    /// Revokes a user's permissions in a virtual host and closes its connections, which would still count against the limit.
     async fn revoke_vhost(&mut self, name: &str, vhost: &str) -> Result<(), BrokerError> {
         let user = BrokerObject::User(name.to_owned());
         self.revoke(&user, &permission_path(name, vhost)).await?;

@@ -1,11 +1,8 @@
-//! Objects as the API server stored them when the operator applied them last.
+//! Fingerprints of the last apply of each object, used to skip no-op writes.
 //!
-//! The operator applies an object again only if the object or its manifest has changed since then. An
-//! admission webhook may change an applied object, so the operator cannot compare the object with its
-//! manifest.
-//!
-//! After a restart, the operator applies each object once. The API server stores nothing if that
-//! changes no field.
+//! Comparing a live object with its manifest doesn't work, because admission webhooks may mutate it. Instead, the writer checks
+//! `is_current` before an apply and calls `remember` afterwards. The fingerprints are kept in memory, so every object is applied
+//! once after an operator restart; the API server ignores the write if nothing changes.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -13,21 +10,20 @@ use std::sync::{Mutex, PoisonError};
 use serde_json::Value;
 
 use crate::platform::fingerprint::fingerprint;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 
 /// The applied objects of all MessageQueues.
 #[derive(Default)]
 pub struct AppliedObjects {
     /// Fingerprints by MessageQueue, and by kind and name of the object.
-    known: Mutex<HashMap<QueueRef, HashMap<String, String>>>,
+    known: Mutex<HashMap<MessageQueueKey, HashMap<String, String>>>,
 }
 
 impl AppliedObjects {
-    /// Remembers that the API server stored `manifest` as `stored`. `object` is kind and name of
-    /// the object.
+    /// Records that applying `manifest` produced `stored`. `object` is the kind and name.
     pub(crate) fn remember(
         &self,
-        queue: &QueueRef,
+        queue: &MessageQueueKey,
         object: &str,
         manifest: &Value,
         stored: &Value,
@@ -37,10 +33,10 @@ impl AppliedObjects {
         of_queue.insert(object.to_owned(), fingerprint_of(manifest, stored));
     }
 
-    /// Returns whether `manifest` was applied last and the cluster still has the result, `found`.
+    /// Returns whether neither `manifest` nor the live object `found` has changed since the last apply.
     pub(crate) fn is_current(
         &self,
-        queue: &QueueRef,
+        queue: &MessageQueueKey,
         object: &str,
         manifest: &Value,
         found: &Value,
@@ -55,7 +51,7 @@ impl AppliedObjects {
     }
 
     /// Forgets all MessageQueues that do not exist.
-    pub fn retain(&self, exists: impl Fn(&QueueRef) -> bool) {
+    pub fn retain(&self, exists: impl Fn(&MessageQueueKey) -> bool) {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|queue, _| exists(queue));
     }
@@ -90,7 +86,7 @@ mod tests {
     #[test]
     fn an_applied_object_is_current_until_the_object_or_its_manifest_changes() {
         let applied = AppliedObjects::default();
-        let queue = QueueRef::new("a", "hello");
+        let queue = MessageQueueKey::new("a", "hello");
         let manifest = json!({"spec": {"image": "ours"}});
         let stored = |image: &str, version: &str| json!({"metadata": {"resourceVersion": version}, "spec": {"image": image}, "status": {"seen": version}});
         let is_current = |object: &str, manifest: &Value, found: &Value| {

@@ -1,4 +1,6 @@
-//! Applies the objects of a MessageQueue that have changed, and deletes those that it no longer needs.
+//! Writes to the API server, mostly with server-side apply.
+//!
+//! A reconcile calls `Writer::apply` for each stage, `Writer::prune` once the StatefulSet is applied, and [`write_status`] last.
 
 pub mod applied_objects;
 
@@ -21,14 +23,13 @@ use crate::message_queue::resources::{ALL, Objects};
 use crate::message_queue::watch::Leftover;
 use crate::metrics::Metrics;
 use crate::platform::api_server::{KubernetesObject, REQUEST_TIMEOUT, error_message, is_rejection};
-use warren_crds::names::{FIELD_MANAGER, QueueRef};
+use warren_crds::names::{FIELD_MANAGER, MessageQueueKey};
 use warren_crds::{MessageQueue, MessageQueueStatus};
 
-/// Field manager of writes that server-side apply cannot do. The operator releases the fields that
-/// it owns at once.
+/// Temporary field manager for writes that server-side apply can't express. Its ownership is released straight afterwards.
 const REPAIR_MANAGER: &str = "warren-operator-repair";
 
-/// Attempts to release the fields of a repair. After them, the next reconcile tries again.
+/// Attempts to release [`REPAIR_MANAGER`]'s fields before leaving it to the next reconcile.
 const RELEASE_ATTEMPTS: usize = 5;
 
 /// Error while writing an object.
@@ -67,7 +68,7 @@ pub enum ApplyError {
 }
 
 impl ApplyError {
-    /// Returns whether a retry cannot succeed until a user changes the cluster.
+    /// Returns whether the error is permanent, so that retrying won't help until a user intervenes.
     pub(crate) fn is_rejection(&self) -> bool {
         match self {
             Self::Write { source, .. } => is_rejection(source),
@@ -82,7 +83,7 @@ impl ApplyError {
             if matches!(&**source, kube::Error::Api(status) if status.code == 409))
     }
 
-    /// Paths of the fields that the definition in the cluster lacks, such as `.status.volumeSize`.
+    /// Paths of the fields missing from the installed CRD, such as `.status.volumeSize`.
     pub(crate) fn undeclared_fields(&self) -> Vec<String> {
         match self {
             Self::Write { source, .. } => undeclared_fields(&error_message(source)),
@@ -91,8 +92,8 @@ impl ApplyError {
     }
 }
 
-/// The paths before each `field not declared in schema` in an error of server-side apply. The API
-/// server reports them only in the text. If its wording changes, the write fails with that text.
+/// Parses field paths out of a server-side apply error, since the API server reports them only as text. If the wording changes,
+/// this finds nothing and the original error surfaces.
 fn undeclared_fields(message: &str) -> Vec<String> {
     let mut parts: Vec<&str> = message.split(": field not declared in schema").collect();
     parts.pop();
@@ -105,7 +106,7 @@ fn undeclared_fields(message: &str) -> Vec<String> {
     paths
 }
 
-/// Removes the field at `path`, in all elements of the lists on its way.
+/// Removes the field at `path`, descending into every element of any list along the way.
 fn remove_field(value: &mut Value, path: &[&str]) {
     if let Some(list) = value.as_array_mut() {
         return list.iter_mut().for_each(|value| remove_field(value, path));
@@ -121,8 +122,7 @@ fn remove_field(value: &mut Value, path: &[&str]) {
     }
 }
 
-/// Names of the fields in a path. The keys of list elements, as in `consumers[name="a"]`, are left
-/// out.
+/// Splits a path into field names, dropping list keys such as `[name="a"]`.
 fn field_names(path: &str) -> Vec<&str> {
     path.split('[')
         .map(|part| part.rsplit(']').next().unwrap_or(part))
@@ -149,7 +149,7 @@ pub(crate) struct Writer<'a> {
     pub(crate) client: &'a Client,
     metrics: &'a Metrics,
     applied: &'a AppliedObjects,
-    queue: &'a QueueRef,
+    queue: &'a MessageQueueKey,
     pub(crate) namespace: &'a str,
     changes: Changes,
 }
@@ -160,7 +160,7 @@ impl<'a> Writer<'a> {
         client: &'a Client,
         metrics: &'a Metrics,
         applied: &'a AppliedObjects,
-        queue: &'a QueueRef,
+        queue: &'a MessageQueueKey,
     ) -> Self {
         Self {
             client,
@@ -218,8 +218,7 @@ impl<'a> Writer<'a> {
         Err(write_error("apply", "Certificate", &name, error))
     }
 
-    /// Adds `owner` to the owners of a Secret that another program fills. Kubernetes deletes the
-    /// Secret after its last owner.
+    /// Adds `owner` as a non-controlling owner of a Secret that another controller populates, for garbage collection.
     ///
     /// # Errors
     /// The Secret cannot be written.
@@ -244,7 +243,7 @@ impl<'a> Writer<'a> {
             "kind": kind,
             "metadata": {
                 "name": name,
-                // The uid prevents the apply from creating a Secret that was deleted meanwhile.
+                // The UID precondition stops the apply from recreating a deleted Secret.
                 "uid": secret.uid(),
                 "ownerReferences": [owner],
             },
@@ -308,8 +307,7 @@ impl<'a> Writer<'a> {
             return Ok(None);
         }
         let api: Api<K> = Api::namespaced(self.client.clone(), self.namespace);
-        // The compiler makes this function for each kind. Boxes keep the futures off the stack of a
-        // reconcile.
+        // Boxed to keep one large future per kind off the reconcile's stack.
         let applied = match current {
             None => Box::pin(create(&api, &name, &manifest)).await,
             Some(current) => Box::pin(update(&api, &name, &manifest, current)).await,
@@ -383,8 +381,7 @@ fn encode<K: Resource<DynamicType = ()> + Serialize>(object: &K) -> Result<Value
     })
 }
 
-/// Returns whether objects of this kind contain random data. Two operators that run at the same
-/// time would generate different data.
+/// Returns whether this kind holds generated secrets, on which two concurrent operators would disagree.
 fn has_random_data<K: Resource<DynamicType = ()>>() -> bool {
     K::kind(&()) == Secret::kind(&())
 }
@@ -398,14 +395,13 @@ fn is_of_repair(entry: &ManagedFieldsEntry) -> bool {
     entry.manager.as_deref() == Some(REPAIR_MANAGER)
 }
 
-/// Creates an object. If another client has created it meanwhile, the API server reports a
-/// conflict.
+/// Creates an object. For Secrets, losing a creation race is a conflict rather than an overwrite.
 async fn create<K>(api: &Api<K>, name: &str, manifest: &Value) -> Result<K, kube::Error>
 where
     K: Resource<DynamicType = ()> + Clone + Debug + Serialize + DeserializeOwned,
 {
     if !has_random_data::<K>() {
-        // Another operator would apply the same object under the same field manager.
+        // Racing is harmless here: another operator would apply the same manifest as the same field manager.
         let parameters = PatchParams::apply(FIELD_MANAGER);
         return api.patch(name, &parameters, &Patch::Apply(manifest)).await;
     }
@@ -418,9 +414,8 @@ where
     update(api, name, manifest, &created).await
 }
 
-/// Applies an object that exists. Server-side apply keeps items that other clients added to a list. It
-/// fails if that contradicts the manifest, for example with two ports of the same name. In both
-/// cases the operator replaces the lists.
+/// Applies an existing object. Server-side apply keeps list items added by other clients, and fails if they clash with the
+/// manifest (two ports with the same name, say). In either case, fall back to replacing the lists.
 async fn update<K>(
     api: &Api<K>,
     name: &str,
@@ -445,7 +440,7 @@ where
     release_repair(api, name, written).await
 }
 
-/// Returns whether another client has added items to lists in the specification.
+/// Returns whether another client has added items to lists in the spec.
 fn has_foreign_items<K: Resource>(object: &K) -> bool {
     let of_others = object.managed_fields().iter().filter(|entry| {
         let manager = entry.manager.as_deref();
@@ -457,8 +452,7 @@ fn has_foreign_items<K: Resource>(object: &K) -> bool {
         .any(|fields| has_item(&fields.0["f:spec"]))
 }
 
-/// Returns whether a set of fields contains a whole item of a list. Its key is, for example,
-/// `k:{"name":"broker"}`, and the item itself is the field `.` in it.
+/// Returns whether a `FieldsV1` set owns a whole list item: a key such as `k:{"name":"broker"}` that contains `.`.
 fn has_item(fields: &Value) -> bool {
     let mut fields = fields.as_object().into_iter().flatten();
     fields.any(|(key, inner)| key.starts_with("k:") && inner.get(".").is_some() || has_item(inner))
@@ -467,7 +461,7 @@ fn has_item(fields: &Value) -> bool {
 /// The manifest with preconditions, so that it can only overwrite `current`.
 fn in_place_of<K: Resource<DynamicType = ()>>(current: &K, manifest: &Value) -> Value {
     let mut manifest = manifest.clone();
-    // An object that was replaced meanwhile has another uid, and the API server rejects the write.
+    // The UID precondition fails if the object was recreated in the meantime.
     manifest["metadata"]["uid"] = json!(current.uid());
     if has_random_data::<K>() {
         manifest["metadata"]["resourceVersion"] = json!(current.resource_version());
@@ -487,15 +481,13 @@ where
 {
     let mut merged = in_place_of(current, manifest);
     if let Some(metadata) = merged["metadata"].as_object_mut() {
-        // The merge must not remove other owners. The MessageQueue is an owner already, or the
-        // operator would not write.
+        // Preserve other owners. The MessageQueue is already one, or we wouldn't be writing.
         metadata.remove("ownerReferences");
     }
     api.patch(name, &as_repair(), &Patch::Merge(merged)).await
 }
 
-/// Releases the fields that [`REPAIR_MANAGER`] owns. With a second owner, a field would remain when
-/// [`FIELD_MANAGER`] removes it.
+/// Drops [`REPAIR_MANAGER`]'s ownership. Otherwise, co-owned fields would linger after [`FIELD_MANAGER`] stops applying them.
 async fn release_repair<K>(api: &Api<K>, name: &str, mut latest: K) -> Result<K, kube::Error>
 where
     K: Resource + Clone + Debug + DeserializeOwned,
@@ -543,7 +535,10 @@ pub async fn write_status(
         .conditions
         .iter()
         .find(|it| it.type_ == "Degraded" && it.status == "True");
-    metrics.record_degradation(&QueueRef::of(queue), degraded.map(|it| it.reason.as_str()));
+    metrics.record_degradation(
+        &MessageQueueKey::of(queue),
+        degraded.map(|it| it.reason.as_str()),
+    );
     if queue.status.as_ref() == Some(status) {
         return Ok(());
     }

@@ -1,8 +1,7 @@
-//! The default user of a MessageQueue, and the rotation of its password.
+//! The default user and its password rotation. Each reconcile calls `renew` to advance the rotation.
 //!
-//! No client is rejected during a rotation. The operator first gives the next password only to the
-//! brokers. When they accept it, the operator publishes it in the Secret. The previous password
-//! stays valid for `PasswordRequest::overlap`.
+//! Rotation never locks clients out. The next password goes to the brokers first, and is published to clients only once the
+//! brokers accept it. The previous password then stays valid for `PasswordRequest::overlap`.
 //!
 //! ```text
 //!          generated   accepted by brokers         expired
@@ -26,9 +25,9 @@ pub struct DefaultUser {
     pub next: Option<NextPassword>,
     /// Previous password, until it expires.
     pub previous: Option<PreviousPassword>,
-    /// Value of the annotation that asked for the last rotation.
+    /// Annotation value that triggered the last rotation.
     pub rotated_for: Option<String>,
-    /// Token for Prometheus. It exists once the MessageQueue has had `spec.allowedNamespaces`.
+    /// Bearer token for Prometheus. Generated the first time `spec.allowedNamespaces` is set.
     pub metrics_token: Option<MetricsToken>,
 }
 
@@ -47,7 +46,7 @@ impl fmt::Debug for MetricsToken {
 pub struct PreviousPassword {
     /// The password.
     pub password: String,
-    /// Expiry, in seconds since 1970.
+    /// Expiry, as Unix time.
     pub(crate) until: i64,
 }
 
@@ -59,10 +58,10 @@ impl fmt::Debug for PreviousPassword {
     }
 }
 
-/// Requirements for the password.
+/// Inputs to password rotation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PasswordRequest<'a> {
-    /// Value of the annotation that asks for a rotation. Each new value asks once.
+    /// Value of the rotation annotation. Each new value triggers one rotation.
     pub(crate) rotate: Option<&'a str>,
     /// Credentials from the user's own Secret. They replace generated ones, and `rotate` then has no effect.
     pub(crate) provided: Option<&'a Credentials>,
@@ -70,14 +69,14 @@ pub(crate) struct PasswordRequest<'a> {
     pub(crate) accepted: Option<&'a NextPassword>,
     /// Time for which a replaced password stays valid.
     pub(crate) overlap: Duration,
-    /// Seconds since 1970.
+    /// Current Unix time, in seconds.
     pub(crate) now: i64,
 }
 
-/// Takes the next step of a password rotation, or generates the user if there is none.
+/// Advances the password rotation by one step, or generates the user if there is none.
 ///
 /// # Errors
-/// The operating system gives no random bytes.
+/// The OS random number generator failed.
 pub(crate) fn renew(
     stored: Option<DefaultUser>,
     request: &PasswordRequest<'_>,
@@ -86,6 +85,7 @@ pub(crate) fn renew(
     let provided = request.provided;
     let has_other_name =
         |user: &DefaultUser| provided.is_some_and(|it| it.username != user.credentials.username);
+    let metrics_token = stored.as_ref().and_then(|user| user.metrics_token.clone());
     let Some(mut user) = stored.filter(|user| !has_other_name(user)) else {
         return Ok(DefaultUser {
             credentials: match provided {
@@ -95,13 +95,13 @@ pub(crate) fn renew(
             next: None,
             previous: None,
             rotated_for,
-            metrics_token: None,
+            metrics_token,
         });
     };
     let overlap = i64::try_from(request.overlap.as_secs()).unwrap_or(i64::MAX);
     let end = request.now.saturating_add(overlap);
     if let Some(previous) = &mut user.previous {
-        // A shorter overlap also applies to a password that was replaced already.
+        // Shortening the overlap also applies to a rotation in progress.
         previous.until = previous.until.min(end);
     }
     user.previous
@@ -127,7 +127,7 @@ impl DefaultUser {
     /// Generates the token for Prometheus, unless it exists.
     ///
     /// # Errors
-    /// The operating system gives no random bytes.
+    /// The OS random number generator failed.
     pub(crate) fn with_metrics_token(mut self) -> Result<Self, Unspecified> {
         if self.metrics_token.is_none() {
             self.metrics_token = Some(MetricsToken(generate_password()?));
@@ -174,7 +174,10 @@ mod tests {
         let done = step(Some(pending), "admin", "two", next.as_ref());
         assert_eq!((&*done.credentials.password, &done.next), ("two", &None));
         assert_eq!(done.previous.as_ref().unwrap().password, "one");
-        let renamed = step(Some(done), "root", "three", None).credentials;
+        let done = done.with_metrics_token().unwrap();
+        let renamed = step(Some(done.clone()), "root", "three", None);
+        assert_eq!(renamed.metrics_token, done.metrics_token);
+        let renamed = renamed.credentials;
         assert_eq!((&*renamed.username, &*renamed.password), ("root", "three"));
     }
 

@@ -1,8 +1,7 @@
-//! CA certificates with which brokers verify the servers of token issuers.
+//! CA certificates that brokers use to verify token issuers.
 //!
-//! Users provide them in ConfigMaps. The operator copies them into the broker's own ConfigMap,
-//! which the pods mount anyway. A missing ConfigMap therefore does not keep a pod from starting:
-//! the status reports it, and other clients are not affected.
+//! A reconcile reads them from the user's ConfigMaps and copies them into the broker's ConfigMap. Pods mount only the copy, so a
+//! missing ConfigMap shows up in the status without blocking pod startup or affecting other clients.
 
 use std::collections::BTreeMap;
 
@@ -20,10 +19,10 @@ const LENGTH_MAX: usize = 64 << 10;
 /// ConfigMaps that do not exist are absent.
 pub type ConfigMaps = BTreeMap<String, ConfigMap>;
 
-/// The CA certificates that an issuer refers to, in PEM.
+/// Returns the PEM CA certificates that an issuer refers to.
 ///
 /// # Errors
-/// The certificates are missing or invalid. The error message for the user contains the remedy.
+/// The certificates are missing or invalid. The message tells the user how to fix it.
 pub(crate) fn ca_certificates<'m>(
     reference: &ConfigMapKey,
     config_maps: &'m ConfigMaps,
@@ -48,8 +47,8 @@ pub(crate) fn ca_certificates<'m>(
     }
 }
 
-/// Removes everything that no issuer refers to, because a ConfigMap of a user can contain any data.
-/// An entry that is too long is replaced by a shorter one that is still too long.
+/// Drops unreferenced entries, since a user's ConfigMap can hold anything. An oversized entry becomes a placeholder just over the
+/// limit, so it still fails validation.
 pub(crate) fn trim(map: &mut ConfigMap, issuers: &[Issuer]) {
     let name = map.name_any();
     map.binary_data = None;
@@ -76,7 +75,7 @@ fn problem(issuer: &Issuer, config_maps: &ConfigMaps) -> Option<ObjectProblem> {
     let missing = ca_certificates(issuer.ca_config_map_ref.as_ref()?, config_maps).err()?;
     Some(ObjectProblem {
         object: format!("issuer {}", issuer.issuer),
-        reason: ObjectReason::AuthorityMissing,
+        reason: ObjectReason::IssuerCAMissing,
         message: format!("{missing}. Until then the broker cannot verify tokens of this issuer"),
     })
 }
@@ -106,7 +105,7 @@ fn references(issuers: &[Issuer]) -> impl Iterator<Item = &ConfigMapKey> {
         .filter_map(|issuer| issuer.ca_config_map_ref.as_ref())
 }
 
-/// Returns whether a broker can read the text. It rejects a file with one invalid certificate.
+/// Returns whether the broker will accept this PEM bundle. One invalid certificate makes it reject the whole file.
 fn are_certificates(text: &str) -> bool {
     let mut parts = Pem::iter_from_buffer(text.as_bytes()).peekable();
     parts.peek().is_some() && parts.all(|part| part.is_ok_and(|part| part.parse_x509().is_ok()))
@@ -218,7 +217,7 @@ pub(crate) mod tests {
             <[ObjectProblem; 1]>::try_from(problems(&issuers, &ConfigMaps::new())).unwrap();
         assert_eq!(
             (problem.object.as_str(), problem.reason),
-            ("issuer https://a", ObjectReason::AuthorityMissing)
+            ("issuer https://a", ObjectReason::IssuerCAMissing)
         );
         assert_eq!(
             problems(

@@ -1,5 +1,4 @@
-//! Credentials: the default user, CA certificates of token issuers, and the right of brokers to
-//! review tokens.
+//! Authentication: the default user, CA certificates for token issuers, and the brokers' access to the TokenReview API.
 
 pub mod default_user;
 pub mod issuer_ca;

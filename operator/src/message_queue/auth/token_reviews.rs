@@ -1,8 +1,8 @@
-//! The right of brokers to use the TokenReview API: the subjects of one ClusterRoleBinding.
+//! Grants brokers access to the TokenReview API by maintaining the subjects of one ClusterRoleBinding.
 //!
-//! The chart creates the binding to a role that allows only this API, and the operator may change
-//! no other binding. The subjects are the ServiceAccounts that the operator owns for brokers. They
-//! exist exactly as long as their brokers need the right, so the operator stores no other state.
+//! The chart creates the binding, whose role allows only this API, and the operator can't modify any other. The controller runs
+//! `TokenReviews::run` in the background to sync the subjects with the brokers' ServiceAccounts, and reconciles read the result
+//! with `permission_of`. The ServiceAccounts are the only state.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -27,10 +27,10 @@ use crate::message_queue::watch::Watches;
 use crate::metrics::Metrics;
 use crate::platform::api_server::{error_message, with_timeout};
 use crate::platform::scope::Scope;
-use warren_crds::names::{FIELD_MANAGER, QueueRef};
-use warren_crds::{MessageQueue, QueueMeta};
+use warren_crds::names::{FIELD_MANAGER, MessageQueueKey};
+use warren_crds::{MessageQueue, MessageQueueMeta};
 
-/// Time between two checks for new and deleted ServiceAccounts. A check sends no request.
+/// How often to check the cache for added or deleted ServiceAccounts.
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 /// Time between two reads of the binding, while brokers need it.
@@ -39,7 +39,7 @@ const READ_PERIOD: Duration = Duration::from_secs(5);
 /// Time limit for an update of the binding.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Keeps the subjects of the ClusterRoleBinding in the namespaces of one controller.
+/// Maintains the ClusterRoleBinding's subjects for one controller's namespaces.
 pub struct TokenReviews {
     client: Client,
     metrics: Arc<Metrics>,
@@ -53,22 +53,19 @@ pub struct TokenReviews {
 /// Permission of brokers for the TokenReview API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Permission {
-    /// These accounts may.
+    /// These ServiceAccounts have access.
     Granted(BTreeSet<Reviewer>),
-    /// No account may, for this reason.
+    /// No ServiceAccount has access, for this reason.
     Denied(String),
 }
 
 /// The ServiceAccount of a broker.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Reviewer {
-    /// MessageQueue of the broker.
-    queue: QueueRef,
-    /// Name of the account.
+    queue: MessageQueueKey,
     name: String,
 }
 
-/// Error while updating the binding.
 enum UpdateError {
     /// A user must solve the problem.
     Permanent(String),
@@ -98,13 +95,13 @@ impl TokenReviews {
         }
     }
 
-    /// Returns whether the broker of `queue` may use the API if it needs it, or the reason why not.
-    /// Returns `None` while that is unknown.
+    /// Returns `Ok` if the broker has TokenReview access or doesn't need it, the reason if it is denied, or `None` if not yet
+    /// known.
     pub(crate) fn permission_of(&self, queue: &MessageQueue) -> Option<Result<(), String>> {
         if !queue.spec.accepts_service_accounts() {
             return Some(Ok(()));
         }
-        let queue = QueueRef::of(queue);
+        let queue = MessageQueueKey::of(queue);
         let permission = self
             .permission
             .lock()
@@ -121,20 +118,18 @@ impl TokenReviews {
         }
     }
 
-    /// Keeps the ServiceAccounts in `scope` as subjects of the binding. Sends the MessageQueues
-    /// whose permission has changed to `changed`. Never returns.
+    /// Syncs the binding with the ServiceAccounts in `scope`, and notifies `changed` when a permission changes. Never returns.
     pub(crate) async fn run(
         &self,
         scope: &Scope,
         watches: &Watches,
-        queues: &Store<QueueMeta>,
-        changed: &UnboundedSender<ObjectRef<QueueMeta>>,
+        queues: &Store<MessageQueueMeta>,
+        changed: &UnboundedSender<ObjectRef<MessageQueueMeta>>,
     ) {
         let Some(binding) = &self.binding else {
             return std::future::pending().await;
         };
-        // Incomplete stores would look like deletions. The writers are gone only if the controller
-        // has ended.
+        // Objects missing from an unsynced cache would look deleted. This fails only once the controller has stopped.
         if watches.wait_until_ready().await.is_err() || queues.wait_until_ready().await.is_err() {
             return std::future::pending().await;
         }
@@ -157,8 +152,7 @@ impl TokenReviews {
         }
     }
 
-    /// Updates the binding and the permission. Returns whether the permission is new, or `None`
-    /// after a temporary error.
+    /// Updates the binding. Returns whether the permission changed, or `None` after a transient error.
     async fn update(
         &self,
         binding: &str,
@@ -236,15 +230,15 @@ impl From<kube::Error> for UpdateError {
 }
 
 /// ServiceAccounts of the brokers that exist.
-fn reviewers(watches: &Watches, queues: &Store<QueueMeta>) -> BTreeSet<Reviewer> {
+fn reviewers(watches: &Watches, queues: &Store<MessageQueueMeta>) -> BTreeSet<Reviewer> {
     let mut reviewers = BTreeSet::new();
     watches.for_each::<ServiceAccount>(|account| reviewers.extend(reviewer(account, queues)));
     reviewers
 }
 
-/// Checks owner and name of the account. A user who may create ServiceAccounts can forge both, but
-/// the operator deletes the account if the MessageQueue does not need it.
-fn reviewer(account: &ObjectMeta, queues: &Store<QueueMeta>) -> Option<Reviewer> {
+/// Checks the account's owner and name. Anyone who can create ServiceAccounts can forge both, but the operator prunes an account
+/// that the MessageQueue doesn't need.
+fn reviewer(account: &ObjectMeta, queues: &Store<MessageQueueMeta>) -> Option<Reviewer> {
     if account
         .labels
         .as_ref()
@@ -254,7 +248,7 @@ fn reviewer(account: &ObjectMeta, queues: &Store<QueueMeta>) -> Option<Reviewer>
     }
     let mut owners = account.owner_references.iter().flatten();
     let owner = owners.find(|owner| owner.controller == Some(true))?;
-    let queue = QueueRef::new(account.namespace.as_deref()?, &owner.name);
+    let queue = MessageQueueKey::new(account.namespace.as_deref()?, &owner.name);
     let owner = queues.get(&queue.object_ref())?;
     let owner = &owner.metadata;
     if account.deletion_timestamp.is_some() || owner.deletion_timestamp.is_some() {
@@ -289,7 +283,7 @@ fn subjects(
         namespace: Some(reviewer.queue.namespace.clone()),
         api_group: None,
     }));
-    // Equal sets have the same order, so that they cause no write.
+    // Sort, so that an unchanged set causes no write.
     subjects
         .sort_by(|one, other| (&one.namespace, &one.name).cmp(&(&other.namespace, &other.name)));
     subjects
@@ -314,7 +308,7 @@ mod tests {
         accounts
             .iter()
             .map(|(namespace, queue)| Reviewer {
-                queue: QueueRef::new(namespace, queue),
+                queue: MessageQueueKey::new(namespace, queue),
                 name: format!("{queue}-broker"),
             })
             .collect()

@@ -1,7 +1,7 @@
-//! Decides what all objects of a MessageQueue should look like, without IO.
+//! Computes the final desired objects, without I/O.
 //!
-//! [`Objects::build`] knows only the specification. This step adapts its result to what exists in the cluster, so that the
-//! reconcile can apply the objects as they are.
+//! [`Objects::build`] only sees the plan. Before the workload is applied, `Desired::new` adjusts that output to the live objects,
+//! for example to preserve immutable fields.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
@@ -24,7 +24,7 @@ pub(super) struct Preparation<'a> {
     pub(super) expansion: &'a VolumeExpansion,
     /// UID of the brokers' ServiceAccount, which may just have been created.
     pub(super) account_uid: Option<String>,
-    /// The broker pods. They are read only if they are unready, or may use a ServiceAccount that is no longer needed.
+    /// The broker pods. Only read if some are unready or their ServiceAccount is about to be pruned.
     pub(super) pods: &'a [Pod],
     /// True if Kubernetes refuses to create any broker pod.
     pub(super) are_pods_refused: bool,
@@ -33,7 +33,7 @@ pub(super) struct Preparation<'a> {
 /// The objects to apply.
 pub(super) struct Desired {
     pub(super) objects: Objects,
-    /// The release whose pod template and configuration stay, if it is not this one.
+    /// The earlier release whose pod template and configuration are kept, if any.
     pub(super) kept_release: Option<String>,
     /// Why an optional object is left out.
     pub(super) omission: Option<Problem>,
@@ -53,7 +53,7 @@ impl Desired {
             .or(foreign_monitoring)
             .or_else(|| route::missing_api(plan));
 
-        // A broker that has never started may need a fix from the new release.
+        // Don't pin a broker that never started to the old release: the new one may contain the fix.
         let has_failed_start = preparation.are_pods_refused
             || preparation.pods.iter().any(status::pods::has_failed_start);
         let mut kept_release = None;
@@ -67,14 +67,14 @@ impl Desired {
             }
         }
 
-        // No eviction may coincide with the restart at the end of this reconcile.
+        // Block evictions, so that a node drain can't overlap with the restart at the end of this reconcile.
         if let (Some(budget), Some(set)) = (&mut objects.disruption_budget, &found.stateful_set)
             && next_restart(observed, set).is_some()
         {
             forbid_evictions(budget);
         }
 
-        // The tokens of running pods would end with their ServiceAccount, even if it returned.
+        // Keep the ServiceAccount while pods use it. Deleting it invalidates their tokens, even if it is recreated.
         if objects.service_account.is_none()
             && let Some(account) = &found.service_account
             && uses_account(preparation.pods, &account.name_any())
@@ -107,7 +107,7 @@ fn uses_account(pods: &[Pod], name: &str) -> bool {
     specs.any(|spec| spec.service_account_name.as_deref() == Some(name))
 }
 
-/// Returns whether brokers have run with the current pod template. A pod may fail now for a reason of its node.
+/// Returns whether the current pod template has ever worked, in which case a failing pod may be the node's fault.
 fn was_available(queue: &MessageQueue, set: Option<&StatefulSet>) -> bool {
     let Some(status) = &queue.status else {
         return false;
@@ -115,7 +115,7 @@ fn was_available(queue: &MessageQueue, set: Option<&StatefulSet>) -> bool {
     let is_true = |type_: &str| {
         status::find(status, type_).is_some_and(|condition| condition.status == "True")
     };
-    // The operator keeps a template of an earlier release while it works.
+    // An earlier release's template is only kept if it works.
     let was_kept = status.joined_replicas.is_some() && is_true(UPGRADE_PENDING);
     let pods = set.and_then(|set| set.status.as_ref());
     let are_current = pods.is_some_and(|pods| pods.updated_replicas == Some(pods.replicas));

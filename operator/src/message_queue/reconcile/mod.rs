@@ -1,8 +1,7 @@
-//! One reconcile: observe → validate → build → apply → prune → status → Events.
+//! A single reconcile: observe → validate → build → apply → prune → status → Events.
 //!
-//! [`reconcile`] comes first, and the functions below follow in the order of its steps. Each
-//! reconcile depends only on the state of the cluster, so the next one continues after an
-//! interruption.
+//! Start reading at [`reconcile`]; the helpers follow in call order. Reconciles are level-triggered, so if one is interrupted the
+//! next picks up from the cluster's state.
 
 mod desired;
 mod outcome;
@@ -43,21 +42,24 @@ use crate::message_queue::volumes::retention::retain_volume;
 use desired::{Desired, Preparation};
 pub use outcome::{Outcome, ReconcileError, Reconciled};
 use warren_client::BrokerApi;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 use warren_crds::{MessageQueue, MessageQueueStatus};
 
-/// Time between two attempts to remove brokers from a cluster.
+/// Requeue interval during a scale-down.
 const SHRINK_PERIOD: Duration = Duration::from_secs(2);
 
-/// Time between two reconciles while the brokers have no leader. No object changes when they find the reason.
+/// Requeue interval while there is no leader. The brokers' diagnosis doesn't trigger a watch.
 const LEADERLESS_PERIOD: Duration = Duration::from_secs(5);
 
 /// Makes the objects in the cluster match the MessageQueue.
 ///
 /// # Errors
 /// See [`ReconcileError`]. The caller tries again later.
-pub async fn reconcile(context: &Context, queue: &QueueRef) -> Result<Reconciled, ReconcileError> {
-    // The steps are boxed, because their futures hold whole objects and would fill a thread's stack.
+pub async fn reconcile(
+    context: &Context,
+    queue: &MessageQueueKey,
+) -> Result<Reconciled, ReconcileError> {
+    // Box each step: these futures hold whole objects and would overflow the stack.
     let Some(mut observed) = Box::pin(observe_cluster(context, queue)).await? else {
         context.stop_tasks(queue);
         return Ok(Reconciled {
@@ -84,7 +86,7 @@ pub async fn reconcile(context: &Context, queue: &QueueRef) -> Result<Reconciled
         Box::pin(apply_valid(context, broker.as_ref(), &mut observed)).await
     };
     match result.failure {
-        // A temporary error is no news about the MessageQueue, so its status stays.
+        // Transient error: retry without touching the status.
         Some(failure) if result.problem.is_none() && failure.omission().is_none() => Err(failure),
         _ => Box::pin(conclude(context, &observed, result)).await,
     }
@@ -94,8 +96,8 @@ pub async fn reconcile(context: &Context, queue: &QueueRef) -> Result<Reconciled
 /// Errors that the user must solve are reported in the status or as an Event.
 async fn observe_cluster(
     context: &Context,
-    queue: &QueueRef,
-) -> Result<Option<Observed>, ReconcileError> {
+    queue: &MessageQueueKey,
+) -> Result<Option<Box<Observed>>, ReconcileError> {
     let found = match observe_queue(&context.client, queue).await {
         Ok(Some(found)) => found,
         Ok(None) => return Ok(None),
@@ -110,10 +112,10 @@ async fn observe_cluster(
         accepted_password: context.declarations.accepted_password(queue),
         now: Timestamp::now().as_second(),
     };
-    match observe(&context.client, found.clone(), &local).await {
-        Ok(observed) => Ok(Some(observed)),
+    match Box::pin(observe(&context.client, found.clone(), &local)).await {
+        Ok(observed) => Ok(Some(Box::new(observed))),
         Err(error) => {
-            report_unreadable(context, &found, &error).await?;
+            Box::pin(report_unreadable(context, &found, &error)).await?;
             Err(error.into())
         }
     }
@@ -132,12 +134,12 @@ async fn apply_valid(
     if let Err(refusal) = validate(&plan, observed) {
         return report_refusal(context, &plan, observed, &refusal).await;
     }
-    // The StatefulSet may lose pods only after the cluster has removed their brokers.
+    // Remove members from the cluster before scaling down the StatefulSet.
     let kept_replicas = replication::update_members(broker, &mut plan, observed).await;
     let report = context.declarations.migration(&observed.queue);
     let phase = status::migration_status(&observed.queue, report.as_ref()).and_then(|it| it.phase);
     let aliases = Box::pin(aliases::apply(&context.client, &plan, phase)).await;
-    // A migration waits with its switch until the clients can follow.
+    // Hold back a migration's cutover until the aliases can redirect clients.
     plan.alias_problem = aliases.problem.as_ref().map(|it| it.message.clone());
     let mut result = if plan.awaits_certificate() {
         Box::pin(request_certificate(context, &plan, observed)).await
@@ -160,8 +162,7 @@ async fn report_malformed(context: &Context, error: &ObserveError) {
     }
 }
 
-/// Reports that the API server denies the operator access to the objects of `queue`. Retries cannot
-/// solve that.
+/// Reports a denied read in the status, since retrying won't fix it.
 async fn report_unreadable(
     context: &Context,
     queue: &MessageQueue,
@@ -180,7 +181,6 @@ async fn report_unreadable(
     publish(context, queue, &status, &Changes::default()).await
 }
 
-/// Another operator that manages the StatefulSet of the MessageQueue.
 async fn find_other_operator(
     context: &Context,
     observed: &Observed,
@@ -206,21 +206,21 @@ async fn find_other_operator(
         })
 }
 
-/// Publishes an Event. The status belongs to the other operator.
+/// Reports through an Event only, because the other operator owns the status.
 async fn report_other_operator(context: &Context, observed: &Observed, other: &OtherOperator) {
     if !other.is_asked {
         return;
     }
     let other = &other.name;
     let own = &context.settings.operator_name;
-    warn!(object = %QueueRef::of(&observed.queue), operator = other, "another operator manages the MessageQueue");
+    warn!(object = %MessageQueueKey::of(&observed.queue), operator = other, "another operator manages the MessageQueue");
     let event = events::managed_by_other(other, own);
     let regarding = events::regarding(&observed.queue.metadata);
     events::publish(&context.recorder, &regarding, &[event]).await;
 }
 
-/// Requests the certificate from cert-manager. All other objects stay as they are until it is
-/// issued: no broker starts without a certificate, and a running broker keeps its own.
+/// Requests the certificate from cert-manager and holds back the rollout until it is issued. New brokers can't start without it,
+/// and running ones keep their current certificate.
 async fn request_certificate(context: &Context, plan: &Plan, observed: &Observed) -> ApplyResult {
     let desired = Objects::build(plan);
     let mut result = ApplyResult {
@@ -228,7 +228,7 @@ async fn request_certificate(context: &Context, plan: &Plan, observed: &Observed
         ..ApplyResult::unchanged(observed)
     };
     if uses_same_certificate(&result, &desired) {
-        // The Secret was deleted. The broker still uses the certificate that it has read.
+        // The Secret was deleted, but the broker still serves the certificate it loaded.
         apply_running(context, plan, observed, &mut result).await;
     } else {
         if result.stateful_set.as_ref().is_some_and(has_certificate) {
@@ -249,7 +249,7 @@ async fn request_certificate(context: &Context, plan: &Plan, observed: &Observed
 
 /// Applies all objects of the plan, and prunes those that it no longer needs.
 async fn apply(context: &Context, plan: &Plan, observed: &Observed) -> ApplyResult {
-    // Both tasks use the running broker, also if an object cannot be written.
+    // Update the tasks first, so they keep working with the running broker even if a write fails.
     context.scale_consumers(plan, observed);
     context.declare(plan, observed);
     let mut result = ApplyResult {
@@ -259,7 +259,14 @@ async fn apply(context: &Context, plan: &Plan, observed: &Observed) -> ApplyResu
         ..ApplyResult::unchanged(observed)
     };
     let mut writer = writer(context, &plan.queue);
-    let applied = apply_objects(context, plan, observed, &mut writer, &mut result).await;
+    let applied = Box::pin(apply_objects(
+        context,
+        plan,
+        observed,
+        &mut writer,
+        &mut result,
+    ))
+    .await;
     result.changes = writer.into_changes();
     if let Err(failure) = applied {
         result.problem = failure.problem().or(result.problem);
@@ -269,7 +276,7 @@ async fn apply(context: &Context, plan: &Plan, observed: &Observed) -> ApplyResu
     result
 }
 
-/// Writes what the other objects depend on, computes those, and applies them. Fills `result` as far as it gets.
+/// Applies the prerequisites, then computes and applies the remaining objects. On error, `result` is partially filled.
 async fn apply_objects(
     context: &Context,
     plan: &Plan,
@@ -279,11 +286,11 @@ async fn apply_objects(
 ) -> Result<(), ReconcileError> {
     let built = Objects::build(plan);
     let mut current = observed.objects.clone();
-    // Certificates expire, so they come before all steps that can fail.
+    // Renew certificates first, so that a later failure can't let them expire.
     writer
         .apply(Stage::Credentials, &built, &mut current)
         .await?;
-    // An unreachable webhook of cert-manager must not stop the other writes, so its error is returned last.
+    // Defer this error: an unreachable cert-manager webhook must not block the other writes.
     let requested = writer.request_certificate(&built, &mut current).await;
     result.overdue = None;
     result.expansion = expand_volume(writer, plan, observed).await?;
@@ -331,7 +338,8 @@ async fn write_desired(
     writer: &mut Writer<'_>,
     result: &mut ApplyResult,
 ) -> Result<(), ReconcileError> {
-    // A rejected Service must not stop the repair of brokers, or hide behind the error of an optional object.
+    // Defer this error so that a rejected Service doesn't block broker repairs. Record it now, or an optional object's error
+    // could mask it.
     let service = writer
         .apply(Stage::ClientService, desired, &mut current)
         .await
@@ -341,7 +349,7 @@ async fn write_desired(
     result.is_provisioned = current.client_service.is_some();
     result.stateful_set = current.stateful_set.clone();
     if let (Some(set), true) = (&mut result.stateful_set, result.expansion.is_set_deleted) {
-        // The new StatefulSet adopts the pods. Until its controller has reported them, the old status describes them.
+        // The recreated StatefulSet has no status yet. It adopts the same pods, so reuse the old one.
         let old = observed.objects.stateful_set.as_ref();
         set.status = old.and_then(|set| set.status.clone());
     }
@@ -351,7 +359,7 @@ async fn write_desired(
     }
     adopt_certificate(writer, plan, observed).await?;
 
-    // Pods of the previous template could not start without these objects, so they stay until now.
+    // Prune only after applying the StatefulSet: pods of the previous template need these objects to start.
     let mut leftovers = context
         .watches
         .leftovers(&plan.owner.uid, &plan.queue.namespace, desired);
@@ -379,7 +387,7 @@ async fn write_desired(
     service
 }
 
-/// Makes Kubernetes delete the Secret that cert-manager fills together with the MessageQueue.
+/// Adds an owner reference to cert-manager's Secret, so that it is garbage-collected with the MessageQueue.
 async fn adopt_certificate(
     writer: &mut Writer<'_>,
     plan: &Plan,
@@ -397,7 +405,7 @@ async fn adopt_certificate(
     }
 }
 
-/// Reports why the specification is refused. All objects stay as they are, except those of
+/// Reports why the spec is refused. All objects stay as they are, except those of
 /// [`apply_running`].
 async fn report_refusal(
     context: &Context,
@@ -412,8 +420,7 @@ async fn report_refusal(
     result
 }
 
-/// Keeps a running broker working while the rest of its specification cannot be applied: renews
-/// certificates and scales consumers.
+/// Keeps renewing certificates and scaling consumers while the rest of the spec can't be applied.
 async fn apply_running(
     context: &Context,
     plan: &Plan,
@@ -442,7 +449,7 @@ async fn apply_running(
     result.changes = writer.into_changes();
 }
 
-fn writer<'a>(context: &'a Context, queue: &'a QueueRef) -> Writer<'a> {
+fn writer<'a>(context: &'a Context, queue: &'a MessageQueueKey) -> Writer<'a> {
     Writer::new(&context.client, &context.metrics, &context.applied, queue)
 }
 
@@ -467,13 +474,17 @@ async fn conclude(
     let queue = &observed.queue;
     let leaderless = match &observed.replication {
         Some(replication) if replication.members.is_none() => {
-            Box::pin(leaderless::read(&QueueRef::of(queue), &replication.pods)).await
+            Box::pin(leaderless::read(
+                &MessageQueueKey::of(queue),
+                &replication.pods,
+            ))
+            .await
         }
         _ => None,
     };
     let status = compute_status(context, observed, &result, leaderless.as_ref()).await?;
     log_changes(&result.changes);
-    // Also after a failure, because the status names its reason.
+    // Publish even after a failure, so that the status explains it.
     publish(context, queue, &status, &result.changes).await?;
     let outcome = match result.failure {
         Some(failure) => return Err(failure),
@@ -490,7 +501,7 @@ async fn conclude(
     let node_certificates = replication.map(|it| it.certificates.due_in);
     let requested = queue.spec.replicas;
     let shrinking = (0 < requested && requested < result.replicas).then_some(SHRINK_PERIOD);
-    // The brokers of a standby have no leader until its promotion.
+    // A standby is expected to have no leader until it is promoted.
     let is_standby = queue
         .spec
         .standby_of
@@ -511,7 +522,7 @@ async fn conclude(
     })
 }
 
-/// Computes the status of the MessageQueue. Reads its pods only while they are not all ready.
+/// Computes the status. Pods are only read for a replicated or unready StatefulSet.
 async fn compute_status(
     context: &Context,
     observed: &Observed,
@@ -521,7 +532,12 @@ async fn compute_status(
     let queue = &observed.queue;
     let pods = match &result.stateful_set {
         Some(set) if !is_ready(set) || observed.replication.is_some() => {
-            observe_pods(&context.client, &QueueRef::of(queue), result.replicas).await?
+            observe_pods(
+                &context.client,
+                &MessageQueueKey::of(queue),
+                result.replicas,
+            )
+            .await?
         }
         _ => Vec::new(),
     };
@@ -558,7 +574,9 @@ async fn compute_status(
         token_reviews: context.token_reviews.permission_of(queue),
         issuers: issuer_ca::problems(&queue.spec.auth.oauth, &observed.issuer_config_maps),
         consumers: context.scaling.statuses(queue, consumer_statuses(observed)),
-        locked_out: context.shared_brokers.locked_out(&QueueRef::of(queue)),
+        locked_out: context
+            .shared_brokers
+            .locked_out(&MessageQueueKey::of(queue)),
         is_provisioned: result.is_provisioned,
         now: whole_second(Timestamp::now()),
     }))
@@ -589,8 +607,7 @@ async fn publish(
     let metrics = &context.metrics;
     let mut status = Cow::Borrowed(status);
     let mut written = write_status(client, metrics, queue, &status, &[]).await;
-    // The definition in the cluster can be older and lack new fields. The other fields are still
-    // written.
+    // An outdated CRD rejects new status fields. Retry without them.
     let fields = written.as_ref().err().map(ApplyError::undeclared_fields);
     if let Some(fields) = fields.filter(|fields| !fields.is_empty()) {
         let now = whole_second(Timestamp::now());
@@ -599,7 +616,7 @@ async fn publish(
     }
     let mut events = events::for_changes(changes);
     match written {
-        // After a failed write, the next reconcile finds the same changes and reports them.
+        // Emit status Events only after a successful write, or the next reconcile would repeat them.
         Ok(()) => events.extend(status_events(context, queue, &status)),
         Err(error) if error.is_conflict() => {
             debug!("the MessageQueue has changed meanwhile; the next reconcile writes its status");
@@ -626,7 +643,6 @@ fn status_events(
     events
 }
 
-/// Returns whether all pods of the set are ready.
 fn is_ready(set: &StatefulSet) -> bool {
     let replicas = set.spec.as_ref().and_then(|spec| spec.replicas);
     let status = set.status.as_ref();
@@ -645,18 +661,18 @@ struct ApplyResult {
     /// Number of broker pods that the MessageQueue needs now.
     replicas: i32,
     expansion: VolumeExpansion,
-    /// Release whose pod template and configuration were kept, if it is not this one.
+    /// The earlier release whose pod template and configuration were kept, if any.
     kept_release: Option<String>,
     changes: Changes,
-    /// True if the Services and the default user's Secret exist.
+    /// True once the Services and the default user's Secret exist.
     is_provisioned: bool,
     /// Encryption of connections, if it is known.
     tls: Option<PlannedTls>,
     /// State of the certificate, if cert-manager issues it.
     issuance: Option<Issuance>,
-    /// Expiry of a certificate whose renewal is overdue, in seconds since 1970.
+    /// Expiry of a certificate whose renewal is overdue, as Unix time.
     overdue: Option<i64>,
-    /// Reason why the specification is not applied.
+    /// Reason why the spec is not applied.
     problem: Option<Problem>,
     /// Reason why an optional object is not applied.
     omission: Option<Problem>,
@@ -700,7 +716,7 @@ impl ApplyResult {
         }
     }
 
-    /// The result for a specification that the operator does not apply.
+    /// The result for a spec that the operator does not apply.
     fn refused(observed: &Observed, refusal: &Refusal) -> Self {
         Self {
             problem: Some(Problem {

@@ -13,20 +13,20 @@ use crate::metrics::GONE;
 pub struct Reconciled {
     /// State of the MessageQueue after the reconcile.
     pub outcome: Outcome,
-    /// Time until a certificate must be renewed, a password expires, a cluster can shrink, or its brokers are asked for a leader.
+    /// Time until the next scheduled work: certificate renewal, password expiry, scale-down, or a leader or alias check.
     pub(crate) due_in: Option<Duration>,
 }
 
 /// State of a MessageQueue after a reconcile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The cluster matches the specification.
+    /// The cluster matches the spec.
     Settled,
-    /// All objects are written, and the cluster has not finished the change yet.
+    /// All objects are applied, but the rollout hasn't finished.
     Progressing,
     /// The user has paused the operator for this MessageQueue.
     Paused,
-    /// The operator refuses the specification. The status contains the reason.
+    /// The operator refuses the spec. The status contains the reason.
     Refused,
     /// The MessageQueue does not exist. Kubernetes deletes its objects.
     Gone,
@@ -92,8 +92,7 @@ impl ReconcileError {
         }
     }
 
-    /// The problem for the status, if the API server rejected a required object. Other errors are
-    /// temporary.
+    /// The status problem if the API server rejected a required object. Other errors are transient.
     pub(super) fn problem(&self) -> Option<Problem> {
         match self {
             Self::Apply(error) | Self::Prune(error) if error.is_rejection() => Some(Problem {
@@ -104,11 +103,11 @@ impl ReconcileError {
         }
     }
 
-    /// The problem for the status, if only an optional object is missing.
+    /// The status problem if only an optional object failed.
     pub(super) fn omission(&self) -> Option<Problem> {
         match self {
             Self::Certificate(error) => Some(Problem {
-                reason: Reason::CertificateNotRequested,
+                reason: Reason::CertificateRequestFailed,
                 message: error.to_string(),
             }),
             Self::Monitoring(error) => Some(Problem {

@@ -1,4 +1,6 @@
-//! The reports of brokers without a leader. They come from the metrics port, because the management API needs a leader.
+//! Asks brokers why they have no leader, when a reconcile can't read the member list.
+//!
+//! This uses the metrics port, because the management API needs a leader.
 
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use serde::Deserialize;
 
 use super::restart::{is_running, ordinal};
 use warren_client::BrokerApi;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 
 const PATH: &str = "/leaderless";
 
@@ -22,15 +24,15 @@ const TEXT_LENGTH_MAX: usize = 2 << 10;
 /// The report of a broker that has found no leader among all brokers.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(crate) struct Leaderless {
-    /// The problem. `None`: an election may just take its time.
+    /// `None` if an election may simply still be in progress.
     pub(crate) problem: Option<LeaderProblem>,
     /// The state of each broker, or the reason why there is no election.
     pub(crate) message: String,
-    /// Address of the broker with the newest log, if one has a whole log.
+    /// Address of the broker with the most recent complete message log, if any.
     pub(crate) survivor: Option<String>,
 }
 
-/// The kinds of problems of a broker without a leader, from the least to the most specific.
+/// Why there is no leader, ordered from least to most specific.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum LeaderProblem {
@@ -42,8 +44,8 @@ pub(crate) enum LeaderProblem {
     NoCluster,
 }
 
-/// Asks all running brokers, and returns the most specific report. `None`: no broker reports that the leader is missing.
-pub(crate) async fn read(queue: &QueueRef, pods: &[Pod]) -> Option<Leaderless> {
+/// Queries all running brokers and returns the most specific report, or `None` if none reports a missing leader.
+pub(crate) async fn read(queue: &MessageQueueKey, pods: &[Pod]) -> Option<Leaderless> {
     let running = pods.iter().filter(|pod| is_running(pod));
     let reports = join_all(running.map(|pod| read_pod(queue, ordinal(pod)))).await;
     reports
@@ -52,7 +54,7 @@ pub(crate) async fn read(queue: &QueueRef, pods: &[Pod]) -> Option<Leaderless> {
         .max_by_key(|report| report.problem)
 }
 
-async fn read_pod(queue: &QueueRef, ordinal: i32) -> Option<Leaderless> {
+async fn read_pod(queue: &MessageQueueKey, ordinal: i32) -> Option<Leaderless> {
     let api = BrokerApi::of_metrics_port(&queue.node_host(ordinal)).ok()?;
     let answer = api.call_within(TIMEOUT, Method::GET, PATH, None).await;
     // A broker with a leader answers 404 without a body, which is no report.

@@ -1,4 +1,4 @@
-//! Members of a cluster of brokers, from the management API.
+//! Management API calls for cluster membership: list, limit and remove members, and transfer leadership.
 
 use http::{Method, StatusCode};
 use serde::Deserialize;
@@ -14,7 +14,7 @@ const HAND_OVER_PATH: &str = "/api/warren/hand-over";
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BrokerMember {
-    /// Permanent number. A broker that lost its volume gets a new one.
+    /// Permanent node ID. A broker that loses its volume gets a new one.
     pub(crate) node: String,
     /// Ordinal of the broker's pod. `None` if the leader has not been connected to the broker.
     pub(crate) ordinal: Option<i32>,
@@ -26,7 +26,7 @@ pub(crate) struct BrokerMember {
     pub(crate) problems: Vec<BrokerProblem>,
 }
 
-/// An element of the broker's answer.
+/// One entry in the members response.
 #[derive(Deserialize)]
 struct Element {
     node: String,
@@ -47,7 +47,7 @@ enum ElementRole {
     Learner,
 }
 
-/// Reads the members of the cluster. Returns `None` for a broker without others.
+/// Lists the cluster's members. Returns `None` for a standalone broker.
 ///
 /// # Errors
 /// See [`BrokerError`].
@@ -74,7 +74,7 @@ pub(crate) async fn remove_member(
     check(broker.call(Method::DELETE, &path, None).await?).map(drop)
 }
 
-/// Sets the maximum number of members. A removed broker joins again if it still runs and the cluster has a place for it.
+/// Sets the maximum number of members. A removed broker that is still running rejoins if there is a free slot.
 ///
 /// # Errors
 /// The broker refuses, for example because it has just lost its leadership.
@@ -84,7 +84,7 @@ pub(crate) async fn limit_members(broker: &BrokerApi, limit: i32) -> Result<(), 
     check(answer).map(drop)
 }
 
-/// Lets another broker lead the cluster.
+/// Transfers leadership to another broker.
 ///
 /// # Errors
 /// No other broker can lead now.

@@ -1,11 +1,11 @@
-//! MessageQueues with several replicas, whose brokers form a cluster.
+//! Replicated MessageQueues, whose brokers form a cluster.
 //!
-//! The first broker creates the cluster once. `status.joinedReplicas` then exists, and all brokers with an
-//! empty volume join the cluster instead. Otherwise the first broker would create a second cluster after the loss
-//! of its volume.
+//! A reconcile calls `connect` and `observe_members`, then `update_members` before applying the StatefulSet, and `next_restart`
+//! afterwards to roll outdated pods ([`restart`]). The cluster size follows `spec.replicas` and the reported [`members`], never
+//! the pod count.
 //!
-//! The cluster's size follows `spec.replicas` and the members that the brokers report ([`members`]), never the
-//! number of pods. [`restart`] replaces outdated pods, one at a time.
+//! The first broker bootstraps the cluster only until `status.joinedReplicas` is set. From then on every broker with an empty
+//! volume joins instead; otherwise, losing the first broker's volume would bootstrap a second cluster.
 
 pub(crate) mod leaderless;
 pub(crate) mod members;
@@ -25,7 +25,7 @@ use crate::message_queue::tls::Certificates;
 use crate::message_queue::validate::{Plan, planned_tls};
 use members::{BrokerMember, hand_over, limit_members, read_members, remove_member};
 use warren_client::BrokerApi;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 use warren_crds::{MessageQueue, Role};
 
 /// Settings of a cluster of brokers.
@@ -78,15 +78,15 @@ pub(crate) fn known_replicas(queue: &MessageQueue, objects: &Objects) -> i32 {
         .status
         .as_ref()
         .and_then(|status| status.joined_replicas);
-    let configured = configured_replicas(&QueueRef::of(queue), objects.config.as_ref());
-    // A broker can join as soon as it is in the configuration. The status shows that later.
+    let configured = configured_replicas(&MessageQueueKey::of(queue), objects.config.as_ref());
+    // The status lags: a broker can join as soon as it is in the configuration.
     joined.unwrap_or(1).max(configured).clamp(1, MAX_REPLICAS)
 }
 
-/// Returns the size of the cluster for `spec.replicas` = `requested`.
+/// Returns the cluster size to configure for `requested` replicas.
 ///
-/// A stopped cluster keeps its size. A cluster shrinks when no removed broker is a member any more. Without
-/// them, the remaining brokers would have no majority.
+/// A stopped cluster keeps its size. A scale-down waits until the surplus brokers have left the membership, since stopping them
+/// earlier could cost the cluster its quorum.
 fn cluster_size(requested: i32, known: i32, members: Option<&[BrokerMember]>) -> i32 {
     if requested == 0 || requested >= known {
         return requested.max(known);
@@ -118,10 +118,9 @@ pub(crate) async fn observe_members(broker: &BrokerApi, observed: &mut Observed)
     }
 }
 
-/// Removes the members that `spec.replicas` does not need, and updates the size of the cluster in `plan`. Returns
-/// the reason if that is not possible.
+/// Removes members beyond `spec.replicas` and updates the cluster size in `plan`. Returns a problem if the scale-down is blocked.
 ///
-/// The future is in a box, because it would fill the stack of its caller.
+/// Boxed to keep the large future off the caller's stack.
 pub(crate) fn update_members<'a>(
     broker: Option<&'a BrokerApi>,
     plan: &'a mut Plan,
@@ -159,7 +158,7 @@ async fn accept_or_remove_members(
             None
         }
         Err(reason) => Some(Problem {
-            reason: Reason::ReplicasKept,
+            reason: Reason::ScaleDownBlocked,
             message: format!(
                 "spec.replicas is {requested}, but {pods} broker pods keep running: {reason}. The operator tries again. To keep \
                  the pods, set spec.replicas to {pods}"
@@ -183,16 +182,16 @@ struct Removal {
 }
 
 impl Removal {
-    /// Plans the removal of all members whose pods have an ordinal from `replicas` on.
+    /// Plans the removal of members with an ordinal of `replicas` or higher.
     ///
     /// # Errors
-    /// The cluster needs a removed member now, for example because another one does not run. The error is the reason.
+    /// Returns the reason if removal is unsafe right now, for example because a remaining broker is down.
     fn plan(members: Vec<BrokerMember>, replicas: i32) -> Result<Self, String> {
         let stays = |member: &BrokerMember| member.ordinal.is_some_and(|it| it < replicas);
         let (kept, mut surplus): (Vec<_>, Vec<_>) = members.into_iter().partition(stays);
-        // The cluster needs those that answer until the others are removed.
+        // Remove unresponsive members first: the responsive ones are needed for quorum until then.
         surplus.sort_by_key(|member| member.answers);
-        // Other members can belong to pods whose ordinals are unknown.
+        // A member with an unknown ordinal may be one that has to stay.
         let are_known = i32::try_from(kept.len()) == Ok(replicas);
         if !are_known || kept.iter().any(|member| !member.answers) {
             return Err("a broker that must stay is not connected to the leader".to_owned());
@@ -207,17 +206,17 @@ impl Removal {
     }
 }
 
-/// Returns the first problem because of which a broker lacks messages. No other broker may stop meanwhile.
+/// Returns the first health issue that leaves a broker missing messages. No other broker may stop while there is one.
 fn find_problem(members: &[BrokerMember]) -> Option<&str> {
     let mut problems = members.iter().flat_map(|member| &member.problems);
     let problem = problems.find(|problem| problem.lacks_messages);
     problem.map(|problem| problem.message.as_str())
 }
 
-/// Removes all members whose pods have an ordinal from `replicas` on, and returns the others. A leader hands over
-/// first, and the next reconcile removes it.
+/// Removes members with an ordinal of `replicas` or higher and returns the rest. A surplus leader only transfers leadership; the
+/// next reconcile removes it.
 ///
-/// The pods run a little longer. The limit of members prevents that their brokers join again and count for the majority.
+/// The removed pods keep running briefly, so lower the member limit first to stop them rejoining and counting towards quorum.
 async fn remove_surplus(
     broker: &BrokerApi,
     members: Vec<BrokerMember>,
@@ -244,7 +243,7 @@ async fn remove_surplus(
     Ok(kept)
 }
 
-/// Returns the pod that must restart now, because its template is outdated and the cluster can do without it.
+/// Returns the next outdated pod, if it is safe to restart now.
 pub(crate) fn next_restart<'a>(observed: &'a Observed, set: &StatefulSet) -> Option<&'a Pod> {
     let replication = observed.replication.as_ref()?;
     let mut members = replication.members.iter().flatten();
@@ -259,8 +258,8 @@ pub(crate) fn next_restart<'a>(observed: &'a Observed, set: &StatefulSet) -> Opt
         has_problem: find_problem(replication.members.as_deref().unwrap_or_default()).is_some(),
     };
     let pod = pods.next_restart(set)?;
-    // Brokers that do not run restart together, and would lose all their deleted claims.
-    let claim = QueueRef::of(&observed.queue).volume_claim(restart::ordinal(pod));
+    // Pods that aren't running restart all at once, so their terminating PVCs would all be lost together.
+    let claim = MessageQueueKey::of(&observed.queue).volume_claim(restart::ordinal(pod));
     if !restart::is_running(pod) && observed.deleted_claims(MAX_REPLICAS).contains(&claim) {
         return None;
     }

@@ -1,7 +1,7 @@
-//! Restarts of the broker pods of a cluster after a change of their template.
+//! Rolling updates: picks the next pod to restart once the StatefulSet has been applied.
 //!
-//! The StatefulSet has the update strategy OnDelete, so only the operator restarts pods. It restarts one pod at a
-//! time and the leader last. Each change of the leader disconnects all clients.
+//! The update strategy is OnDelete, so the operator drives the rollout. It restarts one pod at a time and the leader last,
+//! because every leader change disconnects all clients.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
@@ -18,8 +18,8 @@ const REVISION_LABEL: &str = "controller-revision-hash";
 pub(crate) struct Pods<'a> {
     /// The pods that exist, in the order of their ordinals.
     pub(crate) all: &'a [Pod],
-    /// Number of brokers that have joined the cluster. Brokers after them need not be ready: they may wait
-    /// for the leader, which accepts them after its restart.
+    /// Number of brokers that have joined. Higher ordinals needn't be ready: they may be waiting for the leader to restart and
+    /// admit them.
     pub(crate) joined: i32,
     /// True if no broker has been ready yet.
     pub(crate) is_new: bool,
@@ -40,13 +40,14 @@ impl<'a> Pods<'a> {
         let revision = status.update_revision.as_ref()?;
         let mut outdated: Vec<&Pod> = self.all.iter().collect();
         outdated.retain(|pod| !is_terminating(pod) && has_other_revision(pod, revision));
-        // The cluster does not need a broker that does not run. The new template may let it start.
+        // Restarting a broker that is already down costs nothing, and the new template may fix it.
         for pod in &outdated {
             if !is_running(pod) {
                 return Some(pod);
             }
         }
-        // Brokers that wait for a backup or download one become ready only later, and may need the new template for that.
+        // In a new cluster, brokers waiting for or downloading a backup aren't ready yet, and may need the new template to get
+        // there.
         if self.is_new && !self.all.iter().any(is_ready) {
             return outdated.first().copied();
         }

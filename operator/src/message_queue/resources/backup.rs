@@ -1,4 +1,4 @@
-//! The settings and volumes of a broker for its backup, and for the backup that it restores.
+//! Backup and restore settings for the broker's ConfigMap, and the credential volumes for its pods.
 
 use k8s_openapi::api::core::v1::{
     ProjectedVolumeSource, SecretProjection, Volume, VolumeMount, VolumeProjection,

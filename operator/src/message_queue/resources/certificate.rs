@@ -6,7 +6,7 @@ use crate::message_queue::tls::COMMON_NAME_MAX;
 use crate::message_queue::tls::cert_manager::{Certificate, CertificateSpec, PrivateKey};
 use crate::message_queue::validate::Plan;
 use crate::message_queue::watch::optional_apis::InstalledApis;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 use warren_crds::{MessageQueue, TlsMode};
 
 /// Request to cert-manager. It exists only if `spec.tls.mode` is CertManager.
@@ -18,9 +18,9 @@ impl OwnedResource for TlsCertificate {
     const STAGE: Stage = Stage::CertificateRequest;
     const HAS_OPTIONAL_API: bool = true;
 
-    /// The Secret that cert-manager fills has the same name. It is not the Secret of mode Managed:
-    /// when the mode changes, the two operators would overwrite each other's certificates.
-    fn name(queue: &QueueRef) -> String {
+    /// Also the name of cert-manager's Secret. It differs from the Managed mode's Secret, so that the two controllers don't
+    /// overwrite each other after a mode change.
+    fn name(queue: &MessageQueueKey) -> String {
         format!("{}-cert-manager", queue.name)
     }
 
@@ -38,7 +38,7 @@ impl OwnedResource for TlsCertificate {
             metadata: metadata::<Self>(plan),
             spec: CertificateSpec {
                 secret_name: Self::name(&plan.queue),
-                // A self-signed certificate needs a common name, because its issuer must have one.
+                // A self-signed certificate is its own issuer, and the issuer name can't be empty.
                 common_name: plan
                     .broker_names
                     .iter()
@@ -62,15 +62,13 @@ impl OwnedResource for TlsCertificate {
         })
     }
 
-    /// After a start the operator does not know the optional APIs yet. The certificate in use must
-    /// be found all the same.
+    /// Ignores discovery, which may not have finished just after startup: the Certificate in use must still be found.
     fn is_read(queue: &MessageQueue, _: &InstalledApis) -> bool {
         queue.spec.tls.mode == TlsMode::CertManager
     }
 }
 
-/// Formats a duration like Go does. Programs that read and write the object then leave the field
-/// unchanged.
+/// Formats a duration as Go does, so that the field survives a round trip through Go clients unchanged.
 fn go_duration(seconds: u64) -> String {
     format!(
         "{}h{}m{}s",

@@ -18,13 +18,13 @@ use crate::message_queue::auth::issuer_ca::ca_certificates;
 use crate::message_queue::validate::Plan;
 use crate::platform::fingerprint::fingerprint;
 use warren_client::METRICS_PORT;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 use warren_crds::{BrokerConfig, ConfigMapKey, Issuer, RightsFrom, SignatureAlgorithm};
 
-/// Separates the two parts of the configuration file. Brokers reload the part after it. The part
-/// before it cannot contain this text: the definition allows no spaces in the texts of `spec.config`.
+/// Marks the start of the hot-reloaded part of the configuration file. It can't occur earlier, because the CRD forbids spaces in
+/// `spec.config` strings.
 ///
-/// This text is a format. The operator searches it in the ConfigMaps of earlier releases, so other words would restart their brokers.
+/// Do not reword it: the operator looks for it in ConfigMaps from earlier releases, and a mismatch would restart their brokers.
 const RELOADED_PART: &str = "\n# A running broker takes what follows without a restart.\n";
 
 /// Entry of the CA ConfigMap with the name that clients must verify, if that is not the host that they connect to.
@@ -48,7 +48,7 @@ impl OwnedResource for CaConfigMap {
 
     const STAGE: Stage = Stage::Credentials;
 
-    fn name(queue: &QueueRef) -> String {
+    fn name(queue: &MessageQueueKey) -> String {
         format!("{}-ca", queue.name)
     }
 
@@ -67,7 +67,7 @@ pub struct BrokerConfigMap;
 impl OwnedResource for BrokerConfigMap {
     type Object = ConfigMap;
 
-    fn name(queue: &QueueRef) -> String {
+    fn name(queue: &MessageQueueKey) -> String {
         format!("{}-config", queue.name)
     }
 
@@ -101,8 +101,7 @@ pub(super) fn node_file(pod: &str) -> String {
     format!("{pod}.toml")
 }
 
-/// The configuration file of each broker. They differ in one setting: the first broker can create the cluster. A
-/// running broker does not notice a change of this setting.
+/// Returns one configuration file per broker. They differ only in `bootstrap`, which a running broker ignores.
 fn node_files(plan: &Plan, file: &str) -> BTreeMap<String, String> {
     let replication = plan.replication.as_ref();
     let creates_cluster = replication.is_some_and(|it| it.creates_cluster);
@@ -118,7 +117,7 @@ fn node_files(plan: &Plan, file: &str) -> BTreeMap<String, String> {
 }
 
 /// Returns the number of brokers that have a configuration file in `config`.
-pub(crate) fn configured_replicas(queue: &QueueRef, config: Option<&ConfigMap>) -> i32 {
+pub(crate) fn configured_replicas(queue: &MessageQueueKey, config: Option<&ConfigMap>) -> i32 {
     let Some(files) = config.and_then(|config| config.data.as_ref()) else {
         return 0;
     };
@@ -139,8 +138,7 @@ pub(crate) fn restart_part(config: &ConfigMap) -> &str {
     })
 }
 
-/// Replaces the part of the configuration files that a broker reads only when it starts by the one
-/// in `current`.
+/// Carries over the startup-only part of the configuration from `current`.
 pub(crate) fn keep_restart_part(desired: &mut ConfigMap, plan: &Plan, current: &ConfigMap) {
     let file = restart_part(current).to_owned() + &reloaded_configuration(plan);
     let files = desired.data.get_or_insert_default();
@@ -258,7 +256,7 @@ impl Settings {
         if let Some(watermark) = config.memory.as_ref().and_then(|it| it.high_watermark)
             && watermark >= 1.0
         {
-            // The broker reads a fraction as a part, and an integer as bytes.
+            // The broker reads a float as a fraction of memory and an integer as bytes.
             settings["memory"]["high_watermark"] = json!(watermark as u64);
         }
         // Enums have another spelling in the configuration file.
@@ -328,9 +326,7 @@ fn snake_case(name: &str) -> String {
 
 /// A file that a setting of `spec.config` refers to.
 pub(super) struct UserFile<'p> {
-    /// Section of the setting.
     section: &'static str,
-    /// Name of the setting.
     setting: &'static str,
     /// Path below the directory of the configuration file.
     pub(super) path: &'static str,
@@ -385,9 +381,7 @@ fn reloaded_configuration(plan: &Plan) -> String {
     format!("{RELOADED_PART}{sections}")
 }
 
-/// The section `[authentication]`. It is empty unless clients log in with tokens.
-///
-/// A serializer writes it, because it contains text of users.
+/// The `[authentication]` section, empty unless clients log in with tokens. Uses a serializer to escape user input.
 fn authentication_section(plan: &Plan) -> String {
     let issuers: Vec<_> = plan
         .spec

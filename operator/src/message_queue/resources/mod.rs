@@ -1,10 +1,9 @@
-//! The Kubernetes objects that the operator owns for each MessageQueue, one file per kind.
+//! Builders for the objects that a MessageQueue owns, one file per kind.
 //!
-//! The list below declares every object. Observe, apply, prune and watch walk it. To add an object,
-//! implement [`OwnedResource`] in a file of its kind and add an entry to the list.
+//! Observe, apply, prune and watch all iterate over the `owned_resources!` list below. To add an object, implement
+//! [`OwnedResource`] and add it to that list.
 //!
-//! Builders are pure functions of a [`Plan`]. The same plan gives the same objects, so a reconcile
-//! without changes sends no write requests.
+//! Builders are pure functions of a [`Plan`], so an unchanged plan causes no writes.
 
 pub(crate) mod backup;
 pub(crate) mod certificate;
@@ -136,7 +135,6 @@ pub(crate) const AMQPS_PORT: i32 = 5671;
 /// Port for connections between the brokers of a cluster.
 pub(crate) const NODES_PORT: i32 = 5680;
 
-/// Name of [`NODES_PORT`].
 const NODES_PORT_NAME: &str = "nodes";
 
 /// Maximum number of brokers in a cluster.

@@ -1,8 +1,7 @@
-//! The NetworkPolicy that restricts connections to the brokers.
+//! The NetworkPolicy for broker ingress, created only if `spec.networkPolicy` is set.
 //!
-//! It exists only if `spec.networkPolicy` is set. The operator cannot know all clients, nor the
-//! source addresses of clients outside the cluster. A default policy would either block some of
-//! them or allow every address.
+//! There is no default policy: the operator can't know every client or external source address, so a default would either block
+//! some clients or allow everything.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +15,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use super::owned::OwnedResource;
 use super::{NODES_PORT_NAME, metadata, service};
 use crate::message_queue::validate::Plan;
-use warren_crds::names::{CONNECT_LABEL, CONNECT_NAMESPACE_LABEL, QueueRef};
+use warren_crds::names::{CONNECT_LABEL, CONNECT_NAMESPACE_LABEL, MessageQueueKey};
 
 /// Allowed peers for each port of the brokers.
 pub(crate) struct BrokerNetworkPolicy;
@@ -24,7 +23,7 @@ pub(crate) struct BrokerNetworkPolicy;
 impl OwnedResource for BrokerNetworkPolicy {
     type Object = NetworkPolicy;
 
-    fn name(queue: &QueueRef) -> String {
+    fn name(queue: &MessageQueueKey) -> String {
         queue.name.clone()
     }
 
@@ -39,7 +38,7 @@ impl OwnedResource for BrokerNetworkPolicy {
         management.extend(operator_pods(plan));
         management.extend(relay_pods_of_tenants(plan));
         let mut metrics = access.metrics.clone();
-        // A broker reports its state there while it downloads a backup, waits beside one, or has no leader.
+        // The operator polls the metrics port while a broker is restoring, waiting for a restore, or leaderless.
         let uses_backups = plan.spec.backup.is_some() || plan.spec.restore_source().is_some();
         if uses_backups || plan.replication.is_some() {
             metrics.extend(operator_pods(plan));
@@ -102,7 +101,7 @@ fn sidecar_pods_of_tenants(plan: &Plan) -> Vec<NetworkPolicyPeer> {
     let Some(namespaces) = &plan.spec.allowed_namespaces else {
         return Vec::new();
     };
-    let QueueRef { namespace, name } = &plan.queue;
+    let MessageQueueKey { namespace, name } = &plan.queue;
     let mut two_labels = with_label(CONNECT_LABEL, name);
     let labels = two_labels.match_labels.get_or_insert_default();
     labels.insert(CONNECT_NAMESPACE_LABEL.to_owned(), namespace.clone());
@@ -130,7 +129,6 @@ fn relay_pods_of_tenants(plan: &Plan) -> Option<NetworkPolicyPeer> {
     })
 }
 
-/// The brokers of this MessageQueue.
 fn broker_pods(plan: &Plan) -> NetworkPolicyPeer {
     NetworkPolicyPeer {
         pod_selector: Some(LabelSelector {

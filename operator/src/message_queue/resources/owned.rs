@@ -1,4 +1,4 @@
-//! Descriptions of owned objects, and the operations that objects of all kinds need.
+//! The [`OwnedResource`] trait that describes each owned object, and generic build, read, apply and watch operations on it.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -14,7 +14,7 @@ use crate::message_queue::watch::WatchStarter;
 use crate::message_queue::watch::optional_apis::InstalledApis;
 use crate::platform::api_server::KubernetesObject;
 use warren_crds::MessageQueue;
-use warren_crds::names::{MANAGED_BY_LABEL, QUEUE_LABEL, QueueRef};
+use warren_crds::names::{MANAGED_BY_LABEL, MessageQueueKey, QUEUE_LABEL};
 
 /// An object that the operator owns for each MessageQueue.
 pub trait OwnedResource: Sync + 'static {
@@ -28,7 +28,7 @@ pub trait OwnedResource: Sync + 'static {
     const HAS_OPTIONAL_API: bool = false;
 
     /// Name of the object. It must never change: volumes, DNS names and clients depend on it.
-    fn name(queue: &QueueRef) -> String;
+    fn name(queue: &MessageQueueKey) -> String;
 
     /// Builds the object, or returns `None` if `plan` does not need it.
     fn build(plan: &Plan) -> Option<Self::Object>;
@@ -42,8 +42,7 @@ pub trait OwnedResource: Sync + 'static {
 /// Steps in which a reconcile applies objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Users, CA and certificates. They are also renewed while the specification is refused,
-    /// because certificates expire.
+    /// Users, CA and certificates. Applied even if the spec is refused, so that certificates don't expire.
     Credentials,
     /// The request to cert-manager. If it fails, the later stages still run: the webhook of
     /// cert-manager can be unreachable.
@@ -54,8 +53,7 @@ pub enum Stage {
     ClientService,
     /// The broker and all other objects that its pods need.
     Broker,
-    /// Scraping and alerts. A foreign object of the same name is left as it is, because brokers
-    /// serve clients without them.
+    /// Scraping and alerts. These are optional, so a name clash with someone else's object only skips that object.
     Monitoring,
     /// The route to the management UI. Brokers serve clients without it.
     Route,
@@ -169,9 +167,7 @@ pub(super) fn build<R: OwnedResource>(plan: &Plan) -> Option<R::Object> {
     R::build(plan)
 }
 
-/// Reads the object of `R`, if it exists.
-///
-/// Future and object are in boxes, because those of all objects together would fill a thread's stack.
+/// Reads the object of `R`, if it exists. Future and result are boxed, since all kinds together would overflow the stack.
 pub(super) fn read<'a, R: OwnedResource>(
     reader: &'a Reader<'a>,
 ) -> BoxFuture<'a, Result<Option<Box<R::Object>>, ObserveError>> {
@@ -201,8 +197,8 @@ fn has_same_owner(desired: &ObjectMeta, found: &ObjectMeta) -> bool {
         .any(|owner| is_controlled_by(found, &owner.uid))
 }
 
-/// Returns whether the operator made the object for a MessageQueue of the same name, and no owner
-/// controls it now. Restored backups and `kubectl delete --cascade=orphan` leave such objects.
+/// Returns whether the object is ours to adopt: created for a MessageQueue of this name, but now without a controller. This
+/// happens after a restore from backup or `kubectl delete --cascade=orphan`.
 fn is_orphan(desired: &ObjectMeta, found: &ObjectMeta) -> bool {
     let is_controlled = found
         .owner_references

@@ -7,18 +7,17 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use super::metadata;
 use super::owned::OwnedResource;
 use crate::message_queue::validate::Plan;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 
 const NO_PODS: IntOrString = IntOrString::Int(0);
 
-/// Limit of one unavailable broker pod. A budget of zero would block the drain of a node with a
-/// single broker for ever.
+/// Allows one unavailable pod. With zero, a single broker would block a node drain forever.
 pub(crate) struct BrokerDisruptionBudget;
 
 impl OwnedResource for BrokerDisruptionBudget {
     type Object = PodDisruptionBudget;
 
-    fn name(queue: &QueueRef) -> String {
+    fn name(queue: &MessageQueueKey) -> String {
         queue.name.clone()
     }
 
@@ -58,8 +57,7 @@ pub(crate) fn has_no_evictions(budget: &PodDisruptionBudget) -> bool {
         && evicted.is_none_or(|pods| pods.is_empty())
 }
 
-/// A single broker that is not ready must not block the drain of its node. In a cluster, a broker that is not
-/// ready may have the only second copy of a message.
+/// An unready single broker must not block a drain. In a cluster, though, it may hold a message's only other replica.
 fn unhealthy_eviction(plan: &Plan) -> &'static str {
     match plan.replication {
         Some(_) => "IfHealthyBudget",

@@ -10,11 +10,11 @@ use super::owned::{OwnedResource, Stage};
 use super::service::NodesService;
 use super::service_monitor::monitoring_metadata;
 use crate::message_queue::validate::Plan;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 
 const RULES: &str = include_str!("../../../../deploy/prometheus/rules.yaml");
 
-/// The alert for brokers that are no target of Prometheus. It has no series to join.
+/// The alert for brokers with no scrape target, and hence no series to join on.
 const NO_POD: &str = "BrokerHasNoPod";
 
 /// Alerts for the brokers. They exist unless `spec.monitoring.enabled` or `spec.monitoring.alerts`
@@ -27,7 +27,7 @@ impl OwnedResource for BrokerPrometheusRule {
     const STAGE: Stage = Stage::Monitoring;
     const HAS_OPTIONAL_API: bool = true;
 
-    fn name(queue: &QueueRef) -> String {
+    fn name(queue: &MessageQueueKey) -> String {
         queue.name.clone()
     }
 
@@ -46,7 +46,7 @@ impl OwnedResource for BrokerPrometheusRule {
 }
 
 fn groups(plan: &Plan) -> Vec<RuleGroup> {
-    // The file is compiled into the binary, and a test reads it.
+    // The rules are compiled in, and a test checks that they parse.
     let rules: PrometheusRuleSpec = serde_saphyr::from_str(RULES).unwrap_or_default();
     rules
         .groups
@@ -63,8 +63,7 @@ fn groups(plan: &Plan) -> Vec<RuleGroup> {
         .collect()
 }
 
-/// Limits an alert to the brokers of one MessageQueue. Each alert has the label `instance`, which
-/// joins it with `up`.
+/// Scopes an alert to one MessageQueue by joining it with `up`.
 fn scoped(plan: &Plan, alert: Alert) -> Alert {
     let namespace = &plan.queue.namespace;
     let service = NodesService::name(&plan.queue);
@@ -77,7 +76,7 @@ fn scoped(plan: &Plan, alert: Alert) -> Alert {
     };
     let mut labels = alert.labels;
     if names_vhost && plan.spec.allowed_namespaces.is_some() {
-        // The virtual host of a team has the name of its namespace. Other series keep the namespace of the broker.
+        // A tenant's virtual host is named after its namespace, so label the alert with that. Others keep the broker's namespace.
         let teams = format!("on(vhost) max_over_time(warren_vhost_predeclared{{{brokers}}}[10m])");
         expr = format!(
             r#"label_replace({expr} and {teams}, "namespace", "$1", "vhost", "(.+)") or ({expr} unless {teams})"#
@@ -100,21 +99,20 @@ fn scoped(plan: &Plan, alert: Alert) -> Alert {
 
 /// Adapts a summary to Kubernetes, where people know a broker by its MessageQueue and pod rather
 /// than by its address.
-fn summary_for(queue: &QueueRef, summary: &str) -> String {
+fn summary_for(queue: &MessageQueueKey, summary: &str) -> String {
     let summary = summary
         .replace("$labels.instance", "$labels.pod")
         .replace("`warren ", "`kubectl warren ");
     format!("MessageQueue {}/{}: {summary}", queue.namespace, queue.name)
 }
 
-/// Returns the expression of an alert about a virtual host or queue. A change of the leader neither resolves
-/// this alert nor restarts its wait. `brokers` has the label matchers of their pods.
+/// Rewrites a virtual host or queue alert so that a leader change neither resolves it nor resets its `for` timer. `brokers` holds
+/// the pods' label matchers.
 fn across_failovers(alert: &Alert, brokers: &str) -> String {
     let mut expr = alert.expr.clone();
-    // No pod has the leader's metrics between the last scrape of the old leader and the first of the new one.
-    // The alerts without a wait look back by themselves.
+    // Bridge the gap between the old leader's last scrape and the new leader's first. Alerts without `for` already look back.
     if alert.for_.is_some() {
-        // Queues and virtual hosts are on different pages, which Prometheus scrapes at different times.
+        // Queue and virtual host metrics come from different endpoints, scraped at different times.
         let of_leader = if alert.names("queue") {
             format!("rabbitmq_detailed_queue_messages{{{brokers}}}")
         } else {
@@ -122,7 +120,7 @@ fn across_failovers(alert: &Alert, brokers: &str) -> String {
         };
         expr = format!("({expr}) or (last_over_time(({expr})[2m:30s]) unless on() {of_leader})");
     }
-    // The pod that has dropped messages can be gone, and others may not have started.
+    // Look back, because the pod that dropped messages may be gone before any other has started.
     let own = format!("on(namespace, service) max_over_time(up{{{brokers}}}[10m])");
     format!("max without(instance, pod) (({expr}) and {own})")
 }
@@ -176,7 +174,7 @@ pub struct Alert {
 }
 
 impl Alert {
-    /// Returns whether a text of the alert contains the value of this label.
+    /// Returns whether any annotation references this label.
     fn names(&self, label: &str) -> bool {
         let variable = format!("$labels.{label}");
         self.annotations

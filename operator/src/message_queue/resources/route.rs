@@ -1,5 +1,4 @@
-//! The objects of `spec.management.route`: a Service for the management UI, an HTTPRoute to it, and the
-//! policy with which the Gateway verifies the broker.
+//! Exposes the management UI for `spec.management.route`, with a Service, an HTTPRoute and a BackendTLSPolicy.
 
 use k8s_openapi::api::core::v1::{Service, ServiceSpec};
 use kube::{CustomResource, Resource};
@@ -14,7 +13,7 @@ use crate::message_queue::status::{Problem, Reason};
 use crate::message_queue::validate::Plan;
 use crate::message_queue::watch::optional_apis::InstalledApis;
 use warren_crds::MessageQueue;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 
 /// Service with the management port of the brokers that are ready.
 pub(crate) struct ManagementService;
@@ -24,7 +23,7 @@ impl OwnedResource for ManagementService {
 
     const STAGE: Stage = Stage::Route;
 
-    fn name(queue: &QueueRef) -> String {
+    fn name(queue: &MessageQueueKey) -> String {
         format!("{}-management", queue.name)
     }
 
@@ -55,7 +54,7 @@ impl OwnedResource for ManagementTlsPolicy {
     const STAGE: Stage = Stage::Route;
     const HAS_OPTIONAL_API: bool = true;
 
-    fn name(queue: &QueueRef) -> String {
+    fn name(queue: &MessageQueueKey) -> String {
         ManagementService::name(queue)
     }
 
@@ -87,7 +86,7 @@ impl OwnedResource for ManagementTlsPolicy {
     }
 }
 
-/// Route from the Gateway to the Service. It names all defaults, so the API server adds none.
+/// The HTTPRoute to the management Service. Defaults are spelled out, so the API server adds none.
 pub(crate) struct ManagementHttpRoute;
 
 impl OwnedResource for ManagementHttpRoute {
@@ -96,7 +95,7 @@ impl OwnedResource for ManagementHttpRoute {
     const STAGE: Stage = Stage::Route;
     const HAS_OPTIONAL_API: bool = true;
 
-    fn name(queue: &QueueRef) -> String {
+    fn name(queue: &MessageQueueKey) -> String {
         ManagementService::name(queue)
     }
 
@@ -170,7 +169,7 @@ fn is_forbidden_by_rbac(error: &ApplyError) -> bool {
     let Some(details) = &status.details else {
         return false;
     };
-    // An admission policy can respond with 403 too, but it adds a cause.
+    // Admission policies return 403 too, but with a cause.
     status.code == 403 && details.group == HTTPRoute::group(&()) && details.causes.is_empty()
 }
 

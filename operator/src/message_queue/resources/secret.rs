@@ -26,7 +26,7 @@ use crate::message_queue::tls::{Certificates, PemPair, StoredCertificates, Trust
 use crate::message_queue::validate::{Plan, PlannedTls};
 use warren_client::credentials::{Credentials, NextPassword};
 use warren_client::encoded;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 
 /// Entry with a certificate in PEM.
 pub(crate) const CERTIFICATE_ENTRY: &str = "tls.crt";
@@ -44,7 +44,7 @@ pub(super) const METRICS_TOKEN_ENTRY: &str = "metrics-token";
 const CA_KEY_ENTRY: &str = "ca.key";
 
 /// Annotation of the default user's Secret: expiry of each former CA certificate in the trust
-/// bundle, in seconds since 1970.
+/// bundle, as Unix time.
 const FORMER_CA_ANNOTATION: &str = "warrenmq.dev/former-authorities-until";
 
 /// Type of Secrets with a certificate and its key.
@@ -78,7 +78,7 @@ impl OwnedResource for DefaultUserSecret {
 
     const STAGE: Stage = Stage::Credentials;
 
-    fn name(queue: &QueueRef) -> String {
+    fn name(queue: &MessageQueueKey) -> String {
         format!("{}-default-user", queue.name)
     }
 
@@ -139,8 +139,7 @@ fn uri(plan: &Plan, host: &str) -> String {
     )
 }
 
-/// The operator does not store CA certificates that others issue, so it notes here until when it
-/// must distribute former ones.
+/// Records how long to keep distributing replaced CAs. External CAs aren't stored anywhere else that could track this.
 fn former_ca_annotation(plan: &Plan) -> Option<BTreeMap<String, String>> {
     let PlannedTls::Secret {
         trust_bundle: Some(trust_bundle),
@@ -198,7 +197,7 @@ impl OwnedResource for CaSecret {
 
     const STAGE: Stage = Stage::Credentials;
 
-    fn name(queue: &QueueRef) -> String {
+    fn name(queue: &MessageQueueKey) -> String {
         format!("{}-ca", queue.name)
     }
 
@@ -216,7 +215,7 @@ impl OwnedResource for TlsSecret {
 
     const STAGE: Stage = Stage::Credentials;
 
-    fn name(queue: &QueueRef) -> String {
+    fn name(queue: &MessageQueueKey) -> String {
         format!("{}-tls", queue.name)
     }
 
@@ -228,9 +227,9 @@ impl OwnedResource for TlsSecret {
     }
 }
 
-/// Secret with the certificate for connections between the brokers of a cluster, and with its CA.
+/// Secret with the certificate and CA for traffic between brokers.
 ///
-/// The CA signs no other certificates, because a broker accepts every certificate of this CA as a member.
+/// The CA is dedicated, because brokers accept any certificate that it signs as a cluster member.
 pub(crate) struct NodesTlsSecret;
 
 impl OwnedResource for NodesTlsSecret {
@@ -238,7 +237,7 @@ impl OwnedResource for NodesTlsSecret {
 
     const STAGE: Stage = Stage::Credentials;
 
-    fn name(queue: &QueueRef) -> String {
+    fn name(queue: &MessageQueueKey) -> String {
         format!("{}-nodes-tls", queue.name)
     }
 
@@ -251,7 +250,6 @@ impl OwnedResource for NodesTlsSecret {
     }
 }
 
-/// The certificates, if the operator issues them.
 fn managed_certificates(plan: &Plan) -> Option<&Certificates> {
     match &plan.tls {
         PlannedTls::Managed(certificates) => Some(certificates),

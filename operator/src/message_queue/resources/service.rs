@@ -10,7 +10,7 @@ use super::{
 use crate::message_queue::status::{Problem, Reason};
 use crate::message_queue::validate::Plan;
 use warren_client::METRICS_PORT;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 
 /// Service that clients connect to. It has only AMQP ports, so a LoadBalancer never publishes
 /// metrics.
@@ -21,7 +21,7 @@ impl OwnedResource for ClientService {
 
     const STAGE: Stage = Stage::ClientService;
 
-    fn name(queue: &QueueRef) -> String {
+    fn name(queue: &MessageQueueKey) -> String {
         queue.client_service()
     }
 
@@ -30,7 +30,7 @@ impl OwnedResource for ClientService {
         let service = &plan.spec.service;
         let annotations = &service.annotations;
         metadata.annotations = (!annotations.is_empty()).then(|| annotations.clone());
-        // The operator finds its objects by its own labels, so they win.
+        // Our labels take precedence, because the watches select on them.
         let mut labels = service.labels.clone();
         labels.extend(metadata.labels.unwrap_or_default());
         metadata.labels = Some(labels);
@@ -72,7 +72,7 @@ pub(crate) struct NodesService;
 impl OwnedResource for NodesService {
     type Object = Service;
 
-    fn name(queue: &QueueRef) -> String {
+    fn name(queue: &MessageQueueKey) -> String {
         queue.nodes_service()
     }
 
@@ -81,8 +81,7 @@ impl OwnedResource for NodesService {
             metadata: metadata::<Self>(plan),
             spec: Some(ServiceSpec {
                 cluster_ip: Some("None".into()),
-                // Brokers connect to each other to elect a leader, and without a leader none is
-                // ready.
+                // Brokers must reach each other to elect a leader, and none is ready until they have one.
                 publish_not_ready_addresses: Some(true),
                 selector: Some(plan.queue.selector()),
                 ports: Some(vec![

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::ServiceAccount;
 use super::metadata;
 use super::owned::{OwnedResource, Stage};
 use crate::message_queue::validate::Plan;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 
 /// Label of an account whose brokers must not use the TokenReview API.
 pub(crate) const NO_TOKEN_REVIEWS_LABEL: &str = "warrenmq.dev/no-token-reviews";
@@ -18,7 +18,7 @@ impl OwnedResource for BrokerServiceAccount {
 
     const STAGE: Stage = Stage::Account;
 
-    fn name(queue: &QueueRef) -> String {
+    fn name(queue: &MessageQueueKey) -> String {
         format!("{}-broker", queue.name)
     }
 

@@ -11,7 +11,7 @@ use super::owned::{OwnedResource, Stage};
 use super::secret::{DefaultUserSecret, METRICS_TOKEN_ENTRY};
 use crate::message_queue::validate::Plan;
 use warren_crds::SecretKey;
-use warren_crds::names::{NAME_LABEL, QueueRef};
+use warren_crds::names::{MessageQueueKey, NAME_LABEL};
 
 /// Metric families that dashboards and alerts need for single queues.
 const QUEUE_FAMILIES: [&str; 4] = [
@@ -30,7 +30,7 @@ impl OwnedResource for BrokerServiceMonitor {
     const STAGE: Stage = Stage::Monitoring;
     const HAS_OPTIONAL_API: bool = true;
 
-    fn name(queue: &QueueRef) -> String {
+    fn name(queue: &MessageQueueKey) -> String {
         queue.name.clone()
     }
 
@@ -75,12 +75,12 @@ fn endpoint(plan: &Plan, path: &str) -> Endpoint {
     }
 }
 
-/// The page with metrics of single queues.
+/// The endpoint for per-queue metrics.
 fn queue_endpoint(plan: &Plan) -> Endpoint {
     let families = QUEUE_FAMILIES.map(str::to_owned).to_vec();
     let mut endpoint = endpoint(plan, "/metrics/detailed");
     endpoint.params.insert("family".to_owned(), families);
-    // Both pages belong to the same pod, so their `up` series would collide without this label.
+    // Both endpoints are on the same pod, so their `up` series would collide without this label.
     endpoint
         .relabelings
         .push(Relabeling::set("page", "detailed"));
@@ -121,7 +121,7 @@ pub struct ServiceMonitorSpec {
     pub endpoints: Vec<Endpoint>,
 }
 
-/// A page that Prometheus scrapes.
+/// A scrape endpoint.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 #[expect(

@@ -1,8 +1,7 @@
-//! The StatefulSet: the broker's pods and their volumes.
+//! The broker StatefulSet.
 //!
-//! The pod meets the Pod Security Standard "restricted". Only the documented fields of a
-//! MessageQueue change it. No field passes a raw pod specification through, so a MessageQueue
-//! cannot gain privileges.
+//! Pods meet the "restricted" Pod Security Standard. There is deliberately no raw pod spec passthrough, so a MessageQueue can't
+//! be used to escalate privileges.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +37,7 @@ use crate::message_queue::upgrade;
 use crate::message_queue::validate::Plan;
 use crate::platform::fingerprint::fingerprint;
 use warren_client::METRICS_PORT;
-use warren_crds::names::{DATA_VOLUME, QueueRef};
+use warren_crds::names::{DATA_VOLUME, MessageQueueKey};
 use warren_crds::{DeletionPolicy, ResourceAmounts, Resources};
 
 /// Annotation of the pod template with the hash of the configuration. A new value restarts the pods.
@@ -50,21 +49,20 @@ const ACCOUNT_HASH_ANNOTATION: &str = "warrenmq.dev/service-account-hash";
 /// Annotation of the pod template with the UID of the brokers' ServiceAccount.
 const ACCOUNT_UID_ANNOTATION: &str = "warrenmq.dev/service-account-uid";
 
-/// User and group of the broker. No password file has an entry for them.
+/// The broker's UID and GID, which have no passwd entry.
 const NONROOT_ID: i64 = 65532;
 
 /// Time that a broker has after SIGTERM to close its connections and to write its data, in seconds.
 const SHUTDOWN_GRACE_SECS: i64 = 20;
 
-/// Time after that until the kubelet kills the broker, in seconds.
+/// Extra time after the shutdown grace period before the kubelet sends SIGKILL.
 const TERMINATION_MARGIN_SECS: i64 = 10;
 
 /// Requests of a broker without `spec.resources`. A namespace with a quota refuses pods without
 /// requests.
 const DEFAULT_REQUESTS: [(&str, &str); 2] = [("cpu", "50m"), ("memory", "64Mi")];
 
-/// Failed startup probes before the kubelet restarts a broker that recovers its log: ten minutes at
-/// least.
+/// Startup probe failure threshold. Allows at least ten minutes for message log recovery.
 const STARTUP_PROBES: i32 = 600;
 
 /// Time between two readiness probes, in seconds.
@@ -91,7 +89,7 @@ pub(crate) struct BrokerStatefulSet;
 impl OwnedResource for BrokerStatefulSet {
     type Object = StatefulSet;
 
-    fn name(queue: &QueueRef) -> String {
+    fn name(queue: &MessageQueueKey) -> String {
         queue.stateful_set()
     }
 
@@ -201,9 +199,9 @@ fn pod_template(plan: &Plan) -> PodTemplateSpec {
             runtime_class_name: spec.runtime_class_name.clone(),
             // Always set: the API server keeps the old name when an apply removes it.
             service_account_name: Some(account_name(plan)),
-            // The pod has its own volume with a token, and only if ServiceAccounts can log in.
+            // The token is mounted explicitly, and only if ServiceAccount logins are enabled.
             automount_service_account_token: Some(false),
-            // The variables of a Service called `warren` would look like settings of the broker.
+            // A Service named `warren` would inject `WARREN_*` variables, which the broker would read as settings.
             enable_service_links: Some(false),
             termination_grace_period_seconds: Some(termination_grace_period(plan)),
             image_pull_secrets: (!pull_secrets.is_empty()).then(|| pull_secrets.clone()),
@@ -216,7 +214,7 @@ fn pod_template(plan: &Plan) -> PodTemplateSpec {
     }
 }
 
-/// The labels of the specification cannot replace those of the operator.
+/// The labels of the spec cannot replace those of the operator.
 fn pod_labels(plan: &Plan) -> BTreeMap<String, String> {
     let mut labels = plan.spec.pod_labels.clone();
     labels.extend(plan.queue.labels());
@@ -233,7 +231,7 @@ fn template_annotations(plan: &Plan) -> BTreeMap<String, String> {
     let hash = config_hash(plan, &restart_configuration(plan));
     let mut annotations = plan.spec.pod_annotations.clone();
     annotations.insert(CONFIG_HASH_ANNOTATION.to_owned(), hash);
-    // Webhooks for workload identities read the account only when a pod is created.
+    // Workload identity webhooks read the ServiceAccount only at pod creation, so restart when it changes.
     if let Some(account) = &plan.spec.service_account {
         let entries = account
             .annotations
@@ -247,7 +245,8 @@ fn template_annotations(plan: &Plan) -> BTreeMap<String, String> {
     annotations
 }
 
-/// Ties the pods to the ServiceAccount with this UID. Their tokens end with it, so they must restart if it is created again.
+/// Records the ServiceAccount's UID in the pod template. Recreating the account invalidates the pods' tokens, so they must
+/// restart.
 pub(crate) fn set_account_uid(set: &mut StatefulSet, uid: String) {
     let template = &mut set.spec.get_or_insert_default().template;
     let annotations = template
@@ -258,11 +257,9 @@ pub(crate) fn set_account_uid(set: &mut StatefulSet, uid: String) {
     annotations.insert(ACCOUNT_UID_ANNOTATION.to_owned(), uid);
 }
 
-/// Hash of everything in the broker's configuration that needs a restart, and of the name of the
-/// default user.
+/// Hashes the startup-only configuration and the default user's name, which changes when the user is regenerated.
 ///
-/// A default user that was created anew has another name. The password is not hashed: a user who
-/// can read pods could guess it.
+/// The password is left out, because anyone who can read pods could brute-force it from the hash.
 pub(crate) fn config_hash(plan: &Plan, restart_configuration: &str) -> String {
     fingerprint([
         restart_configuration,
@@ -300,7 +297,7 @@ fn broker(plan: &Plan) -> Container {
         startup_probe: Some(probe("/startupz", 1, STARTUP_PROBES)),
         liveness_probe: Some(probe("/livez", 10, 3)),
         readiness_probe: Some(readiness_probe(plan)),
-        // The status of the MessageQueue repeats the last line.
+        // Lets the MessageQueue's status quote the last log line.
         termination_message_policy: Some("FallbackToLogsOnError".into()),
         ..Container::default()
     }
@@ -332,7 +329,7 @@ fn environment(plan: &Plan) -> Vec<EnvVar> {
     variables
 }
 
-/// The variable from which a broker without a memory limit reads its request. It then uses that much memory, or 1 GiB.
+/// Passes the memory request to a broker that has no limit. The broker then uses that much memory, or 1 GiB.
 fn memory_request_variable(resources: Option<&Resources>) -> Option<EnvVar> {
     let Resources { requests, limits } = resources?;
     let has_memory = |amounts: &ResourceAmounts| amounts.memory.is_some();
@@ -455,9 +452,9 @@ fn tls_volume(plan: &Plan) -> Option<Volume> {
     Some(projected_volume(TLS_VOLUME, vec![certificate]))
 }
 
-/// The certificate for connections between brokers, and its CA. Brokers read the files for each connection.
+/// The certificate and CA for traffic between brokers, which reread them on each connection.
 ///
-/// The volume is empty without other brokers. The pod has it anyway, so that it can get others without a restart.
+/// A single broker mounts this too, empty, so that scaling up needs no restart.
 fn nodes_volume(plan: &Plan) -> Volume {
     let files = [CERTIFICATE_ENTRY, KEY_ENTRY, CA_ENTRY].map(|entry| secret_file(entry, entry));
     let mut certificate = secret_projection(NodesTlsSecret::name(&plan.queue), files.into());
@@ -579,7 +576,7 @@ fn container_security_context() -> SecurityContext {
     }
 }
 
-/// The probes of all brokers fail while their leader stalls. The Service keeps its endpoints for about the election timeout.
+/// A stalled leader fails every broker's probe, so tolerate about one election timeout before the Service loses its endpoints.
 fn readiness_probe(plan: &Plan) -> Probe {
     let cluster = plan.spec.config.cluster.as_ref();
     let timeout = cluster
@@ -603,7 +600,7 @@ fn probe(path: &str, period_secs: i32, failures: i32) -> Probe {
     }
 }
 
-/// The resources of the specification, with a default request for each resource that has neither
+/// The resources of the spec, with a default request for each resource that has neither
 /// request nor limit. Kubernetes uses a limit as the default of its request.
 fn resource_requirements(resources: Option<&Resources>) -> ResourceRequirements {
     let mut requests = resources
@@ -638,7 +635,7 @@ fn amounts(amounts: &ResourceAmounts) -> BTreeMap<String, Quantity> {
         .collect()
 }
 
-/// The constraints of the specification, or the default ones. One without a selector counts the broker pods of this
+/// The constraints of the spec, or the default ones. One without a selector counts the broker pods of this
 /// MessageQueue.
 fn topology_spread_constraints(plan: &Plan) -> Vec<TopologySpreadConstraint> {
     let mut constraints = plan.spec.topology_spread_constraints.clone();
@@ -658,7 +655,7 @@ fn topology_spread_constraints(plan: &Plan) -> Vec<TopologySpreadConstraint> {
     constraints
 }
 
-/// Places pods in different domains if possible. A constraint that must hold would stop pods when a zone fails.
+/// Spreads pods on a best-effort basis. A hard constraint would leave them unschedulable during a zone outage.
 fn spread_over(domain: &str) -> TopologySpreadConstraint {
     TopologySpreadConstraint {
         max_skew: 1,

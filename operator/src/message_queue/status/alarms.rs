@@ -1,4 +1,4 @@
-//! Condition PublishersBlocked.
+//! The PublishersBlocked condition, derived from the broker's disk and memory alarms.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
@@ -12,7 +12,7 @@ pub(super) fn condition(input: &StatusInput<'_>) -> Option<Condition> {
     Some(input.condition(PUBLISHERS_BLOCKED, true, reason, &message))
 }
 
-/// The problem behind an active alarm. A full volume comes first, because it also stops the log.
+/// Describes the active alarm. The disk alarm takes priority, because a full volume also stops the message log.
 pub(super) fn problem(input: &StatusInput<'_>) -> Option<Problem> {
     let (reason, cause, remedy) = match input.alarms.last()? {
         Alarm::Disk => (

@@ -6,7 +6,7 @@ use super::{BACKUP_READY, Problem, RESTORED, Reason, StatusInput};
 use crate::declarations::backup::{BackupReport, RunningBackup};
 use warren_crds::{BackupStatus, RestoreStatus, Takeover};
 
-/// State of the backup. The last one stays while the broker does not respond.
+/// Backup status. Keeps the last known value while the broker is unreachable.
 pub(super) fn status(input: &StatusInput<'_>) -> Option<BackupStatus> {
     input.queue.spec.backup.as_ref()?;
     match &input.backup {
@@ -18,7 +18,7 @@ pub(super) fn status(input: &StatusInput<'_>) -> Option<BackupStatus> {
     }
 }
 
-/// Progress of a restore. Its result stays after the field is removed from the specification.
+/// Restore progress. The result is kept after the field is removed from the spec.
 pub(super) fn restore_status(input: &StatusInput<'_>) -> Option<RestoreStatus> {
     match &input.backup {
         Some(BackupReport::Downloading {
@@ -30,14 +30,14 @@ pub(super) fn restore_status(input: &StatusInput<'_>) -> Option<RestoreStatus> {
     }
 }
 
-/// The conditions for the fields that the specification has.
+/// The conditions for the fields that the spec has.
 pub(super) fn conditions(input: &StatusInput<'_>) -> impl Iterator<Item = Condition> {
     backup_ready(input).into_iter().chain(restored(input))
 }
 
 fn backup_ready(input: &StatusInput<'_>) -> Option<Condition> {
     let destination = &input.queue.spec.backup.as_ref()?.destination;
-    // The operator has just started.
+    // No report yet, because the operator has just started.
     if input.backup.is_none()
         && let Some(previous) = input.previous_condition(BACKUP_READY)
     {
@@ -67,9 +67,9 @@ fn health(backup: &RunningBackup) -> (bool, Reason, &str) {
     let status = &backup.status;
     let failure = status.last_failure_reason.as_deref().unwrap_or_default();
     match backup.state.as_str() {
-        "archiving" => match (&backup.problem, &status.damage) {
+        "archiving" => match (&backup.problem, &status.corruption) {
             (Some(problem), _) => (false, Reason::BackupUnhealthy, problem),
-            (None, Some(damage)) => (true, Reason::BackupDamaged, damage),
+            (None, Some(corruption)) => (true, Reason::BackupCorrupt, corruption),
             (None, None) if status.demotion_token.is_some() => (
                 true,
                 Reason::Demoted,
@@ -79,7 +79,7 @@ fn health(backup: &RunningBackup) -> (bool, Reason, &str) {
         },
         "damaged" => (
             false,
-            Reason::BackupDamaged,
+            Reason::BackupCorrupt,
             "the latest moment is damaged, and the broker uploads its log again",
         ),
         "failing" => (false, Reason::UploadFailed, failure),
@@ -124,11 +124,11 @@ fn restored(input: &StatusInput<'_>) -> Option<Condition> {
     };
     let time = restored.time.as_deref().unwrap_or_default();
     let (reason, mut message) = match restored.takeover {
-        Some(Takeover::Planned) => (
+        Some(Takeover::Switchover) => (
             Reason::Promoted,
             "the standby has taken over with all messages of the demoted broker".to_owned(),
         ),
-        Some(Takeover::Forced) => (
+        Some(Takeover::Failover) => (
             Reason::PromotedWithLoss,
             format!(
                 "messages that were published after {time} are missing, and those that were acknowledged after it arrive again"
@@ -139,8 +139,9 @@ fn restored(input: &StatusInput<'_>) -> Option<Condition> {
             format!("the broker began with the messages of {time}"),
         ),
     };
-    if let Some(damage) = &restored.damage {
-        message += &format!(". Earlier messages may be missing because of damage: {damage}");
+    if let Some(corruption) = &restored.corruption {
+        message +=
+            &format!(". Earlier messages may be missing because of corruption: {corruption}");
     }
     Some(input.condition(RESTORED, true, reason, &message))
 }

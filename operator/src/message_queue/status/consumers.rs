@@ -1,4 +1,4 @@
-//! Condition ConsumersReady.
+//! The ConsumersReady condition, derived from the consumer autoscaling statuses.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
@@ -16,7 +16,12 @@ pub(super) fn condition(input: &StatusInput<'_>) -> Option<Condition> {
     }
     if input.queue.is_paused() {
         let message = "the operator is paused for this MessageQueue, so it scales no consumers and does not update their status";
-        return Some(input.condition(CONSUMERS_READY, false, Reason::Asked, message));
+        return Some(input.condition(
+            CONSUMERS_READY,
+            false,
+            Reason::ReconciliationPaused,
+            message,
+        ));
     }
     if input.consumers.is_empty() {
         return input.previous_condition(CONSUMERS_READY).cloned();
@@ -35,8 +40,7 @@ pub(super) fn condition(input: &StatusInput<'_>) -> Option<Condition> {
     })
 }
 
-/// The most severe problem, without missing statistics: other conditions report a broker that does not
-/// respond.
+/// Returns the most severe problem. Missing statistics don't count, since other conditions cover an unresponsive broker.
 pub(super) fn problem(input: &StatusInput<'_>) -> Option<Problem> {
     let first = problems(&input.consumers).into_iter().next()?;
     (first.reason != STATISTICS_MISSING).then_some(first)

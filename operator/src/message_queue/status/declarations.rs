@@ -1,4 +1,4 @@
-//! Conditions UsersReady and TopologyReady.
+//! The UsersReady and TopologyReady conditions: whether the broker matches `spec.auth` and `spec.topology`.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
@@ -32,9 +32,8 @@ pub(super) fn conditions(input: &StatusInput<'_>) -> Vec<Condition> {
 
 /// Declarations that one condition describes.
 struct Declarations {
-    /// Type of the condition.
     type_: &'static str,
-    /// True if the specification has no declarations.
+    /// True if the spec has no declarations.
     are_empty: bool,
     /// Differences in the broker, if they are known.
     problems: Option<Vec<ObjectProblem>>,
@@ -68,8 +67,8 @@ impl Declarations {
 /// described earlier declarations.
 fn previous(input: &StatusInput<'_>, type_: &str) -> Option<Condition> {
     let previous = input.previous_condition(type_)?;
-    // The operator knows these two problems without the broker, so they have ended.
-    if Reason::Object(ObjectReason::AuthorityMissing).is_in(previous) {
+    // These two are detected without the broker, so reaching this point means they are resolved.
+    if Reason::Object(ObjectReason::IssuerCAMissing).is_in(previous) {
         return None;
     }
     if Reason::Object(ObjectReason::TokenReviewForbidden).is_in(previous)
@@ -84,15 +83,14 @@ fn previous(input: &StatusInput<'_>, type_: &str) -> Option<Condition> {
     Some(Condition {
         type_: type_.into(),
         status: "Unknown".into(),
-        reason: Reason::NotAsked.to_string(),
+        reason: Reason::NotChecked.to_string(),
         message: "the declarations changed, and the broker was not checked since".into(),
         observed_generation: generation,
         last_transition_time: Time(input.now),
     })
 }
 
-/// Problems with users, if they are known. Problems with tokens are known also while the broker
-/// does not respond.
+/// Returns problems with users, if known. Token problems are detected even while the broker is unreachable.
 fn user_problems(input: &StatusInput<'_>) -> Option<Vec<ObjectProblem>> {
     let users = input.declarations.map(|status| status.users.clone());
     let forbidden = match &input.token_reviews {

@@ -1,14 +1,14 @@
-//! A cluster of brokers without a leader.
+//! Explains why a cluster has no leader: lost quorum, an overdue election, or one still in progress.
 
 use super::{Problem, Reason, StatusInput, backup};
 use crate::message_queue::replication::leaderless::{LeaderProblem, Leaderless};
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 
-/// The loss of so many volumes that the brokers cannot elect a leader any more.
+/// Reports that too many volumes were lost to elect a leader.
 pub(super) fn lost_volumes(input: &StatusInput<'_>) -> Option<Problem> {
     const RESTORE: &str = "Create a new MessageQueue with spec.restore to restore a backup";
     let report = report(input)?;
-    let QueueRef { namespace, name } = QueueRef::of(input.queue);
+    let MessageQueueKey { namespace, name } = MessageQueueKey::of(input.queue);
     let brokers = &report.message;
     let (reason, message) = match (report.problem?, &report.survivor) {
         (LeaderProblem::NoLeader, _) => return None,
@@ -42,13 +42,13 @@ pub(super) fn lost_volumes(input: &StatusInput<'_>) -> Option<Problem> {
     Some(Problem { reason, message })
 }
 
-/// Brokers that report that they have had no leader for too long. A `blocker`, such as a pod that cannot start, keeps its reason.
+/// Reports an overdue election. If there is a `blocker`, such as a pod that can't start, its reason takes priority.
 pub(super) fn overdue(input: &StatusInput<'_>, blocker: Option<&Problem>) -> Option<Problem> {
     let report = report(input)?;
     if report.problem != Some(LeaderProblem::NoLeader) {
         return None;
     }
-    let QueueRef { namespace, name } = QueueRef::of(input.queue);
+    let MessageQueueKey { namespace, name } = MessageQueueKey::of(input.queue);
     let message = format!(
         "no broker leads, so clients cannot connect. If most pods are lost for good, run `kubectl warren recover {name} -n {namespace} \
          --force`. A broker reports: {}",
@@ -66,7 +66,7 @@ pub(super) fn overdue(input: &StatusInput<'_>, blocker: Option<&Problem>) -> Opt
     })
 }
 
-/// Describes brokers that have no leader yet, as after each start. That needs no action of the user.
+/// Describes an election in progress, which is normal after a start and needs no action.
 pub(super) fn awaited(input: &StatusInput<'_>, ready_replicas: i32) -> Option<String> {
     if let Some(report) = report(input) {
         return Some(format!("no broker leads yet: {}", report.message));

@@ -1,4 +1,4 @@
-//! Members of a cluster of brokers.
+//! `status.members`, `status.joinedReplicas`, and detection of disconnected brokers.
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::SignedDuration;
@@ -8,8 +8,7 @@ use super::{Problem, Reason, StatusInput, backup, pods};
 use crate::message_queue::replication::restart::ordinal;
 use warren_crds::Member;
 
-/// Number of brokers that have joined the cluster. It grows when all pods are ready, because a broker is ready when it
-/// has the messages and a vote.
+/// Returns how many brokers have joined. It grows once all pods are ready, since a ready broker has caught up and is a voter.
 pub(super) fn joined_replicas(input: &StatusInput<'_>, ready_replicas: i32) -> Option<i32> {
     let status = input.queue.status.as_ref();
     let joined = status.and_then(|status| status.joined_replicas);
@@ -21,11 +20,11 @@ pub(super) fn joined_replicas(input: &StatusInput<'_>, ready_replicas: i32) -> O
     }
 }
 
-/// Time that a broker has to connect to the others. A new one waits ten seconds for the place of a lost one.
+/// Time allowed for a broker to connect to its peers. A replacement waits ten seconds to take a lost broker's slot.
 const CONNECTION_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 
-/// A broker that runs without the others, for example because its certificate has expired or most brokers are lost. The
-/// leader cannot report the reason, because it does not reach this broker.
+/// Reports a broker that is cut off from its peers, for example by an expired certificate or lost quorum. The leader can't reach
+/// it, so we can only point to its logs.
 pub(super) fn disconnected(input: &StatusInput<'_>) -> Option<Problem> {
     // While the first broker downloads a backup, the others wait for it.
     if backup::is_downloading(input) {

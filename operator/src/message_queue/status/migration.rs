@@ -6,7 +6,7 @@ use super::{CUT_OVER, Problem, Reason, StatusInput};
 use crate::declarations::migration::MigrationReport;
 use warren_crds::{MessageQueue, MigrationPhase, MigrationState, MigrationStatus};
 
-/// Progress of the migration. The last one stays while the broker does not respond.
+/// Migration progress. Keeps the last known value while the broker is unreachable.
 pub(crate) fn migration_status(
     queue: &MessageQueue,
     report: Option<&MigrationReport>,

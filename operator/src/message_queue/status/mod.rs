@@ -1,7 +1,7 @@
-//! Status of a MessageQueue, computed from the observed state without IO.
+//! Computes a MessageQueue's status at the end of a reconcile, without I/O. The entry point is `compute`.
 //!
-//! Conditions follow `metav1.Condition`. `lastTransitionTime` changes only with `status`. Messages
-//! contain no times or counters that change by themselves, so an unchanged state causes no write.
+//! Conditions follow `metav1.Condition`: `lastTransitionTime` changes only with `status`. Messages avoid running clocks and
+//! counters, so a steady state causes no writes.
 
 mod alarms;
 mod backup;
@@ -39,14 +39,14 @@ pub(crate) use migration::migration_status;
 use progress::Progress;
 pub(crate) use reason::Reason;
 use warren_client::{Alarm, BrokerProblem};
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 use warren_crds::{
     Binding, CertificateAuthority, ConsumerStatus, ConsumerTotals, MessageQueue,
     MessageQueueStatus, ObjectProblem, PAUSED_ANNOTATION,
 };
 
-/// Condition type: the broker matches the specification, and clients can connect. It is also true
-/// for a broker that the specification stops.
+/// Condition type: the broker matches the spec, and clients can connect. It is also true
+/// for a broker that the spec stops.
 pub const READY: &str = "Ready";
 /// Condition type: at least one broker pod is ready.
 pub(crate) const AVAILABLE: &str = "Available";
@@ -64,13 +64,13 @@ pub(crate) const TOPOLOGY_READY: &str = "TopologyReady";
 /// Absent without consumers.
 pub(crate) const CONSUMERS_READY: &str = "ConsumersReady";
 
-/// Condition type: the source of a migration has neither messages nor clients. Absent without a migration.
+/// Condition type: the migration source has no messages or clients left. Absent without a migration.
 pub(crate) const CUT_OVER: &str = "CutOver";
 
 /// Condition type: the broker uploads new messages. Absent without a backup.
 pub(crate) const BACKUP_READY: &str = "BackupReady";
 
-/// Condition type: the broker began with the messages of a backup. Absent unless it restores one.
+/// Condition type: the broker was bootstrapped from a backup. Absent unless it restores one.
 pub(crate) const RESTORED: &str = "Restored";
 
 /// Condition type: connections are encrypted.
@@ -79,7 +79,7 @@ pub const TLS_READY: &str = "TLSReady";
 /// Condition type: an alarm of the broker blocks publishers. Absent otherwise.
 pub(crate) const PUBLISHERS_BLOCKED: &str = "PublishersBlocked";
 
-/// Condition type: the operator cannot apply the specification until a user changes the cluster.
+/// Condition type: the operator cannot apply the spec until a user changes the cluster.
 /// Absent otherwise. Tools that use kstatus, such as Flux, then report a failure.
 pub const STALLED: &str = "Stalled";
 
@@ -89,7 +89,7 @@ pub const PAUSED: &str = "Paused";
 /// Condition type: the broker pods come from another release of the operator. Absent otherwise.
 pub const UPGRADE_PENDING: &str = "UpgradePending";
 
-/// Reason for a difference between a MessageQueue and its specification.
+/// Reason for a difference between a MessageQueue and its spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Problem {
     /// Reason in conditions and Events.
@@ -99,7 +99,7 @@ pub(crate) struct Problem {
 }
 
 impl Problem {
-    /// Adds the messages of problems with other causes. The reason stays.
+    /// Appends the messages of unrelated problems, keeping this problem's reason.
     fn with_further(mut self, problems: impl IntoIterator<Item = Self>) -> Self {
         for further in problems {
             self.message = format!("{}. Also: {}", self.message, further.message);
@@ -136,11 +136,11 @@ pub(crate) struct StatusInput<'a> {
     pub(crate) expansion: &'a VolumeExpansion,
     /// Release that made the broker pods, if it is not this one.
     pub(crate) kept_release: Option<&'a str>,
-    /// Reason why the specification is not applied.
+    /// Reason why the spec is not applied.
     pub(crate) problem: Option<Problem>,
     /// Reason why an optional object is not applied.
     pub(crate) omission: Option<Problem>,
-    /// Expiry of the broker certificate if its renewal is overdue, in seconds since 1970.
+    /// Expiry of the broker certificate if its renewal is overdue, as Unix time.
     pub(crate) overdue: Option<i64>,
     /// Encryption of connections, if it is known.
     pub(crate) tls: Option<&'a PlannedTls>,
@@ -148,8 +148,7 @@ pub(crate) struct StatusInput<'a> {
     pub(crate) issuance: Option<&'a Issuance>,
     /// Differences between the broker and the declarations, if they are known.
     pub(crate) declarations: Option<&'a DeclarationStatus>,
-    /// True if the broker can use the TokenReview API if it needs it, or the reason why not. `None`
-    /// if that is unknown.
+    /// Whether the broker has the TokenReview access it needs, or why not. `None` if unknown.
     pub(crate) token_reviews: Option<Result<(), String>>,
     /// Token issuers whose keys the broker cannot read.
     pub(crate) issuers: Vec<ObjectProblem>,
@@ -189,7 +188,7 @@ impl StatusInput<'_> {
 
 /// Computes the status of a MessageQueue.
 pub(crate) fn compute(input: &StatusInput<'_>) -> MessageQueueStatus {
-    let queue = QueueRef::of(input.queue);
+    let queue = MessageQueueKey::of(input.queue);
     let set = input.stateful_set.and_then(|set| set.status.as_ref());
     let ready_replicas = set.and_then(|set| set.ready_replicas).unwrap_or(0);
     let claim = input.expansion.claim.as_ref();
@@ -256,8 +255,7 @@ fn with_degradation(
     status
 }
 
-/// The status for a cluster whose definition lacks some `fields` of it, because the definition is
-/// older than the operator.
+/// Marks `status` as Degraded because the installed CRD is outdated and lacks `fields`. An existing degradation takes priority.
 pub(crate) fn outdated_definition(
     queue: &MessageQueue,
     status: &MessageQueueStatus,
@@ -269,7 +267,7 @@ pub(crate) fn outdated_definition(
         return status.clone();
     }
     let problem = Problem {
-        reason: Reason::DefinitionOutdated,
+        reason: Reason::CRDOutdated,
         message: format!(
             "the CustomResourceDefinition in the cluster is older than the operator and lacks {}. Run \
              `kubectl apply --server-side --force-conflicts -f crds/` in the files of the operator's release",
@@ -293,7 +291,7 @@ pub fn find<'a>(status: &'a MessageQueueStatus, type_: &str) -> Option<&'a Condi
 }
 
 /// Address for clients. It keeps its value while TLS settings are unknown.
-fn address(input: &StatusInput<'_>, queue: &QueueRef) -> Option<String> {
+fn address(input: &StatusInput<'_>, queue: &MessageQueueKey) -> Option<String> {
     match input.tls {
         Some(tls) => input
             .is_provisioned
@@ -306,7 +304,7 @@ fn address(input: &StatusInput<'_>, queue: &QueueRef) -> Option<String> {
 /// unknown.
 fn certificate_authority(
     input: &StatusInput<'_>,
-    queue: &QueueRef,
+    queue: &MessageQueueKey,
 ) -> Option<CertificateAuthority> {
     let Some(tls) = input.tls else {
         return input.queue.status.as_ref()?.certificate_authority.clone();
@@ -360,15 +358,14 @@ fn available(input: &StatusInput<'_>, ready_replicas: i32) -> Condition {
     }
 }
 
-/// Reports the most severe problem. Only the first three prevent clients from connecting, and the fourth
-/// one prevents them from publishing.
+/// Reports the most severe problem. The first three checks cover clients being unable to connect; the fourth, unable to publish.
 fn degraded(
     input: &StatusInput<'_>,
     progress: &Progress,
     declarations: &[Condition],
     ready_replicas: i32,
 ) -> Condition {
-    // The loss of a migration can be reported for days.
+    // Migration losses can stay reported for days, so keep them from masking other broker problems.
     let (losses, broker_problems): (Vec<_>, Vec<_>) = input
         .broker_problems
         .iter()
@@ -384,7 +381,7 @@ fn degraded(
         .or_else(|| input.omission.clone())
         .or_else(|| declarations::problem(declarations));
     let migration = migration::problem(input).or_else(|| broker_problem(&losses));
-    // The last two have other causes than the first, which must not hide them.
+    // Migration and lockout problems are independent of the main one, so report them alongside it.
     let mut problems = [problem, migration, locked_out(input)]
         .into_iter()
         .flatten();
@@ -406,7 +403,7 @@ fn degraded(
 /// Limit for the problems of brokers in a condition, in bytes. Kubernetes rejects messages above 32 KiB.
 const BROKER_PROBLEMS_LENGTH_MAX: usize = 16 << 10;
 
-/// The problems that the brokers report, with their remedies.
+/// Joins the health issues that the brokers report, each with its fix.
 fn broker_problem(problems: &[&BrokerProblem]) -> Option<Problem> {
     let mut messages = Vec::new();
     for BrokerProblem { node, message, .. } in problems {
@@ -416,12 +413,12 @@ fn broker_problem(problems: &[&BrokerProblem]) -> Option<Problem> {
     let mut message = messages.join("; ");
     message.truncate(message.floor_char_boundary(BROKER_PROBLEMS_LENGTH_MAX));
     (!message.is_empty()).then_some(Problem {
-        reason: Reason::BrokerProblem,
+        reason: Reason::BrokerUnhealthy,
         message,
     })
 }
 
-/// Reports tenants that only an administrator can give their virtual host.
+/// Reports tenants that are locked out of their virtual host until an administrator steps in.
 fn locked_out(input: &StatusInput<'_>) -> Option<Problem> {
     const NAMES_MAX: usize = 20;
     if input.locked_out.is_empty() {
@@ -455,7 +452,12 @@ fn upgrade_pending(input: &StatusInput<'_>) -> Option<Condition> {
         "the broker pods were configured by operator {release}. The operator upgrades them with the next change that restarts the \
          broker, when the annotation {RESTART_ANNOTATION} gets another value, or if spec.upgradePolicy is Automatic"
     );
-    Some(input.condition(UPGRADE_PENDING, true, Reason::OtherRelease, &message))
+    Some(input.condition(
+        UPGRADE_PENDING,
+        true,
+        Reason::OperatorVersionChanged,
+        &message,
+    ))
 }
 
 fn paused(input: &StatusInput<'_>) -> Option<Condition> {
@@ -465,7 +467,7 @@ fn paused(input: &StatusInput<'_>) -> Option<Condition> {
     input
         .queue
         .is_paused()
-        .then(|| input.condition(PAUSED, true, Reason::Asked, &message))
+        .then(|| input.condition(PAUSED, true, Reason::ReconciliationPaused, &message))
 }
 
 #[cfg(test)]

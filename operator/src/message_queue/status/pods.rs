@@ -1,4 +1,4 @@
-//! Problems of broker pods that do not disappear by waiting.
+//! Diagnoses broker pod failures that won't resolve on their own.
 
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -9,14 +9,13 @@ use super::{Problem, Reason};
 use crate::message_queue::resources::BROKER_CONTAINER;
 use crate::message_queue::upgrade::RESTART_ANNOTATION;
 
-/// Time that the scheduler has to find a node. With a new volume, each first pod waits for a
-/// moment.
+/// Grace period for scheduling. A pod is briefly unschedulable while its volume is provisioned.
 const SCHEDULING_TIMEOUT: SignedDuration = SignedDuration::from_secs(15);
 
 /// Time that the kubelet has to prepare volumes and network of a pod.
 const PREPARATION_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 
-/// Time after the start of a pod within which no broker becomes ready.
+/// No broker becomes ready this soon after pod start, so an earlier Ready transition is just the kubelet's first report.
 const FIRST_REPORT_TIME: SignedDuration = SignedDuration::from_secs(2);
 
 /// Exit code of a single broker whose volume belongs to a cluster with other brokers.
@@ -38,7 +37,7 @@ pub(crate) fn is_ready(pod: &Pod) -> bool {
         .any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
-/// Returns whether the pod was ready and is not ready now.
+/// For an unready pod, returns whether it was ready earlier.
 fn was_ready(pod: &Pod) -> bool {
     let Some(status) = &pod.status else {
         return false;
@@ -78,8 +77,7 @@ fn refused(refusal: &str) -> Problem {
     }
 }
 
-/// A pod whose node does not respond. Kubernetes then marks the pod as not ready, while the last
-/// report of the kubelet says that its containers are.
+/// Detects an unresponsive node: Kubernetes marks the pod unready while the kubelet's last report still says ContainersReady.
 fn node_lost(pod: &Pod) -> Option<Problem> {
     let is_silent = condition(pod, "Ready", "False").is_some()
         && condition(pod, "ContainersReady", "True").is_some();
@@ -115,7 +113,7 @@ fn unschedulable(pod: &Pod, now: Timestamp) -> Option<Problem> {
     })
 }
 
-/// A pod without volumes or network. The kubelet reports the reason only in Events.
+/// Detects a pod stuck on volume or network setup. The kubelet gives the reason only in Events.
 fn unprepared(pod: &Pod, now: Timestamp) -> Option<Problem> {
     if pod.metadata.deletion_timestamp.is_some() {
         return None;
@@ -223,7 +221,7 @@ fn exit(pod: &str, broker: &ContainerStatus) -> Option<Problem> {
             ),
         });
     }
-    // A broker that was killed by a signal had no chance to say why, so its last line is about something else.
+    // A broker killed by a signal couldn't log why, so its last line is unrelated.
     let log = last
         .message
         .as_deref()
@@ -241,7 +239,7 @@ fn exit(pod: &str, broker: &ContainerStatus) -> Option<Problem> {
     })
 }
 
-/// Returns the error at the end of a broker's log, without the fields around it if the log is in JSON.
+/// Extracts the final error message from a broker's logs, which may be JSON or plain text.
 fn last_error(log: &str) -> Option<String> {
     let lines: Vec<&str> = log.trim().lines().collect();
     let last = lines.last()?;

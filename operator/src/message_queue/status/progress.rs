@@ -1,4 +1,4 @@
-//! Conditions Ready and Progressing, which follow from the rollout of the StatefulSet.
+//! The Ready and Progressing conditions, derived from the StatefulSet's rollout.
 
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetStatus};
 use k8s_openapi::api::core::v1::Pod;
@@ -14,28 +14,27 @@ enum Rollout {
     Stopped,
     Stopping,
     Starting,
-    /// The controller has not processed the newest specification. It may not have to restart pods
-    /// for it.
+    /// The StatefulSet controller hasn't observed the latest generation, which may not need a restart.
     Applying,
-    /// The controller replaces pods of an older specification.
+    /// The controller replaces pods of an older spec.
     Updating,
     /// The controller replaces a deleted pod.
     Restarting,
     Complete,
 }
 
-/// Progress of a MessageQueue towards its specification.
+/// Progress of a MessageQueue towards its spec.
 pub(super) struct Progress {
     rollout: Rollout,
     /// The certificate that the broker needs to start, while cert-manager has not issued it.
     missing_certificate: Option<Problem>,
-    /// Reason why the specification is not applied, or why a broker pod does not start.
+    /// Reason why the spec is not applied, or why a broker pod does not start.
     pub(super) blocker: Option<Problem>,
     /// Reason why a running broker serves no clients: it restores a backup, is a standby, or is demoted.
     idle: Option<Problem>,
-    /// True if a new broker copies the messages of the others. It is not ready meanwhile.
+    /// True while a new broker is catching up, and so isn't ready.
     has_learner: bool,
-    /// True if a change is on its way. The operator does not work on a change that it refuses.
+    /// True while a change is rolling out. A refused change doesn't count.
     is_underway: bool,
 }
 
@@ -56,7 +55,7 @@ impl Progress {
             Rollout::Starting | Rollout::Applying | Rollout::Updating | Rollout::Restarting => {
                 let of_pods = pods::problem(input.pods, input.pod_refusal, input.now);
                 let problem = match refusal {
-                    // A rejected object need not be the reason why pods fail.
+                    // The rejected object may be unrelated to the pod failures, so report both.
                     Some(refusal) if refusal.reason == Reason::ApplyFailed => {
                         Some(refusal.with_further(of_pods))
                     }
@@ -95,7 +94,7 @@ impl Progress {
             return input.condition(PROGRESSING, true, reason, message);
         }
         if let Some(message) = volume::expansion_progress(input.expansion) {
-            return input.condition(PROGRESSING, true, Reason::VolumeGrowing, &message);
+            return input.condition(PROGRESSING, true, Reason::VolumeExpanding, &message);
         }
         let (reason, message) = self.explanation();
         input.condition(PROGRESSING, false, reason, message)
@@ -162,7 +161,7 @@ fn rollout(desired: i32, set: Option<&StatefulSet>, pods: &[Pod]) -> Rollout {
     } = status;
     let ready = ready_replicas.unwrap_or(0);
     let updated = updated_replicas.unwrap_or(0);
-    // Otherwise the status describes an earlier specification.
+    // Otherwise the status describes an earlier spec.
     let is_current = set.is_some_and(|set| observed_generation >= set.metadata.generation);
     match (is_current, desired) {
         (true, 0) if replicas == 0 => Rollout::Stopped,
@@ -178,7 +177,7 @@ fn rollout(desired: i32, set: Option<&StatefulSet>, pods: &[Pod]) -> Rollout {
 /// Returns whether pods of an earlier template are being replaced.
 fn is_updating(status: &StatefulSetStatus, desired: i32, pods: &[Pod]) -> bool {
     match &status.update_revision {
-        // A cluster has the strategy OnDelete, with which Kubernetes never advances `currentRevision`.
+        // Clusters use OnDelete, under which Kubernetes never advances `currentRevision`.
         Some(revision) if desired > 1 => pods.iter().any(|pod| has_other_revision(pod, revision)),
         revision => *revision != status.current_revision,
     }

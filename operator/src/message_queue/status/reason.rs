@@ -7,8 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use warren_autoscaler::Reason as ConsumerReason;
 use warren_crds::ObjectReason;
 
-/// Reason of a condition. The status contains the name of the variant, and the alerts and scripts of
-/// users depend on it.
+/// Condition reason, emitted as the variant name. Don't rename variants: users' alerts and scripts depend on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reason {
     // State of the brokers.
@@ -16,7 +15,7 @@ pub(crate) enum Reason {
     Ready,
     /// The broker, or its first upload to a backup, is starting.
     Starting,
-    /// A new specification is being applied.
+    /// A new spec is being applied.
     Updating,
     /// A deleted broker pod is being replaced.
     Restarting,
@@ -27,7 +26,7 @@ pub(crate) enum Reason {
     /// `spec.replicas` is 0, and no broker runs.
     Stopped,
     /// The volume is being expanded.
-    VolumeGrowing,
+    VolumeExpanding,
     /// At least one broker pod is ready.
     BrokerReady,
     /// No broker pod is ready.
@@ -35,21 +34,21 @@ pub(crate) enum Reason {
     /// There are no known problems.
     AsExpected,
     /// Another release of the operator has configured the broker pods.
-    OtherRelease,
+    OperatorVersionChanged,
     /// The user has paused the operator with an annotation.
-    Asked,
+    ReconciliationPaused,
 
-    // The operator cannot apply the specification.
-    /// The specification breaks a rule that the API server does not check.
+    // The operator cannot apply the spec.
+    /// The spec breaks a rule that the API server does not check.
     InvalidSpec,
     /// An object with a required name has another owner.
-    ForeignObject,
+    OwnershipConflict,
     /// An object cannot be read.
     ReadFailed,
     /// The API server rejects a required object.
     ApplyFailed,
     /// The CustomResourceDefinition is older than the operator.
-    DefinitionOutdated,
+    CRDOutdated,
     /// The objects for Prometheus cannot be written.
     MonitoringFailed,
     /// The cluster lacks the kinds for `spec.management.route`.
@@ -73,19 +72,19 @@ pub(crate) enum Reason {
     /// The broker has exited with an error.
     BrokerFailed,
     /// A running broker reports a problem.
-    BrokerProblem,
+    BrokerUnhealthy,
     /// The volume is almost full.
     DiskAlarm,
     /// The broker uses too much memory.
     MemoryAlarm,
-    /// An existing volume does not match the specification.
-    VolumeDiffers,
-    /// A volume claim is deleted, and ends with its pod.
+    /// An existing volume does not match the spec.
+    VolumeMismatch,
+    /// A PVC is terminating and will disappear with its pod.
     VolumeDeleted,
     /// The Service of type LoadBalancer has no external address.
     LoadBalancerPending,
     /// The volume cannot be expanded.
-    VolumeCannotGrow,
+    VolumeExpansionFailed,
 
     // Clusters of brokers.
     /// The brokers have no leader yet.
@@ -99,7 +98,7 @@ pub(crate) enum Reason {
     /// A broker is not connected to the leader.
     BrokerDisconnected,
     /// The operator cannot remove brokers yet.
-    ReplicasKept,
+    ScaleDownBlocked,
     /// A single broker has the volume of a larger cluster.
     ReplicasMissing,
 
@@ -115,15 +114,15 @@ pub(crate) enum Reason {
     /// The state of the certificates is not known yet.
     Unknown,
     /// The renewal of the certificate is overdue.
-    NotRenewed,
+    RenewalOverdue,
     /// The Secret of the user lacks the certificate or its key.
     CertificateMissing,
     /// cert-manager is not installed.
     CertManagerMissing,
     /// The request to cert-manager cannot be written.
-    CertificateNotRequested,
+    CertificateRequestFailed,
     /// cert-manager has not issued the first certificate yet.
-    CertificateAwaited,
+    CertificatePending,
     /// cert-manager reports a problem with an issued certificate.
     CertificateNotReady,
 
@@ -136,13 +135,13 @@ pub(crate) enum Reason {
     BackupUnhealthy,
     /// No broker reports the state of the backup.
     BackupUnknown,
-    /// Some moments of the backup cannot be restored.
-    BackupDamaged,
+    /// Some recovery points are corrupt.
+    BackupCorrupt,
     /// The destination has the backup of another broker.
     DestinationInUse,
     /// The broker downloads a backup.
     Restoring,
-    /// The broker began with the messages of a backup.
+    /// The broker was bootstrapped from a backup.
     Restored,
     /// The download of a backup cannot continue.
     RestoreFailed,
@@ -160,7 +159,7 @@ pub(crate) enum Reason {
     Demoted,
     /// A step of a migration waits until tenants have changed their objects and pods.
     AwaitingTenants,
-    /// The switch of a migration is not complete.
+    /// The migration's cutover is not complete.
     Migrating,
     /// The source of a migration has neither messages nor clients.
     Complete,
@@ -168,14 +167,14 @@ pub(crate) enum Reason {
     SourceUnusable,
     /// A migration cannot move the messages of a queue.
     MoveFailed,
-    /// A Service in `spec.service.aliases` does not lead to the brokers, or will not after a switch.
+    /// A Service in `spec.service.aliases` doesn't point at the brokers, or won't after the cutover.
     AliasUnusable,
 
     // Users, topology and consumers.
     /// The broker matches the declarations.
     AsDeclared,
     /// The broker was not checked since the declarations changed.
-    NotAsked,
+    NotChecked,
     /// A user differs from its declaration.
     UsersNotReady,
     /// An object of `spec.topology` differs from its declaration.

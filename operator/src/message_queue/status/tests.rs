@@ -428,11 +428,11 @@ fn a_container_that_never_ran_has_no_logs_to_see() {
 #[test]
 fn a_refusal_stops_progress_and_keeps_the_broker() {
     let problem = Problem {
-        reason: Reason::ForeignObject,
+        reason: Reason::OwnershipConflict,
         message: "Service hello exists".into(),
     };
     let status = compute_with(&queue(1), Some(&set(1, 1, 1)), &[], Some(problem));
-    assert_eq!(summary(&status), "FTFT ForeignObject");
+    assert_eq!(summary(&status), "FTFT OwnershipConflict");
     assert_eq!(
         find(&status, DEGRADED).unwrap().message,
         "Service hello exists"
@@ -456,7 +456,7 @@ fn another_volume_than_specified_degrades_a_ready_broker() {
     };
     let status = status_with(volume::tests::claim("1Gi", None));
     assert_eq!(summary(&status), "TTFT Ready");
-    assert_eq!(find(&status, DEGRADED).unwrap().reason, "VolumeDiffers");
+    assert_eq!(find(&status, DEGRADED).unwrap().reason, "VolumeMismatch");
     assert_eq!(
         summary(&status_with(volume::tests::claim("10240Mi", None))),
         "TTFF Ready"
@@ -487,8 +487,8 @@ fn with_issuance(issuance: &Issuance) -> MessageQueueStatus {
 #[test]
 fn cert_manager_has_a_minute_to_issue_a_certificate() {
     for (is_issued, seconds, expected) in [
-        (false, 59, "FFTF CertificateAwaited"),
-        (false, 60, "FFFT CertificateAwaited"),
+        (false, 59, "FFTF CertificatePending"),
+        (false, 60, "FFFT CertificatePending"),
         (true, 59, "TTFF Ready"),
         (true, 60, "TTFT Ready"),
     ] {
@@ -531,7 +531,7 @@ fn a_missed_renewal_is_reported_before_the_certificate_expires() {
             if late < 100 {
                 "CertManager"
             } else {
-                "NotRenewed"
+                "RenewalOverdue"
             }
         );
     }
@@ -669,7 +669,7 @@ fn a_problem_of_a_broker_degrades_the_message_queue() {
     let degraded = find(&status, DEGRADED).unwrap();
     assert_eq!(
         (degraded.status.as_str(), degraded.reason.as_str()),
-        ("True", "BrokerProblem")
+        ("True", "BrokerUnhealthy")
     );
     assert!(
         degraded

@@ -67,16 +67,15 @@ pub(super) fn overdue(input: &StatusInput<'_>) -> Option<Problem> {
         }
     };
     Some(Problem {
-        reason: Reason::NotRenewed,
+        reason: Reason::RenewalOverdue,
         message: format!(
             "the certificate expires at {expiry}, and {cause}: clients will then refuse to connect"
         ),
     })
 }
 
-/// Expiry of a certificate that cert-manager has not renewed, although a quarter of the time for it
-/// has passed. cert-manager reports such a certificate as ready until it expires, and for ever if
-/// it does not run.
+/// Returns the expiry if a quarter of the renewal window has passed without a renewal. The Ready condition won't tell us: it
+/// stays true until expiry, or forever if cert-manager is down.
 fn missed_renewal(issuance: &Issuance, now: Timestamp) -> Option<Timestamp> {
     if !issuance.is_issued || issuance.not_ready.is_some() {
         return None;
@@ -96,7 +95,7 @@ pub(super) fn missing_certificate(input: &StatusInput<'_>) -> Option<Problem> {
     not_issued(issuance)
 }
 
-/// A certificate that is not ready, after the time that cert-manager has to issue it.
+/// Reports a certificate that still isn't ready after [`ISSUANCE_TIMEOUT`].
 pub(super) fn problem(input: &StatusInput<'_>) -> Option<Problem> {
     let issuance = input.issuance?;
     let NotReady { since, .. } = issuance.not_ready.as_ref()?;
@@ -119,11 +118,11 @@ fn not_issued(issuance: &Issuance) -> Option<Problem> {
         (true, None) => return None,
         (true, Some(cause)) => (Reason::CertificateNotReady, cause.clone()),
         (false, None) => (
-            Reason::CertificateAwaited,
+            Reason::CertificatePending,
             "the certificate was requested from cert-manager".to_owned(),
         ),
         (false, Some(cause)) => (
-            Reason::CertificateAwaited,
+            Reason::CertificatePending,
             format!("the certificate is not issued yet: {cause}"),
         ),
     };

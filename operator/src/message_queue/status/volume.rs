@@ -1,7 +1,7 @@
-//! Differences between the volume claim and the specification.
+//! Reports mismatches between the PVC and the spec.
 //!
-//! A claim can be older than its MessageQueue, because the StatefulSet adopts an existing claim of
-//! the same name. The operator enlarges a claim that is too small, if its StorageClass allows that.
+//! A PVC can predate its MessageQueue, because a StatefulSet reuses any PVC with the right name. The operator expands an
+//! undersized one if the StorageClass allows it.
 
 use kube::ResourceExt;
 
@@ -11,16 +11,16 @@ use crate::message_queue::volumes::expansion::{
 };
 use warren_crds::{MessageQueue, quantity};
 
-/// The remedy for a claim that the operator cannot replace.
+/// The fix for a PVC that the operator can't replace.
 const REPLACE_CLAIM: &str = "Delete this claim and its pod: both are created again as specified";
 
-/// The difference, if there is one. A MessageQueue without a StorageClass accepts any.
+/// Reports how the PVC differs from the spec, if at all. A spec without a StorageClass matches any.
 pub(super) fn problem(queue: &MessageQueue, expansion: &VolumeExpansion) -> Option<Problem> {
     let claim = expansion.claim.as_ref()?;
     let name = claim.name_any();
     if expansion.must_delete_claim {
         return Some(Problem {
-            reason: Reason::VolumeDiffers,
+            reason: Reason::VolumeMismatch,
             message: format!(
                 "the volume claim {name} has no volume and differs from spec.storage. {REPLACE_CLAIM}"
             ),
@@ -31,7 +31,7 @@ pub(super) fn problem(queue: &MessageQueue, expansion: &VolumeExpansion) -> Opti
     let desired_size = &storage.size.0;
     if let Some(rejection) = &expansion.rejection {
         return Some(Problem {
-            reason: Reason::VolumeCannotGrow,
+            reason: Reason::VolumeExpansionFailed,
             message: format!(
                 "the volume claim {name} has {size} and cannot be expanded to {desired_size}: {rejection}. Set spec.storage.size back to \
                  {size}, or allow volume expansion in its StorageClass, if the storage supports it"
@@ -61,7 +61,7 @@ pub(super) fn problem(queue: &MessageQueue, expansion: &VolumeExpansion) -> Opti
         kept_settings.push(format!("storageClassName {class:?}"));
     }
     (!differences.is_empty()).then(|| Problem {
-        reason: Reason::VolumeDiffers,
+        reason: Reason::VolumeMismatch,
         message: format!(
             "the volume claim {name} {}; the broker uses it as it is. To keep its messages, delete the MessageQueue with \
              deletionPolicy Retain and create it again with storage {}. To start with an empty volume, delete the MessageQueue and \
@@ -226,7 +226,7 @@ pub(super) mod tests {
             ..VolumeExpansion::default()
         };
         let problem = problem(&queue, &expansion).unwrap();
-        assert_eq!(problem.reason, Reason::VolumeCannotGrow);
+        assert_eq!(problem.reason, Reason::VolumeExpansionFailed);
         let beginning = "the volume claim data-hello-0 has 1Gi and cannot be expanded to 3Gi: not allowed. Set spec.storage.size back";
         assert!(
             problem.message.starts_with(beginning),

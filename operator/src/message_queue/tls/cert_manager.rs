@@ -1,8 +1,6 @@
-//! The kind `Certificate` of cert-manager (`cert-manager.io/v1`), with the fields that the operator
-//! writes and reads.
+//! The subset of cert-manager's `Certificate` (`cert-manager.io/v1`) that the operator uses.
 //!
-//! The operator requests a certificate by such an object. cert-manager writes the certificate into
-//! the Secret that the object names.
+//! The operator applies a Certificate, then waits for cert-manager to populate the Secret that it names.
 
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -101,13 +99,12 @@ pub struct Issuance {
 pub struct NotReady {
     /// Message for users.
     pub message: String,
-    /// Start of this state. `None` if waiting cannot solve the problem.
+    /// When this state began. `None` if waiting won't help.
     pub since: Option<Time>,
 }
 
 impl Certificate {
-    /// Reason why the certificate is not ready. The message of a failed request is more useful than
-    /// the one of the missing Secret.
+    /// Returns why the certificate isn't ready, preferring a failed issuance's message to the less useful "Secret is missing".
     pub(crate) fn not_ready(&self) -> Option<NotReady> {
         let created = self.metadata.creation_timestamp.clone();
         let Some(ready) = self.condition("Ready") else {

@@ -1,8 +1,7 @@
-//! TLS certificates of one MessageQueue: the CA, and the certificate of the brokers.
+//! The operator-managed CA and broker certificate. Each reconcile passes the stored ones through [`renew`].
 //!
-//! A new CA replaces the old one without an interruption for clients. The operator first adds the
-//! next CA to the trust bundle. After [`Lifetimes::overlap`] the next CA signs the certificates.
-//! After another overlap the operator removes the previous CA.
+//! CA rotation doesn't interrupt clients. The new CA is added to the trust bundle first and starts signing after
+//! [`Lifetimes::overlap`]. The old CA is removed after a second overlap.
 //!
 //! ```text
 //!              added                signs                 removed
@@ -11,9 +10,8 @@
 //!                   ├──── overlap ───┼────── overlap ────────┤
 //! ```
 //!
-//! The operator stores only certificates and keys. All times follow from the creation times in the
-//! certificates (`rotation.rs`), so a reconcile may come at any time and some Secrets may be lost.
-//! `x509.rs` reads and issues certificates.
+//! Certificates and keys are the only state. The schedule (`rotation.rs`) derives from their creation times, so it tolerates
+//! reconciles at any time and the loss of some Secrets. `x509.rs` parses and issues certificates.
 
 pub mod cert_manager;
 mod rotation;
@@ -58,18 +56,18 @@ pub struct StoredCertificates {
     pub trust_bundle: String,
 }
 
-/// Requirements for the certificates.
+/// Inputs to certificate renewal.
 #[derive(Clone, Copy, Debug)]
 pub struct CertificateRequest<'a> {
     /// All DNS names and IP addresses of the brokers. The first one is also part of the CA's name.
     pub names: &'a [String],
-    /// True if the brokers also connect to each other with the certificate.
+    /// True if brokers also use the certificate for client authentication to each other.
     pub is_for_clients: bool,
     /// Lifetimes of new certificates.
     pub lifetimes: Lifetimes,
-    /// Value of the annotation that asks for a new CA. Each new value asks once.
+    /// Value of the CA rotation annotation. Each new value triggers one rotation.
     pub rotate: Option<&'a str>,
-    /// Seconds since 1970.
+    /// Current Unix time, in seconds.
     pub now: i64,
 }
 
@@ -80,18 +78,18 @@ pub struct Certificates {
     pub ca: PemPair,
     /// Broker certificate.
     pub leaf: PemPair,
-    /// Expiry of the broker certificate, in seconds since 1970.
+    /// Expiry of the broker certificate, as Unix time.
     pub leaf_not_after: i64,
-    /// Time until the next change can be due.
+    /// Time until the next rotation step may be due.
     pub due_in: Duration,
-    /// Expiry of the stored broker certificate, if its renewal is overdue. In seconds since 1970.
+    /// Expiry of the stored broker certificate, if its renewal is overdue. As Unix time.
     pub overdue: Option<i64>,
 }
 
 /// Renews the stored certificates if that is due.
 ///
 /// # Errors
-/// The operating system gives no random bytes for a key.
+/// The OS random number generator failed.
 pub fn renew(
     stored: &StoredCertificates,
     request: &CertificateRequest<'_>,

@@ -1,20 +1,18 @@
-//! Rotation of CAs and certificates: due times, and the CA that signs. All functions are pure.
+//! Pure scheduling logic for `renew`: when to rotate CAs and leaf certificates, and which CA signs.
 //!
-//! A list of CAs has the newest first. One of them is *active*: it signed the certificate that the
-//! brokers use.
+//! CA lists are ordered newest first. The *active* CA is the one that signed the brokers' current certificate.
 
 use super::CertificateRequest;
 use super::x509::{Ca, Leaf, rotation_id};
 
-/// Certificates are valid from a moment before their creation, for clients whose clocks are behind.
-/// In seconds.
+/// How far `notBefore` is backdated to tolerate clock skew.
 pub(super) const BACKDATED_SECONDS: i64 = 300;
 
-/// Longest time until a written certificate reaches all readers, in seconds. Kubernetes updates
-/// mounted volumes within two minutes, and brokers read them every ten seconds.
+/// Upper bound for a new certificate to reach all readers: the kubelet refreshes volumes within two minutes, and brokers reload
+/// every ten seconds.
 const PROPAGATION_SECONDS: i64 = 180;
 
-/// Validity period of a certificate, in seconds since 1970.
+/// Validity period of a certificate, as Unix time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Validity {
     pub(super) not_before: i64,
@@ -31,18 +29,17 @@ impl Validity {
         self.not_after - self.created()
     }
 
-    /// Time of the renewal.
+    /// Renewal time, two thirds into the lifetime.
     fn due(self) -> i64 {
         self.created() + self.lifetime() / 3 * 2
     }
 
-    /// Last moment at which a replacement still reaches all readers before the expiry.
+    /// Latest time at which a replacement still propagates before expiry.
     fn replacement_deadline(self) -> i64 {
         self.not_after - PROPAGATION_SECONDS
     }
 
-    /// Returns whether the certificate can be used. A certificate from the future was created with
-    /// a wrong clock.
+    /// A certificate that isn't valid yet is unusable too: it was issued with a wrong clock.
     fn is_usable(self, now: i64) -> bool {
         (self.not_before..self.replacement_deadline()).contains(&now)
     }
@@ -53,8 +50,7 @@ impl Ca {
         self.has_key && self.validity.is_usable(now)
     }
 
-    /// Returns whether the brokers can use a certificate of this CA, if necessary the one that they
-    /// have.
+    /// Returns whether this CA can sign, or has already signed a leaf that is still usable.
     fn can_be_active(&self, now: i64) -> bool {
         let has_usable_leaf = self
             .leaf
@@ -99,9 +95,8 @@ pub(super) fn active(cas: &[Ca], request: &CertificateRequest<'_>) -> Option<usi
     oldest
 }
 
-/// End of the first or second overlap after the CA at `index` was added. After the first, all
-/// clients trust the CA. After the second, the CAs before it are not needed. A longer overlap in
-/// the specification must not outlast the previous CA.
+/// Returns when `count` overlaps have passed since the CA at `index` was added. After one, all clients trust it; after two, older
+/// CAs can go. The overlap is capped so that it can't outlast the previous CA.
 fn after_overlaps(count: i64, cas: &[Ca], index: usize, request: &CertificateRequest<'_>) -> i64 {
     let mut overlap = seconds(request.lifetimes.overlap);
     if let Some(previous) = cas.get(index + 1) {
@@ -127,8 +122,7 @@ pub(super) fn needs_new_ca(cas: &[Ca], request: &CertificateRequest<'_>) -> bool
     !newer.any(|ca| ca.can_sign(request.now))
 }
 
-/// Removes the CAs that no client needs, as soon as all brokers use `leaf`, which the active CA
-/// signed.
+/// Removes retired CAs once `leaf`, signed by the active CA, has propagated to all brokers.
 pub(super) fn remove_retired(
     cas: &mut Vec<Ca>,
     active: usize,
@@ -142,7 +136,7 @@ pub(super) fn remove_retired(
     let needs_previous =
         request.now < after_overlaps(2, cas, active, request) || !cas[active].can_sign(request.now);
     let previous = cas.split_off(active + 1);
-    // A newer CA that cannot sign is damaged.
+    // A newer CA that can't sign is corrupt.
     cas.retain(|ca| ca.can_be_active(request.now));
     if needs_previous {
         cas.extend(previous);
@@ -174,7 +168,7 @@ pub(super) fn next_change(cas: &[Ca], leaf: &Leaf, request: &CertificateRequest<
 /// Expiry of a certificate whose renewal is overdue by a twelfth of its lifetime.
 pub(super) fn overdue(leaf: &Leaf, now: i64) -> Option<i64> {
     let validity = leaf.validity;
-    // A third of the lifetime is left for a renewal. This is a quarter of it, as for cert-manager.
+    // A quarter of the renewal window (the last third of the lifetime), the same threshold we use for cert-manager.
     (now >= validity.due() + validity.lifetime() / 12).then_some(validity.not_after)
 }
 

@@ -8,23 +8,23 @@ use super::x509::blocks;
 /// Limit for former CA certificates in a trust bundle.
 const FORMER_MAX: usize = 8;
 
-/// CA certificates that clients must trust: the current ones, and former ones for one more overlap.
-/// Brokers use the previous certificate until they have read their files again.
+/// The CA certificates that clients must trust. Replaced CAs stay for one overlap, because brokers serve the old certificate
+/// until they reload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TrustBundle {
     /// CA certificates in PEM, the current ones first.
     pub(crate) certificates: String,
-    /// Expiry of each former CA certificate in the bundle, in their order. In seconds since 1970.
+    /// Expiry of each former CA certificate in the bundle, in their order. As Unix time.
     pub(crate) former_until: Vec<i64>,
 }
 
 impl TrustBundle {
-    /// The bundle after the current CA certificates have become `current`.
+    /// Returns the bundle updated for the CA certificates in `current`, without expired former ones.
     pub fn renewed(&self, current: &str, overlap: Duration, now: i64) -> Self {
         let end = now.saturating_add(seconds(overlap));
         let known = blocks(&self.certificates);
         let current_before = known.len().saturating_sub(self.former_until.len());
-        // A shorter overlap also applies to CA certificates that are former ones already.
+        // Shortening the overlap also applies to CAs that were already replaced.
         let until = std::iter::repeat_n(end, current_before)
             .chain(self.former_until.iter().map(|until| *until.min(&end)));
         let current_blocks = blocks(current);

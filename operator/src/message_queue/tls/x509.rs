@@ -46,17 +46,15 @@ pub(super) struct Leaf {
     pub(super) names: Vec<String>,
 }
 
-/// Text in a CA certificate that identifies the annotation value that requested it. The value
-/// itself can be any text.
+/// Hashes the rotation annotation's value, which can be arbitrary text, for embedding in the CA certificate.
 pub(super) fn rotation_id(value: &str) -> String {
     format!("rotation {}", fingerprint([value]))
 }
 
-/// Reads the stored CAs, the newest first.
+/// Reads the stored CAs, newest first.
 ///
-/// If none of them signed the broker certificate, some were lost. The trust bundle beside the
-/// broker certificate still contains them. All of them are needed, because some brokers use the
-/// previous certificate.
+/// If none of them signed the leaf, some were lost, so recover them from the trust bundle stored with the leaf. Recover all of
+/// them, because some brokers may still serve the previous certificate.
 pub(super) fn read(stored: &StoredCertificates) -> Vec<Ca> {
     let leaf = Leaf::read(&stored.leaf);
     let mut cas = read_cas(&stored.ca.certificate, &stored.ca.key, leaf.as_ref());
@@ -121,7 +119,7 @@ impl Ca {
     pub(super) fn new(request: &CertificateRequest<'_>) -> Result<Self, CertificateError> {
         let (mut params, validity) = params(request, seconds(request.lifetimes.ca))?;
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        // Some clients find the issuer of a certificate by its name, so each CA needs its own.
+        // Some clients look up the issuer by name, so each CA needs a unique one.
         let mark: String = key
             .public_key_raw()
             .iter()
@@ -220,7 +218,7 @@ fn params(
     Ok((params, validity))
 }
 
-/// The time in a form for certificates, which cannot contain years after 9999.
+/// Converts Unix time to an X.509 date, clamped to the year 9999.
 fn date(seconds: i64) -> OffsetDateTime {
     const LAST: i64 = 253_402_300_799;
     OffsetDateTime::from_unix_timestamp(seconds.min(LAST)).unwrap_or(OffsetDateTime::UNIX_EPOCH)
@@ -237,7 +235,7 @@ fn is_key_of(key: &str, certificate: &X509Certificate<'_>) -> bool {
     KeyPair::from_pem(key).is_ok_and(|key| key.der_bytes() == public.as_ref())
 }
 
-/// Verifies the signature. The names alone are not enough: half of a Secret may come from a backup.
+/// Checks the signature rather than the issuer name, since part of a Secret may have been restored from a backup.
 fn has_signed(ca: &X509Certificate<'_>, leaf: &Leaf) -> bool {
     let Some(pem) = pem(&leaf.pair.certificate) else {
         return false;
@@ -251,9 +249,9 @@ fn has_signed(ca: &X509Certificate<'_>, leaf: &Leaf) -> bool {
     key.verify(leaf.tbs_certificate.as_ref(), signature).is_ok()
 }
 
-/// Returns the name under which clients can verify the first certificate in `chain`, unless it covers all `hosts`.
+/// Returns a server name that matches the first certificate in `chain`, or `None` if it already covers all `hosts`.
 ///
-/// A company's certificate often has only a public name. Clients in the cluster still connect to the Service.
+/// Corporate certificates often carry only a public name, while in-cluster clients connect through the Service.
 pub(crate) fn other_server_name(chain: &str, hosts: &[String]) -> Option<String> {
     let pem = pem(chain)?;
     let certificate = pem.parse_x509().ok()?;
@@ -315,7 +313,7 @@ fn pem(text: &str) -> Option<Pem> {
     Pem::iter_from_buffer(text.as_bytes()).next()?.ok()
 }
 
-/// Splits PEM text into its blocks. A damaged block does not affect the others.
+/// Splits PEM text into blocks. A corrupt block doesn't affect the others.
 pub(crate) fn blocks(text: &str) -> Vec<String> {
     const BEGIN: &str = "-----BEGIN ";
     text.split(BEGIN)

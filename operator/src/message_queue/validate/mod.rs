@@ -1,8 +1,7 @@
-//! Validation: turns the observed state into a [`Plan`], or into a [`Refusal`] that explains why
-//! the operator cannot apply it.
+//! Turns the observed state into a [`Plan`] ([`Plan::new`]), then checks it ([`validate`]). A [`Refusal`] tells the user why it
+//! can't be applied.
 //!
-//! The API server enforces the rules of the CustomResourceDefinition. This module checks rules
-//! that need other objects, and rules that an older definition in the cluster lacks.
+//! The API server enforces the CRD's rules. This module covers rules that involve other objects or that an older CRD lacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +26,7 @@ use crate::message_queue::tls::cert_manager::{Certificate, Issuance, NotReady, i
 use crate::message_queue::tls::{Certificates, TrustBundle};
 use crate::message_queue::upgrade::RESTART_ANNOTATION;
 use crate::message_queue::watch::optional_apis::InstalledApis;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 use warren_crds::{
     Auth, IpFamilyPolicy, MessageQueueSpec, ObjectReason, Policy, Queue, TlsMode, Topology,
 };
@@ -36,15 +35,13 @@ use warren_crds::{
 /// same limit, because it stores the object in an annotation.
 const DECLARATIONS_LENGTH_MAX: usize = 256 << 10;
 
-/// Validated settings from which the operator builds the objects of a MessageQueue.
+/// Validated input for building a MessageQueue's objects.
 ///
-/// Settings that depend on each other have fields of their own: read the image and TLS settings
-/// from `image`, `image_pull_secrets` and `tls`, not from `spec`. All other settings are used as the user
-/// wrote them.
+/// Use the resolved `image`, `image_pull_secrets` and `tls` fields rather than their counterparts in `spec`.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// Namespace and name of the MessageQueue.
-    pub(crate) queue: QueueRef,
+    pub(crate) queue: MessageQueueKey,
     /// The MessageQueue as the owner of every object.
     pub(crate) owner: OwnerReference,
     /// Specification as the user wrote it.
@@ -65,7 +62,7 @@ pub struct Plan {
     pub(crate) broker_names: Vec<String>,
     /// ConfigMaps with the CA certificates of token issuers.
     pub(crate) issuer_config_maps: ConfigMaps,
-    /// Release of the operator, with its default broker image and pull secrets if the specification
+    /// Release of the operator, with its default broker image and pull secrets if the spec
     /// names no image.
     pub(crate) release: String,
     /// Name of the operator.
@@ -78,7 +75,7 @@ pub struct Plan {
     pub(crate) uses_ipv6: bool,
     /// Value of the annotation that asks for a restart.
     pub(crate) restart: Option<String>,
-    /// Optional APIs that the cluster has.
+    /// Installed optional APIs.
     pub(crate) apis: InstalledApis,
     /// Namespace of the operator's pods, if they run in the cluster.
     pub(crate) operator_namespace: Option<String>,
@@ -92,8 +89,8 @@ impl Plan {
         self.spec.tls.plain_port && self.tls.is_enabled()
     }
 
-    /// Creates a plan, which [`validate`] has to check. Its credentials are valid, so the operator can
-    /// renew them while it refuses the specification.
+    /// Creates a plan that still needs [`validate`]. Its credentials are always valid, so they can be renewed even if the spec is
+    /// refused.
     ///
     /// # Errors
     /// The MessageQueue was not read from an API server.
@@ -114,7 +111,7 @@ impl Plan {
             tls: planned_tls(observed),
             server_name: observed.server_name(),
             replication: Replication::planned(observed),
-            queue: QueueRef::of(queue),
+            queue: MessageQueueKey::of(queue),
             spec,
             default_user: observed.default_user.clone(),
             broker_names: observed.broker_names.clone(),
@@ -140,7 +137,7 @@ impl Plan {
     /// Number of broker pods.
     pub(crate) fn pods(&self) -> i32 {
         let replicas = self.spec.replicas;
-        // Further pods of a standby would have no leader, and cause alerts.
+        // A standby runs a single pod: any others would be leaderless and fire alerts.
         let standby = self.spec.standby_of.as_ref();
         let waits = standby.is_some_and(|standby| !standby.is_promoted());
         match &self.replication {
@@ -168,8 +165,8 @@ impl Plan {
             .is_some_and(|issuance| !issuance.is_issued)
     }
 
-    /// Audience of ServiceAccount tokens that the broker accepts, or `None` if it accepts none. It
-    /// is the host that clients connect to, so the broker cannot use a token elsewhere.
+    /// The audience required of ServiceAccount tokens, or `None` if they aren't accepted. It is the broker's own host name, so
+    /// the broker can't replay a token elsewhere.
     pub(crate) fn audience(&self) -> Option<String> {
         self.spec
             .accepts_service_accounts()
@@ -177,8 +174,7 @@ impl Plan {
     }
 }
 
-/// Domains of labels that belong to the tool that created the MessageQueue. Such a tool would take
-/// an object with its label for its own, and delete it.
+/// Label domains that aren't inherited. Deployment tools track their objects by these labels and would prune ours.
 const TOOL_DOMAINS: [&str; 5] = [
     "kubernetes.io",
     "k8s.io",
@@ -209,8 +205,8 @@ fn image_pull_secrets(spec: &MessageQueueSpec, settings: &Settings) -> Vec<Local
     names.map(|name| LocalObjectReference { name }).collect()
 }
 
-/// Release for a broker with the default image. Another image or other credentials count as another
-/// release, so that they restart no running broker.
+/// Release identifier for the default image. It includes the image and pull secrets, so changing either counts as an operator
+/// upgrade and doesn't restart running brokers.
 fn default_release(settings: &Settings) -> String {
     let version = env!("CARGO_PKG_VERSION");
     let image = &settings.broker_image;
@@ -273,7 +269,7 @@ impl PlannedTls {
     }
 
     /// Name of the Secret with the certificate of the brokers.
-    pub(crate) fn secret_name(&self, queue: &QueueRef) -> Option<String> {
+    pub(crate) fn secret_name(&self, queue: &MessageQueueKey) -> Option<String> {
         match self {
             Self::Disabled => None,
             Self::Managed(_) => Some(TlsSecret::name(queue)),
@@ -290,11 +286,10 @@ impl PlannedTls {
     }
 }
 
-/// Reason why the operator does not apply a MessageQueue. The MessageQueue keeps its objects until
-/// the user changes it or the cluster.
+/// Why the operator won't apply a MessageQueue. Existing objects stay in place until the user fixes the cause.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The number of replicas gives no additional safety.
+    /// The replica count is not 0, 1, 3 or 5.
     #[error(
         "spec.replicas is {replicas}: it must be 0, 1, 3 or 5, because a majority of the pods must run"
     )]
@@ -397,7 +392,7 @@ pub enum Refusal {
         /// Name of the first broker's claim.
         first: String,
     },
-    /// All volumes end with their pods, which the change could stop.
+    /// Every PVC is terminating, so a change that stops the pods would lose all messages.
     #[error(
         "each volume claim is deleted ({}), so all messages are lost when the broker pods end. The operator applies no change until \
          then. Move or back up the messages, or set persistentVolumeReclaimPolicy of the volumes to Retain, and delete the pods",
@@ -440,9 +435,9 @@ impl Refusal {
             | Self::SameQueue { .. }
             | Self::SamePolicy { .. }
             | Self::Incomplete => Reason::InvalidSpec,
-            Self::Foreign { .. } | Self::ForeignDefaultUser { .. } => Reason::ForeignObject,
+            Self::Foreign { .. } | Self::ForeignDefaultUser { .. } => Reason::OwnershipConflict,
             Self::NoDefaultUser { .. } => Reason::Object(ObjectReason::SecretMissing),
-            Self::OldVolumes { .. } => Reason::VolumeDiffers,
+            Self::OldVolumes { .. } => Reason::VolumeMismatch,
             Self::VolumeDeleted { .. } => Reason::VolumeDeleted,
             Self::NoCertificate { .. } => Reason::CertificateMissing,
             Self::NoCertManager => Reason::CertManagerMissing,
@@ -474,7 +469,7 @@ pub fn validate(plan: &Plan, observed: &Observed) -> Result<(), Refusal> {
     check_certificate(observed, &plan.tls)
 }
 
-/// Refuses a change that could end all pods at once while their claims are deleted. For a single broker, that is any change.
+/// Refuses a change that could stop all pods while all PVCs are terminating. For a single broker, that is any change.
 fn check_deleted_claims(observed: &Observed) -> Result<(), Refusal> {
     let Observed { queue, objects, .. } = observed;
     let brokers = known_replicas(queue, objects);
@@ -524,8 +519,8 @@ fn issuance(observed: &Observed, secret: Option<&Secret>) -> Option<Issuance> {
     let status = certificate
         .and_then(|certificate| certificate.status.clone())
         .unwrap_or_default();
-    // The Secret of an earlier Certificate may contain an expired certificate. It is good if
-    // brokers use it already.
+    // A Secret left by an earlier Certificate may have expired. Accept it only if the brokers already use it or the current
+    // Certificate is ready.
     let used = observed
         .objects
         .stateful_set
@@ -574,8 +569,7 @@ fn check_certificate(observed: &Observed, tls: &PlannedTls) -> Result<(), Refusa
     Ok(())
 }
 
-/// Checks that each ServiceAccount is declared once. The API server cannot: it does not know the
-/// namespace of an account without one.
+/// Rejects duplicate ServiceAccounts. The CRD can't, because it doesn't know the namespace that an entry defaults to.
 fn check_service_accounts(auth: &Auth, home: &str) -> Result<(), Refusal> {
     let mut users: Vec<String> = auth
         .service_accounts
@@ -591,7 +585,6 @@ fn check_service_accounts(auth: &Auth, home: &str) -> Result<(), Refusal> {
     }
 }
 
-/// Checks that each queue is declared once.
 fn check_queues(topology: &Topology) -> Result<(), Refusal> {
     let mut names = BTreeSet::new();
     for Queue { vhost, name, .. } in &topology.queues {
@@ -644,7 +637,7 @@ fn check_node_ports(plan: &Plan) -> Result<(), Refusal> {
 }
 
 fn check_default_user(desired: &Objects, observed: &Observed) -> Result<(), Refusal> {
-    let own = DefaultUserSecret::name(&QueueRef::of(&observed.queue));
+    let own = DefaultUserSecret::name(&MessageQueueKey::of(&observed.queue));
     if let Err(Refusal::Foreign { name, .. }) = check_credential_owners(desired, &observed.objects)
         && name == own
     {
@@ -670,7 +663,7 @@ fn check_user_names(plan: &Plan) -> Result<(), Refusal> {
     })
 }
 
-/// Checks that no broker joins with the volume of an earlier cluster, unless the first broker has one, too.
+/// Refuses PVCs left by an earlier cluster unless the first broker's survives too, since they would form a second cluster.
 fn check_volumes(observed: &Observed) -> Result<(), Refusal> {
     let Observed { queue, objects, .. } = observed;
     let status = queue.status.as_ref();
@@ -680,7 +673,7 @@ fn check_volumes(observed: &Observed) -> Result<(), Refusal> {
     let stays = |claim: &PersistentVolumeClaim| claim.metadata.deletion_timestamp.is_none();
     let is_old =
         |claim: &PersistentVolumeClaim| stays(claim) && claim.creation_timestamp() < created;
-    // Before the StatefulSet exists, only the user can have made the first claim, for example from a snapshot.
+    // If there is no StatefulSet yet, the user must have created the first PVC, for example from a snapshot.
     let is_usable = |claim: &PersistentVolumeClaim| is_old(claim) || is_new && stays(claim);
     if observed.volume_claim.as_ref().is_some_and(is_usable) {
         return Ok(());
@@ -690,7 +683,7 @@ fn check_volumes(observed: &Observed) -> Result<(), Refusal> {
     } else {
         known_replicas(queue, objects)
     };
-    let name = QueueRef::of(queue);
+    let name = MessageQueueKey::of(queue);
     let joined: Vec<String> = (0..joined)
         .map(|ordinal| name.volume_claim(ordinal))
         .collect();

@@ -148,7 +148,7 @@ fn foreign_monitoring_objects_are_omitted_without_a_refusal() {
     observed.objects.service_monitor = Some(foreign);
     let mut desired = Objects::build(&valid_plan(&observed, &settings()).unwrap());
     let omission = omit_foreign_monitoring(&mut desired, &observed.objects).unwrap();
-    assert_eq!(omission.reason, Reason::ForeignObject);
+    assert_eq!(omission.reason, Reason::OwnershipConflict);
     assert!(desired.service_monitor.is_none() && desired.prometheus_rule.is_some());
 }
 
@@ -339,11 +339,11 @@ fn foreign_objects_are_refused_only_if_the_specification_needs_their_names() {
 #[test]
 fn an_orphan_of_the_operator_is_adopted() {
     let mut orphan = service_of("theirs", false);
-    orphan.metadata.labels = Some(QueueRef::new("default", "hello").labels());
+    orphan.metadata.labels = Some(MessageQueueKey::new("default", "hello").labels());
     assert_eq!(validate_objects(with_service(orphan.clone())), Ok(()));
 
     let mut of_another_queue = orphan.clone();
-    of_another_queue.metadata.labels = Some(QueueRef::new("default", "other").labels());
+    of_another_queue.metadata.labels = Some(MessageQueueKey::new("default", "other").labels());
     let mut without_labels = orphan.clone();
     without_labels.metadata.labels = None;
     let mut controlled = orphan;

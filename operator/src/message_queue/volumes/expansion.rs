@@ -1,15 +1,11 @@
-//! Changes of volumes: expansion while the broker runs, and another size or StorageClass before the
-//! first volume exists.
+//! Online volume expansion, and size or StorageClass changes before the first PVC is bound.
 //!
-//! The volume claim templates of a StatefulSet are immutable. The operator therefore enlarges the
-//! claim first. Then it deletes the StatefulSet without its pods and claims, and creates it again
-//! with the new template. The new StatefulSet adopts the pods.
+//! `volumeClaimTemplates` is immutable, so `expand_volume` deletes the StatefulSet and the same reconcile recreates it:
 //!
-//! A claim without a volume cannot be changed at all. The operator first makes the StatefulSet the
-//! owner of the claim. Then it deletes the StatefulSet, and Kubernetes deletes pod and claim with it.
-//! If other brokers have volumes, it replaces only the StatefulSet, and the user deletes the claim.
-//!
-//! Without a claim, for example because a quota refuses it, only the StatefulSet is replaced.
+//! - Bound PVC: expand it first, then orphan-delete the StatefulSet. The new one adopts the pods.
+//! - Unbound PVC: it can't be modified, so make the StatefulSet its owner, then cascade-delete StatefulSet, pod and PVC. If other
+//!   brokers have bound PVCs, replace only the StatefulSet and leave the PVC for the user to delete.
+//! - No PVC (rejected by a quota, for example): replace only the StatefulSet.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,11 +25,9 @@ use crate::platform::api_server::error_message;
 use warren_crds::names::FIELD_MANAGER;
 use warren_crds::quantity;
 
-/// Time that the garbage collector has to orphan the pods of a StatefulSet. After that, the next
-/// reconcile continues.
+/// How long to wait for the garbage collector to orphan the pods before leaving it to the next reconcile.
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time between two checks whether the StatefulSet is gone.
 const POLL_PERIOD: Duration = Duration::from_millis(100);
 
 /// Result of a volume expansion.
@@ -45,14 +39,13 @@ pub(crate) struct VolumeExpansion {
     pub(crate) rejection: Option<String>,
     /// True if the StatefulSet was deleted and must be created again.
     pub(crate) is_set_deleted: bool,
-    /// True if the claim has no volume and must be replaced. The StatefulSet must own it first.
+    /// True if the PVC is unbound and must be replaced, which requires the StatefulSet to own it first.
     pub(crate) must_own_claim: bool,
-    /// True if the claim has no volume and differs from the specification, and the user must delete it.
+    /// True if the PVC is unbound, differs from the spec, and must be deleted by the user.
     pub(crate) must_delete_claim: bool,
 }
 
-/// Enlarges the claim to the size in `plan`, and deletes a StatefulSet whose template would create
-/// other claims.
+/// Expands the PVCs to the size in `plan`, and deletes the StatefulSet if its claim template is out of date.
 ///
 /// # Errors
 /// The API server does not respond. A rejected expansion is not an error; see
@@ -73,7 +66,7 @@ pub(crate) async fn expand_volume(
         && (differs(claim, plan) || has_other_class(set, plan))
     {
         if other_claims(observed).any(is_bound) {
-            // The StatefulSet must not own the volumes of the other brokers, because they have messages.
+            // Don't cascade: that would also delete the other brokers' PVCs, which hold messages.
             expansion.must_delete_claim = differs(claim, plan);
             if has_other_template(set, plan) {
                 writer.delete_set(set, PropagationPolicy::Orphan).await?;
@@ -126,7 +119,6 @@ pub(crate) async fn expand_volume(
     Ok(expansion)
 }
 
-/// Returns the claims of all pods except the first one.
 fn other_claims(observed: &Observed) -> impl Iterator<Item = &PersistentVolumeClaim> {
     observed.replication.iter().flat_map(|it| &it.claims)
 }
@@ -162,7 +154,7 @@ pub(crate) fn own_claims(set: &mut StatefulSet) {
     }
 }
 
-/// Returns whether the claim has a volume, which can contain messages.
+/// Returns whether the PVC is bound, and so may hold messages.
 pub(crate) fn is_bound(claim: &PersistentVolumeClaim) -> bool {
     if let Some(spec) = &claim.spec
         && spec.volume_name.is_some()
@@ -176,7 +168,7 @@ pub(crate) fn is_bound(claim: &PersistentVolumeClaim) -> bool {
     phase.is_some_and(|phase| phase != "Pending")
 }
 
-/// Returns whether a claim has another size or StorageClass than the specification names.
+/// Returns whether a claim has another size or StorageClass than the spec names.
 fn differs(claim: &PersistentVolumeClaim, plan: &Plan) -> bool {
     if is_other_size(requested_size(claim), plan) {
         return true;
@@ -192,7 +184,7 @@ fn differs(claim: &PersistentVolumeClaim, plan: &Plan) -> bool {
         .is_some_and(|class| found != Some(class))
 }
 
-/// Returns whether `set` creates claims with another size or StorageClass than the specification
+/// Returns whether `set` creates claims with another size or StorageClass than the spec
 /// names.
 fn has_other_template(set: &StatefulSet, plan: &Plan) -> bool {
     is_other_size(template_size(set), plan) || has_other_class(set, plan)
@@ -203,7 +195,7 @@ fn is_other_size(size: Option<&Quantity>, plan: &Plan) -> bool {
     size.is_some_and(|size| !quantity::equal(&size.0, &desired.0))
 }
 
-/// Returns whether `set` creates claims with another StorageClass than the specification names.
+/// Returns whether `set` creates claims with another StorageClass than the spec names.
 fn has_other_class(set: &StatefulSet, plan: &Plan) -> bool {
     template_class(set) != plan.spec.storage.storage_class_name.as_ref()
 }
@@ -218,7 +210,6 @@ fn template_class(set: &StatefulSet) -> Option<&String> {
         .as_ref()
 }
 
-/// Name of the resource that holds the size of a claim.
 const STORAGE: &str = "storage";
 
 /// Size that a claim requests.
@@ -256,8 +247,7 @@ impl Writer<'_> {
         let name = claim.name_any();
         let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), self.namespace);
         let requests = BTreeMap::from([(STORAGE, size)]);
-        // A claim that was replaced meanwhile has another uid, and the API server rejects the
-        // write.
+        // The UID precondition fails if the PVC was recreated in the meantime.
         let patch = json!({
             "metadata": {"uid": claim.uid()},
             "spec": {"resources": {"requests": requests}},

@@ -1,12 +1,9 @@
-//! Retention of volumes whose MessageQueue is stopped.
+//! Decides which PVCs survive a deletion or scale-down.
 //!
-//! Kubernetes deletes a volume with its MessageQueue if the StatefulSet owns the claim. The
-//! StatefulSet controller sets or removes this owner as `deletionPolicy` demands, but only for
-//! claims of existing pods. The claim of a stopped broker would keep the owner that an earlier
-//! policy set.
+//! The StatefulSet controller keeps PVC owner references in line with `deletionPolicy`, but only for pods that exist. A stopped
+//! broker's PVC could keep a stale owner and be garbage-collected, so `retain_volume` removes that owner.
 //!
-//! A broker that was removed from a cluster can never join it again with its old volume. Kubernetes
-//! therefore deletes the volume together with the pod.
+//! A broker removed from a cluster can never rejoin with its old volume, so `delete_surplus_volumes` has it deleted with the pod.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -48,8 +45,7 @@ pub(crate) async fn retain_volume(
     let kind = PersistentVolumeClaim::kind(&());
     let name = claim.name_any();
     let api: Api<PersistentVolumeClaim> = Api::namespaced(writer.client.clone(), writer.namespace);
-    // With the resource version, an owner that another client added meanwhile causes a conflict and
-    // is not lost.
+    // The resourceVersion precondition keeps us from dropping a concurrently added owner.
     let metadata = json!({"uid": claim.uid(), "resourceVersion": claim.resource_version(), "ownerReferences": owners});
     let patch = Patch::Merge(json!({"metadata": metadata}));
     let parameters = PatchParams {
@@ -63,17 +59,16 @@ pub(crate) async fn retain_volume(
     Ok(())
 }
 
-/// Makes Kubernetes delete the volumes of pods that `found` still has and `desired` does not need.
+/// Sets `whenScaled: Delete` during a cluster's scale-down, so that the removed pods' PVCs are deleted.
 ///
-/// A stopped MessageQueue keeps all volumes. If somebody else has scaled the StatefulSet of a single broker
-/// (`is_cluster` is false), the additional pods keep their volumes, too.
+/// PVCs are kept when scaling to zero, and when someone else has scaled up a single broker's StatefulSet (`is_cluster` is false).
 pub(crate) fn delete_surplus_volumes(
     desired: &mut StatefulSet,
     found: &StatefulSet,
     is_cluster: bool,
 ) {
     let pods = found.status.as_ref().map_or(0, |status| status.replicas);
-    // The cluster may be a single broker already while the pods end.
+    // After a scale-down to one broker, `is_cluster` may be false while the other pods are still terminating.
     let was_cluster = when_scaled(found) == Some(DELETE);
     let Some(spec) = &mut desired.spec else {
         return;
@@ -88,9 +83,9 @@ pub(crate) fn delete_surplus_volumes(
     }
 }
 
-/// Reports the deleted claims of the brokers that `plan` needs. Kubernetes keeps each until its pod ends.
+/// Reports terminating PVCs that `plan` still needs. Each one lasts only as long as its pod.
 pub(crate) fn deleted_claims(plan: &Plan, observed: &Observed) -> Option<Problem> {
-    // A single broker has a refusal instead.
+    // For a single broker, validation refuses the spec instead.
     plan.replication.as_ref()?;
     let deleted = observed.deleted_claims(plan.pods());
     (!deleted.is_empty()).then(|| Problem {

@@ -1,11 +1,7 @@
-//! Watches of all objects that the operator owns.
+//! Watches on owned objects, started once per controller. They trigger reconciles and find the objects to prune.
 //!
-//! A change of an owned object starts a reconcile of its MessageQueue. The watches also know which
-//! objects a MessageQueue no longer needs. Secrets are polled instead (`secret_polling`),
-//! because a watch needs the right to read every Secret.
-//!
-//! All watches keep metadata only. A MessageQueue that this release cannot read therefore fails
-//! only its own reconcile.
+//! Secrets are polled instead (`secret_polling`), because a watch would need permission to read every Secret. Watches are
+//! metadata-only, so a MessageQueue that fails to deserialize breaks only its own reconcile.
 
 pub mod optional_apis;
 pub(crate) mod secret_polling;
@@ -32,17 +28,16 @@ use crate::message_queue::resources::{ALL, Objects};
 use crate::message_queue::watch::optional_apis::InstalledApis;
 use crate::platform::api_server::KubernetesObject;
 use crate::platform::scope::Scope;
-use warren_crds::QueueMeta;
+use warren_crds::MessageQueueMeta;
 use warren_crds::names::{FIELD_MANAGER, MANAGED_BY_LABEL};
 
-/// Objects in one page of the initial list. A page is held in memory, with up to 0.5 MB for each
-/// object.
+/// Page size of the initial list. Kept small because each object can take up to 0.5 MB of memory.
 const PAGE_SIZE: u32 = 10;
 
 /// Metadata of all owned objects that can be watched.
 pub struct Watches {
     kinds: Vec<WatchedKind>,
-    /// Optional APIs that the cluster has.
+    /// Installed optional APIs.
     pub(crate) apis: watch::Receiver<InstalledApis>,
 }
 
@@ -68,8 +63,8 @@ impl Watches {
         client: &Client,
         scope: &Scope,
         apis: watch::Receiver<InstalledApis>,
-        controller: Controller<QueueMeta>,
-    ) -> (Self, Controller<QueueMeta>) {
+        controller: Controller<MessageQueueMeta>,
+    ) -> (Self, Controller<MessageQueueMeta>) {
         let mut starter = WatchStarter {
             client: client.clone(),
             scope: scope.clone(),
@@ -82,7 +77,7 @@ impl Watches {
         (starter.watches, starter.controller)
     }
 
-    /// Waits until the existing objects are known, except those of optional APIs.
+    /// Waits for the caches to sync, except those of optional APIs.
     ///
     /// # Errors
     /// The controller has ended.
@@ -127,7 +122,6 @@ impl Watches {
     }
 }
 
-/// Names of the objects of one kind.
 fn names_of(api: &ApiResource, objects: &Objects) -> Vec<Option<String>> {
     ALL.iter()
         .filter(|resource| resource.api() == *api)
@@ -177,7 +171,7 @@ pub(crate) struct WatchStarter {
     client: Client,
     scope: Scope,
     watches: Watches,
-    controller: Controller<QueueMeta>,
+    controller: Controller<MessageQueueMeta>,
 }
 
 impl WatchStarter {
@@ -210,7 +204,7 @@ impl WatchStarter {
     }
 }
 
-/// A store of objects of any kind.
+/// A type-erased reflector store.
 trait MetadataStore: Send + Sync {
     fn for_each(&self, visit: &mut dyn FnMut(&ObjectMeta));
 
@@ -260,8 +254,7 @@ pub(crate) fn owned_objects() -> watcher::Config {
     all_objects().labels(&format!("{MANAGED_BY_LABEL}={FIELD_MANAGER}"))
 }
 
-/// Drops all metadata that the operator does not use. Anyone who can write in one namespace could
-/// otherwise fill the operator's memory with annotations.
+/// Drops unused metadata, so that anyone with write access to a namespace can't exhaust our memory with annotations.
 fn trim<K>(object: &mut PartialObjectMeta<K>) {
     let ObjectMeta {
         name,

@@ -1,8 +1,6 @@
-//! Discovery of APIs that other operators install: those of the Prometheus operator, of
-//! cert-manager and of the Gateway API.
+//! Discovery of optional APIs: the Prometheus operator, cert-manager and the Gateway API.
 //!
-//! A cluster can gain or lose these APIs while the operator runs, so the operator asks for them
-//! every 20 seconds.
+//! Their CRDs can be installed or removed at any time, so the controller runs `discover`, which polls every 20 seconds.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,7 +15,6 @@ use tracing::{info, warn};
 use crate::message_queue::resources::ALL;
 use crate::platform::api_server::{REQUEST_TIMEOUT, error_message, with_timeout};
 
-/// Time between two requests to the discovery API.
 const DISCOVERY_PERIOD: Duration = Duration::from_secs(20);
 
 /// Delay before the discovery of OpenShift is tried again.
@@ -106,9 +103,8 @@ async fn installed_apis(client: &Client) -> Result<InstalledApis, kube::Error> {
     Ok(optional.iter().collect())
 }
 
-/// Waits until the API server responds, and returns whether the cluster is OpenShift. OpenShift
-/// assigns users and groups to pods. Pod templates depend on it, so brokers would restart if the
-/// operator learned it later.
+/// Returns whether the cluster is OpenShift, retrying until the API server responds. Pod templates depend on the answer
+/// (OpenShift assigns UIDs and GIDs), so finding out later would restart the brokers.
 pub(crate) async fn wait_for_openshift(client: &Client) -> bool {
     loop {
         match served_kinds(client, "security.openshift.io/v1").await {

@@ -1,8 +1,6 @@
-//! Polls the operator's own Secrets for changes.
+//! Detects changes to the operator's Secrets by polling, in a loop that the controller runs alongside its watches.
 //!
-//! The operator watches all other objects. To watch or list Secrets it would need the right to read
-//! every Secret. It reads the metadata of its own Secrets by name instead, one after the other and
-//! at a limited rate.
+//! Watching or listing would need permission to read every Secret, so we fetch the metadata by name, at a limited rate.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -17,14 +15,14 @@ use tracing::debug;
 use crate::message_queue::resources::owned::OwnedResource;
 use crate::message_queue::resources::secret::{CaSecret, DefaultUserSecret, TlsSecret};
 use crate::platform::api_server::{REQUEST_TIMEOUT, with_timeout};
-use warren_crds::QueueMeta;
-use warren_crds::names::QueueRef;
+use warren_crds::MessageQueueMeta;
+use warren_crds::names::MessageQueueKey;
 
-/// Time between two reads of a MessageQueue's Secrets, if there are few MessageQueues.
+/// Polling interval per MessageQueue, unless [`PAUSE_MIN`] stretches it.
 const PERIOD: Duration = Duration::from_secs(4);
 
-/// Shortest time between two MessageQueues, which limits the load to 30 requests per second. With
-/// more than 40 MessageQueues the period grows beyond [`PERIOD`]: it is 50 s for 500.
+/// Minimum pause between MessageQueues, capping the load at 30 requests/s. Above 40 MessageQueues, a round takes longer than
+/// [`PERIOD`] (50 s for 500).
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 
 /// Time until the next check if there is no MessageQueue.
@@ -37,10 +35,10 @@ type Versions = [Option<String>; 3];
 /// Sends each MessageQueue whose Secrets have changed to `changed`. Never returns.
 pub(crate) async fn poll(
     client: &Client,
-    queues: &Store<QueueMeta>,
-    changed: &UnboundedSender<ObjectRef<QueueMeta>>,
+    queues: &Store<MessageQueueMeta>,
+    changed: &UnboundedSender<ObjectRef<MessageQueueMeta>>,
 ) {
-    let mut known: HashMap<ObjectRef<QueueMeta>, Versions> = HashMap::new();
+    let mut known: HashMap<ObjectRef<MessageQueueMeta>, Versions> = HashMap::new();
     loop {
         let present = queues.state();
         let count = u32::try_from(present.len()).unwrap_or(u32::MAX).max(1);
@@ -68,7 +66,7 @@ pub(crate) async fn poll(
     }
 }
 
-/// On the first read only a missing default user is a change, because every MessageQueue has one.
+/// The first poll has no baseline, so only a missing default user Secret, which should always exist, counts as a change.
 fn has_changed(before: Option<&Versions>, found: &Versions) -> bool {
     match before {
         Some(before) => before != found,
@@ -76,8 +74,8 @@ fn has_changed(before: Option<&Versions>, found: &Versions) -> bool {
     }
 }
 
-async fn read_versions(client: &Client, queue: &QueueMeta) -> Result<Versions, kube::Error> {
-    let queue = QueueRef::of(queue);
+async fn read_versions(client: &Client, queue: &MessageQueueMeta) -> Result<Versions, kube::Error> {
+    let queue = MessageQueueKey::of(queue);
     let api: Api<Secret> = Api::namespaced(client.clone(), &queue.namespace);
     Ok([
         read_version(&api, &DefaultUserSecret::name(&queue)).await?,

@@ -1,14 +1,13 @@
-//! Draining of pods before their removal, so that no message is delivered twice.
+//! Drains pods before a scale-in, so that removing them causes no redeliveries. The scaler calls [`Drains::update`] before it
+//! lowers the replica count, and [`Drains::end`] when it exits.
 //!
 //! ```text
-//! pods of the target ─▶ select the first to go ─▶ drain at the broker ─▶ no messages ─▶ lowest deletion cost ─▶ PATCH …/scale
-//!                                                     └─ unacknowledged messages ─▶ check again
+//! pick surplus pods ─▶ drain at the broker ─▶ idle ─▶ lowest deletion cost ─▶ PATCH …/scale
+//!                        └─ unacked messages ─▶ check again
 //! ```
 //!
-//! The broker sends no new messages of the scaled queues to a drained pod. A pod without messages therefore stays
-//! without them until it is removed, or until its drain ends. Its reply and control queues continue.
-//!
-//! Each terminating pod is drained too, because the rest of its grace period may be too short for another job.
+//! A drained pod gets no new messages from the scaled queues, so once idle it stays idle. Its reply and control queues keep
+//! working. Terminating pods are drained too, since another job may not fit in their grace period.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -36,7 +35,7 @@ use warren_autoscaler::Reason;
 use warren_autoscaler::{Peer, Statistics};
 use warren_client::{BrokerApi, BrokerError};
 
-/// Duration of a drain without a renewal.
+/// A drain expires after this long unless renewed.
 const DRAIN_TIME: Duration = Duration::from_secs(120);
 
 /// Time between two checks of pods that should be removed.
@@ -46,8 +45,8 @@ const CHECK_PERIOD: Duration = Duration::from_secs(2);
 /// drains.
 const DRAINED_PODS_MAX: usize = 200;
 
-/// Seconds after the end of its grace period for which a terminating pod stays drained. The object of a pod on a lost node
-/// can remain for days, while another pod gets its address.
+/// How long a terminating pod stays drained past its grace period. A Pod on a lost node can linger for days while its IP is
+/// reused.
 const OVERDUE_SECONDS: i64 = 60;
 
 /// The queues of a target, and their state.
@@ -80,8 +79,7 @@ pub(super) enum DrainError {
 /// Drains for the pods of one target.
 #[derive(Debug)]
 pub(super) struct Drains {
-    /// Drained pods and IP addresses, or `None` while the drains of an earlier operator process are
-    /// unknown.
+    /// Drained pod UIDs and IPs. `None` until we have fetched any drains left by a previous operator process.
     clients: Option<BTreeSet<String>>,
     /// Time of the last check, and the reason why pods had to remain.
     checked_at: Option<Instant>,
@@ -108,7 +106,6 @@ struct Candidate<'a> {
 }
 
 impl Drains {
-    /// Creates the state before the first response of the broker.
     pub(super) fn new() -> Self {
         Self {
             clients: None,
@@ -154,9 +151,8 @@ impl Drains {
         self.terminating = terminating;
     }
 
-    /// Drains the pods that should be removed so that `desired` pods remain, and ends all other
-    /// drains. Returns the number of pods that must remain for now. These are all pods if the next
-    /// check is not due, or if it fails.
+    /// Drains the pods beyond `desired` and ends all other drains. Returns the lowest replica count that is safe right now, which
+    /// is the current one if the check isn't due or fails.
     pub(super) async fn update(
         &mut self,
         scale: &TargetScale,
@@ -166,7 +162,7 @@ impl Drains {
     ) -> DesiredReplicas {
         let current = scale.last().map_or(0, |scale| scale.replicas);
         let (Some(pods), Some(broker)) = (scale.pods(), broker) else {
-            // The pods are unknown. They can be removed if none of them can have messages.
+            // We can't drain individual pods, so scale in only if nothing is unacked.
             let replicas = match queues.statistics.unacked {
                 0 => desired,
                 _ => current,
@@ -214,7 +210,7 @@ impl Drains {
         let Some(pods) = scale.pods() else {
             return;
         };
-        // A StatefulSet deletes one pod at a time, and its other surplus pods must get no job while they wait.
+        // Keep surplus pods drained: a StatefulSet deletes them one at a time, and the rest must not pick up jobs meanwhile.
         let current = scale.last().map_or(0, |scale| scale.replicas);
         let resize = Resize {
             current,
@@ -233,8 +229,7 @@ impl Drains {
         }
     }
 
-    /// Updates all drains. Returns the number of pods that must remain for now. After an
-    /// interruption the next call continues.
+    /// Updates all drains and returns the lowest safe replica count. Cancel safe: the next call picks up where this one stopped.
     async fn check(
         &mut self,
         target: &TargetPods<'_>,
@@ -252,7 +247,7 @@ impl Drains {
         let terminating = terminating_to_drain(&pods, &drained);
         let is_rolling_out = target.is_rolling_out(&pods, resize).await?;
         let first_ordinal = target.first_ordinal(&pods, resize.current).await?;
-        let during_rollout = replicas_during_rollout(resize, queues);
+        let during_rollout = replicas_during_rollout(resize, queues, &pods);
         let mut leaving = if !is_rolling_out {
             pods_to_remove(&pods, resize, first_ordinal, queues, &drained)
         } else if during_rollout < resize.current {
@@ -272,8 +267,7 @@ impl Drains {
         } else {
             removable(&candidates, &pods)
         };
-        // The costs come first: a pod that is still the cheapest to delete must not get new
-        // messages.
+        // Update costs before ending drains, so a pod that is first in line for deletion never gets new messages.
         target.set_costs(&alive(&pods), &removable).await?;
         self.end_other_drains(broker, &all).await?;
         if is_rolling_out {
@@ -356,10 +350,11 @@ impl Drains {
 }
 
 /// Returns how far a target may scale in during a rollout, once all its pods are idle.
-fn replicas_during_rollout(resize: Resize, queues: ScaledQueues<'_>) -> u32 {
+fn replicas_during_rollout(resize: Resize, queues: ScaledQueues<'_>, pods: &[Pod]) -> u32 {
+    let may_run_a_job = |pod| queues.acknowledges_early && queues.idle_time < grace_period(pod);
     if queues.is_paused {
         resize.desired
-    } else if queues.statistics.depth() > 0 {
+    } else if queues.statistics.depth() > 0 || pods.iter().any(may_run_a_job) {
         // Draining every pod would hold up the queue.
         resize.current
     } else {
@@ -385,7 +380,7 @@ fn pods_to_remove<'a>(
     if resize.desired == 0 {
         return leaving;
     }
-    // The controller deletes the pods beyond its current number in any case.
+    // Pods beyond the current replica count get deleted whatever we do.
     let unavoidable = beyond(resize.current).len();
     let mut staying = &clients_of(alive(pods)) - &clients_of(leaving.iter().copied());
     for consuming in queues.consuming_clients {
@@ -401,7 +396,7 @@ fn pods_to_remove<'a>(
     leaving
 }
 
-/// The terminating pods that get no messages. Those that are `drained` already come first.
+/// Terminating pods to drain, with the already `drained` ones first.
 fn terminating_to_drain<'a>(pods: &'a [Pod], drained: &BTreeSet<String>) -> Vec<&'a Pod> {
     let now = Timestamp::now().as_second();
     let mut terminating = Vec::new();
@@ -456,17 +451,15 @@ fn candidates<'a>(
         .map(|(pod, held)| Candidate {
             pod,
             is_idle: *held == 0
-                // An application may ignore SIGTERM while it starts. It would then consume messages until it
-                // is killed.
+                // A starting application may miss SIGTERM and keep consuming until it is killed.
                 && !is_starting(pod, now)
                 && is_known_to_broker(pod, pods, statistics),
         })
         .collect()
 }
 
-/// Returns whether the broker recognizes the pod, so that its answer is about the pod. Behind a
-/// service mesh or NAT, or with `hostNetwork`, it recognizes only pods that log in with their token.
-/// Another pod is then idle only if no unknown address has messages.
+/// Returns whether the broker's unacked count for this pod can be trusted. Behind a mesh or NAT, or with `hostNetwork`, the
+/// broker only identifies pods that log in with their token. Any other pod is idle only if no unknown address holds messages.
 pub(super) fn is_known_to_broker(pod: &Pod, pods: &[Pod], statistics: &Statistics) -> bool {
     if !is_running(pod) {
         return true;
@@ -522,7 +515,7 @@ fn removable<'a>(candidates: &[Candidate<'a>], pods: &[Pod]) -> Vec<&'a Pod> {
     removable
 }
 
-/// Number of pods that must remain for now.
+/// The lowest replica count that removes only idle pods.
 fn remaining(
     candidates: &[Candidate<'_>],
     pods: &[Pod],

@@ -1,5 +1,6 @@
-//! Tasks that scale the consumers of MessageQueues: one listener for each MessageQueue, and one
-//! scaler for each workload.
+//! Owns the scaling tasks: one listener per MessageQueue and one scaler per workload.
+//!
+//! A reconcile calls [`ScalingTasks::set`] to start or update them, then reads [`ScalingTasks::statuses`].
 //!
 //! ```text
 //! broker ── statistics ──> Listener ──> Demand ──> ConsumerScaler ── PATCH …/scale
@@ -22,8 +23,8 @@ use super::target_claims::Claims;
 use warren_autoscaler::QueueSelector;
 use warren_autoscaler::Reason;
 use warren_client::Endpoint;
-use warren_crds::names::QueueRef;
-use warren_crds::{Consumer, ConsumerStatus, MessageQueue, QueueMeta, Topology};
+use warren_crds::names::MessageQueueKey;
+use warren_crds::{Consumer, ConsumerStatus, MessageQueue, MessageQueueMeta, Topology};
 
 /// Input of the tasks of one MessageQueue.
 #[derive(Clone, Debug, PartialEq)]
@@ -64,7 +65,7 @@ pub(crate) struct ScaleChange {
 /// The tasks of all MessageQueues. All of them end when this is dropped.
 pub struct ScalingTasks {
     context: ScalingContext,
-    tasks: Mutex<HashMap<QueueRef, Task>>,
+    tasks: Mutex<HashMap<MessageQueueKey, Task>>,
     /// All running listeners. A removed one remains until it has ended the drains of its pods.
     running: Mutex<JoinSet<()>>,
 }
@@ -74,7 +75,7 @@ pub struct ScalingTasks {
 pub(super) struct ScalingContext {
     pub(super) client: Client,
     /// Requests for reconciles, which update the status.
-    pub(super) changed: UnboundedSender<ObjectRef<QueueMeta>>,
+    pub(super) changed: UnboundedSender<ObjectRef<MessageQueueMeta>>,
     pub(super) claims: Claims,
     pub(super) streams: StatisticsStreams,
     pub(super) metrics: ConsumerMetrics,
@@ -126,7 +127,7 @@ impl ScalingTasks {
     /// Creates an empty set. Tasks send MessageQueues whose status must be updated to `changed`.
     pub fn new(
         client: Client,
-        changed: UnboundedSender<ObjectRef<QueueMeta>>,
+        changed: UnboundedSender<ObjectRef<MessageQueueMeta>>,
         metrics: ConsumerMetrics,
     ) -> Self {
         Self {
@@ -149,21 +150,20 @@ impl ScalingTasks {
         self
     }
 
-    /// Makes the tasks send no reports to brokers. A broker keeps only the last report, which must be
-    /// that of its MessageQueue.
+    /// Disables reports to the broker. It keeps only the latest report, which must be the MessageQueue's own.
     pub(crate) fn without_reports(mut self) -> Self {
         self.context.reports_to_broker = false;
         self
     }
 
     /// Starts or updates the tasks of a MessageQueue. `statuses` are those of its last status.
-    pub fn set(&self, queue: &QueueRef, spec: ScalingSpec, statuses: &[ConsumerStatus]) {
+    pub fn set(&self, queue: &MessageQueueKey, spec: ScalingSpec, statuses: &[ConsumerStatus]) {
         let mut tasks = self.tasks();
         if spec.consumers.is_empty() {
             tasks.remove(queue);
             return;
         }
-        // A listener that has ended by itself has failed. A new one replaces it.
+        // A finished listener has crashed, so fall through and replace it.
         if let Some(task) = tasks.get(queue).filter(|task| !task.handle.is_finished()) {
             task.spec.send_if_modified(|known| {
                 let is_new = *known != spec;
@@ -190,13 +190,13 @@ impl ScalingTasks {
         tasks.insert(queue.clone(), task);
     }
 
-    /// Stops the tasks of all MessageQueues that do not exist.
-    pub fn retain(&self, exists: impl Fn(&QueueRef) -> bool) {
+    /// Stops the tasks of every MessageQueue for which `exists` returns false.
+    pub fn retain(&self, exists: impl Fn(&MessageQueueKey) -> bool) {
         self.tasks().retain(|queue, _| exists(queue));
     }
 
     /// Stops the tasks of a MessageQueue.
-    pub fn remove(&self, queue: &QueueRef) {
+    pub fn remove(&self, queue: &MessageQueueKey) {
         self.tasks().remove(queue);
     }
 
@@ -205,7 +205,7 @@ impl ScalingTasks {
     pub fn statuses(&self, queue: &MessageQueue, known: &[ConsumerStatus]) -> Vec<ConsumerStatus> {
         let tasks = self.tasks();
         let output = tasks
-            .get(&QueueRef::of(queue))
+            .get(&MessageQueueKey::of(queue))
             .map(|task| task.output.lock());
         let mut statuses = Vec::new();
         for Consumer { name, .. } in &queue.spec.consumers {
@@ -217,18 +217,18 @@ impl ScalingTasks {
     }
 
     /// Last status of one consumer, if it has one.
-    pub fn status(&self, queue: &QueueRef, consumer: &str) -> Option<ConsumerStatus> {
+    pub fn status(&self, queue: &MessageQueueKey, consumer: &str) -> Option<ConsumerStatus> {
         let output = self.tasks().get(queue)?.output.clone();
         output.lock().statuses.get(consumer).cloned()
     }
 
     /// Changes of numbers of pods since the last call.
     pub(crate) fn take_changes(&self, queue: &MessageQueue) -> Vec<ScaleChange> {
-        self.take_changes_of(&QueueRef::of(queue))
+        self.take_changes_of(&MessageQueueKey::of(queue))
     }
 
     /// Like [`Self::take_changes`], for a reference.
-    pub(crate) fn take_changes_of(&self, queue: &QueueRef) -> Vec<ScaleChange> {
+    pub(crate) fn take_changes_of(&self, queue: &MessageQueueKey) -> Vec<ScaleChange> {
         let tasks = self.tasks();
         let Some(task) = tasks.get(queue) else {
             return Vec::new();
@@ -236,7 +236,7 @@ impl ScalingTasks {
         std::mem::take(&mut task.output.lock().changes)
     }
 
-    fn tasks(&self) -> MutexGuard<'_, HashMap<QueueRef, Task>> {
+    fn tasks(&self) -> MutexGuard<'_, HashMap<MessageQueueKey, Task>> {
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

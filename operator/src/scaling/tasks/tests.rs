@@ -167,10 +167,11 @@ impl World {
             declared: Vec::new(),
             consumers: vec![consumer(queue, target)],
         };
-        self.tasks.set(&QueueRef::new("shop", "hello"), spec, &[]);
+        self.tasks
+            .set(&MessageQueueKey::new("shop", "hello"), spec, &[]);
     }
 
-    async fn until_reason(&self, queue: &QueueRef, reason: &str) {
+    async fn until_reason(&self, queue: &MessageQueueKey, reason: &str) {
         while self
             .tasks
             .status(queue, "c")
@@ -229,7 +230,7 @@ async fn consumers_of_330_namespaces_scale_with_one_broker() {
             consumers: vec![consumer(&name, &name)],
         };
         tasks.set(
-            &QueueRef::new(&format!("tenant-{tenant}"), "hello"),
+            &MessageQueueKey::new(&format!("tenant-{tenant}"), "hello"),
             spec,
             &[],
         );
@@ -265,7 +266,9 @@ async fn entries_with_more_queues_than_one_stream_carries_are_scaled() {
         declared: Vec::new(),
         consumers: consumers.clone(),
     };
-    world.tasks.set(&QueueRef::new("shop", "hello"), spec, &[]);
+    world
+        .tasks
+        .set(&MessageQueueKey::new("shop", "hello"), spec, &[]);
     for consumer in consumers {
         timeout(HANG, world.until(&consumer.name, 4)).await.unwrap();
     }
@@ -288,7 +291,7 @@ async fn sets_with_shared_claims_do_not_scale_the_same_target() {
     second.tasks = second.tasks.with_claims(first.tasks.context.claims.clone());
     first.scale("few", "one");
     timeout(HANG, first.until("one", 3)).await.unwrap();
-    let queue = QueueRef::new("shop", "other");
+    let queue = MessageQueueKey::new("shop", "other");
     let consumer = consumer("many", "one");
     let spec = ScalingSpec {
         endpoint: second.endpoint.clone(),
@@ -306,7 +309,7 @@ async fn sets_with_shared_claims_do_not_scale_the_same_target() {
 async fn status_reports_a_scale_that_keeps_failing() {
     let world = World::new().await;
     world.scale("few", "broken");
-    let queue = QueueRef::new("shop", "hello");
+    let queue = MessageQueueKey::new("shop", "hello");
     timeout(HANG, world.until_reason(&queue, "ScaleRefused"))
         .await
         .unwrap();

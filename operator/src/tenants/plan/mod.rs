@@ -1,4 +1,6 @@
-//! The declarations that follow from the Queues and QueueAccesses of a tenant, computed without IO.
+//! Computes a tenant's desired broker state from its Queues and QueueAccesses, without IO.
+//!
+//! A reconcile checks [`admit`], builds a [`TenantPlan`], applies it, and passes the result to [`TenantPlan::verdicts`].
 
 mod permissions;
 mod subscriptions;
@@ -21,7 +23,7 @@ use crate::message_queue::shared_brokers::BrokerSettings;
 use permissions::Grants;
 pub(super) use permissions::PATTERN_LENGTH_MAX;
 use subscriptions::LocalBindings;
-use warren_crds::names::{FIELD_MANAGER, QueueRef};
+use warren_crds::names::{FIELD_MANAGER, MessageQueueKey};
 use warren_crds::{
     Consumer, DeletionPolicy, Exchange, NamespaceExchange, NamespaceQueue, ObjectProblem,
     ObjectReason, Queue, QueueAccess, QueueBinding, QueueSettings, QueueType,
@@ -31,7 +33,7 @@ use warren_crds::{
 /// arguments of applications, so this type never conflicts with their declarations.
 const DEFAULT_QUEUE_TYPE: QueueType = QueueType::Quorum;
 
-/// Argument of the queues and exchanges of Queues. The broker ignores the arguments with which applications declare them.
+/// Argument that marks a queue or exchange as operator-managed, so the broker ignores the arguments applications declare it with.
 const MANAGED_BY: &str = "x-managed-by";
 
 /// Exchanges that each virtual host has.
@@ -82,13 +84,13 @@ pub(super) struct TenantPlan {
     /// Plans of the objects, by UID.
     objects: HashMap<String, ObjectPlan>,
     vhost: String,
-    /// Names of the Queues that own the queues.
+    /// The owning Queue's name, by broker queue name.
     owners: HashMap<String, String>,
-    /// Names of the oldest Queues that declare the exchanges.
+    /// The oldest declaring Queue's name, by exchange name.
     exchange_owners: HashMap<String, String>,
     /// Namespaces that may subscribe, by exchange.
     subscribers: BTreeMap<String, BTreeSet<String>>,
-    /// The entries of `declare` of the QueueAccesses of applications.
+    /// The `declare` patterns of all non-management QueueAccesses.
     declarable: Vec<String>,
     inventory_length: usize,
 }
@@ -131,7 +133,7 @@ impl TenantPlan {
                 .and_then(|it| it.virtual_host.as_ref());
             seniority(access.meta(), vhost.is_some())
         });
-        // Users come first, so that long Queues disconnect no application.
+        // Reserve inventory space for users first, so that oversized Queues can't disconnect applications.
         let accesses = plan.reserve_users(broker, accesses);
         let mut queues: Vec<&NamespaceQueue> = input.queues.iter().map(|it| &**it).collect();
         queues.sort_by_key(|queue| {
@@ -180,7 +182,7 @@ impl TenantPlan {
                 let problem = problems.get(declared.to_string().as_str())?;
                 Some(self.refused_by_broker(declared, problem))
             });
-            // The first of the most severe verdicts counts.
+            // The most severe verdict wins, and the first one breaks ties.
             let all = [object.verdict.clone()].into_iter().chain(refusals);
             let verdict = all.min_by_key(|it| (!it.is_stalled(), it.is_ready()));
             verdicts.extend(verdict.map(|verdict| (uid.clone(), verdict)));
@@ -199,7 +201,7 @@ impl TenantPlan {
         if let Some(owner) = self.owners.get(&name) {
             let message =
                 format!("Queue {owner} owns the queue {name}: delete one of both objects");
-            return ObjectPlan::refused(Reason::TakenBy, message);
+            return ObjectPlan::refused(Reason::NameConflict, message);
         }
         // A refused edit must not end the subscriptions of other tenants.
         let exchanges = queue.spec.exchanges.iter();
@@ -214,7 +216,7 @@ impl TenantPlan {
                 "the specification may have {} KiB as JSON: remove or shorten bindings and arguments",
                 SPEC_LENGTH_MAX >> 10
             );
-            return ObjectPlan::refused(Reason::TooLong, message);
+            return ObjectPlan::refused(Reason::SizeLimitExceeded, message);
         }
         let bindings = LocalBindings::of(&self.vhost, queue, &input.offered);
         let mut own = declarations(&self.vhost, queue, names, &bindings);
@@ -318,7 +320,7 @@ impl TenantPlan {
             .exchanges
             .iter()
             .any(|it| it.name == name && it.arguments.contains_key("alternate-exchange"));
-        // The synchronization reports an exchange that does not exist.
+        // A missing exchange is reported during the sync instead.
         if !self.has_exchange(name) || is_bound || has_alternate || self.is_declarable(name) {
             return None;
         }
@@ -366,7 +368,7 @@ impl TenantPlan {
                     "the MessageQueue sets the permissions of ServiceAccount {} in spec.auth.serviceAccounts: use another account",
                     access.spec.service_account
                 );
-                ObjectPlan::refused(Reason::TakenBy, message)
+                ObjectPlan::refused(Reason::NameConflict, message)
             } else if reserved.contains(&user) || self.reserve(&[BrokerObject::User(user.clone())])
             {
                 reserved.insert(user);
@@ -417,13 +419,13 @@ impl TenantPlan {
                 self.check_access(access, broker, input)
             } else {
                 too_long.push(access);
-                Verdict::accepted(Reason::TooLong, permissions::too_long_message())
+                Verdict::accepted(Reason::SizeLimitExceeded, permissions::too_long_message())
             };
             let declared = vec![BrokerObject::User(user)];
             let uid = access.uid().unwrap_or_default();
             self.objects.insert(uid, ObjectPlan { verdict, declared });
         }
-        // They get the room that the other QueueAccesses of their accounts have left.
+        // Oversized QueueAccesses get whatever pattern length their ServiceAccount has left.
         for access in too_long {
             let grants = users.entry(self.user(access)).or_default();
             grants.add(&access.spec, &self.vhost, &queues, &input.opened);
@@ -474,18 +476,18 @@ impl TenantPlan {
         for target in &spec.publish_to {
             let message = match input.opened.get(target) {
                 Some(offer) if offer.is_declared => continue,
-                // The permission stays, because each edit of that Queue would otherwise close the sender's connections.
+                // Keep the permission, or every edit of that Queue would close the sender's connections.
                 Some(_) => format!(
                     "the Queue of namespace {} that declares exchange {} is not ready, so messages may reach no queue",
                     target.namespace, target.exchange
                 ),
-                // The message is the same for an exchange that does not exist, so it reveals no names.
+                // Use the same message whether or not the exchange exists, to avoid leaking names.
                 None => format!(
                     "no Queue of namespace {} has an exchange {} with {} in openTo",
                     target.namespace, target.exchange, self.vhost
                 ),
             };
-            return Verdict::accepted(Reason::NotOpened, message);
+            return Verdict::accepted(Reason::ExchangeNotShared, message);
         }
         Verdict::ready()
     }
@@ -508,7 +510,9 @@ impl TenantPlan {
         }
         let message = problem.message.clone();
         match problem.reason {
-            ObjectReason::TooLong => Verdict::accepted(Reason::TooLong, message),
+            ObjectReason::SizeLimitExceeded => {
+                Verdict::accepted(Reason::SizeLimitExceeded, message)
+            }
             ObjectReason::ArgumentsDiffer => Verdict::accepted(Reason::ArgumentsDiffer, message),
             ObjectReason::ExchangeMissing => {
                 Verdict::accepted(Reason::ExchangeMissing, format!("{object}: {message}"))
@@ -548,11 +552,11 @@ impl ObjectPlan {
             "the names of all queues, exchanges, bindings and users of a namespace may have {} KiB: remove some",
             INVENTORY_LENGTH_MAX >> 10
         );
-        Self::refused(Reason::TooLong, message)
+        Self::refused(Reason::SizeLimitExceeded, message)
     }
 }
 
-/// Older objects come first. Times are whole seconds, and within one an accepted object stays first.
+/// Sort key, oldest first. Timestamps have one-second resolution, so ties go to the already accepted object.
 fn seniority(metadata: &ObjectMeta, is_accepted: bool) -> (Option<Time>, bool) {
     (metadata.creation_timestamp.clone(), !is_accepted)
 }
@@ -570,7 +574,7 @@ fn delayed_exchanges(queue: &NamespaceQueue) -> impl Iterator<Item = MessageStor
 }
 
 /// Returns the verdict for a Queue that no application of its namespace can use, as after a move to `other`.
-fn unreachable(other: &QueueRef) -> Verdict {
+fn unreachable(other: &MessageQueueKey) -> Verdict {
     let message = format!(
         "The applications in this namespace use MessageQueue {other}, so they can't reach this queue. Recreate the Queue \
          there, or add a QueueAccess for this MessageQueue."

@@ -1,4 +1,4 @@
-//! Permissions in the broker that follow from QueueAccesses.
+//! Translates QueueAccesses into broker permissions: [`Grants::add`] for each one, then [`Grants::rights`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use crate::declarations::queues::escaped;
 use crate::tenants::Offer;
 use warren_crds::{ForeignExchange, Permission, QueueAccessSpec, Rights};
 
-/// Limit of the broker for a pattern, in bytes. It would keep the earlier permissions of the user.
+/// The broker's limit on a permission pattern, in bytes. A longer one would leave the user's old permissions in place.
 pub(in crate::tenants) const PATTERN_LENGTH_MAX: usize = 1_024;
 
 /// Pattern for server-named queues, which applications need for replies and subscriptions.

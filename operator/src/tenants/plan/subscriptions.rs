@@ -1,7 +1,7 @@
-//! Subscriptions between tenants.
+//! Lets a tenant subscribe to another tenant's exchange.
 //!
-//! The owner of an exchange has a policy with its subscribers. A subscriber has the exchange `<namespace>/<exchange>`, to which
-//! its queues are bound. Each tenant declares only objects of its own virtual host, and the broker needs both.
+//! The owner lists its subscribers in a policy, and each subscriber binds its queues to a local `<namespace>/<exchange>`
+//! exchange. The broker requires both, and each tenant declares objects only in its own virtual host.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +18,8 @@ pub(super) struct LocalBindings {
     pub(super) bindings: Vec<ExchangeBinding>,
     /// The subscription exchanges of these bindings.
     pub(super) exchanges: Vec<Exchange>,
-    /// The subscription exchanges whose source is not declared. If they exist they stay with their bindings, so that no message
-    /// is missed when the source returns. The broker sends copies only while the policy of the owner permits it.
+    /// Subscription exchanges whose source isn't declared. Existing ones keep their bindings, so no message is missed when the
+    /// source returns. This is safe because the broker forwards only while the owner's policy allows it.
     pub(super) kept: Vec<BrokerObject>,
     /// The first subscription that gets no messages.
     pub(super) problem: Option<Verdict>,
@@ -56,14 +56,14 @@ impl LocalBindings {
                 Some(_) => format!(
                     "the Queue of namespace {namespace} that declares exchange {exchange} is not ready; an existing binding can still get messages"
                 ),
-                // The message is the same for an exchange that does not exist, so it reveals no names.
+                // Use the same message whether or not the exchange exists, to avoid leaking names.
                 None => format!(
                     "no Queue of namespace {namespace} has an exchange {exchange} with {vhost} in subscribers"
                 ),
             };
             local
                 .problem
-                .get_or_insert_with(|| Verdict::accepted(Reason::NotOpened, message));
+                .get_or_insert_with(|| Verdict::accepted(Reason::ExchangeNotShared, message));
             local
                 .kept
                 .push(BrokerObject::Exchange(vhost.to_owned(), name));
@@ -88,7 +88,7 @@ impl LocalBindings {
                 type_: offer.type_.clone(),
                 durable: true,
                 auto_delete: false,
-                // The applications of the subscriber cannot publish in the name of the owner.
+                // Stops the subscriber's applications from publishing as the owner.
                 internal: true,
                 arguments: Arguments::from([(SOURCE_VHOST.to_owned(), json!(namespace))]),
             });

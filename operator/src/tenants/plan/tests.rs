@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 use super::*;
 use crate::tenants::cache::{shrink_access, shrink_queue};
 use warren_crds::ForeignExchange;
-use warren_crds::names::QueueRef;
+use warren_crds::names::MessageQueueKey;
 
 fn tenant() -> Tenant {
     Tenant {
-        queue: QueueRef::new("platform", "shared"),
+        queue: MessageQueueKey::new("platform", "shared"),
         namespace: "shop".into(),
     }
 }
@@ -82,7 +82,7 @@ fn oldest_object_owns_a_queue_and_its_deletion_policy() {
     let plan = plan_of(vec![newer, object("b", 1, json!({"name": "q"}))], vec![]);
     assert_eq!(
         [reason(&plan, "a"), reason(&plan, "b")],
-        [Reason::TakenBy, Reason::Declared]
+        [Reason::NameConflict, Reason::Declared]
     );
     assert_eq!(plan.desired.state.topology.queues.len(), 1);
     assert!(plan.desired.disposable.is_empty());
@@ -150,7 +150,10 @@ fn queues_share_equal_exchanges_and_report_others() {
 
 #[test]
 fn sender_is_ready_only_with_its_receiver_and_can_only_publish_there() {
-    for (exchange, expected) in [("open", Reason::Declared), ("refused", Reason::NotOpened)] {
+    for (exchange, expected) in [
+        ("open", Reason::Declared),
+        ("refused", Reason::ExchangeNotShared),
+    ] {
         let target = json!({"namespace": "billing", "exchange": exchange});
         let spec = json!({"serviceAccount": "w", "declare": ["*"], "publishTo": [target]});
         let plan = plan_of(vec![], vec![object("a", 1, spec)]);
@@ -175,7 +178,11 @@ fn accesses_of_an_account_add_up_to_literal_names_and_opened_exchanges() {
         object("c", 3, json!({"serviceAccount": "w", "publishTo": foreign})),
     ];
     let plan = plan_of(vec![object("q", 1, json!({}))], accesses);
-    let expected = [Reason::Declared, Reason::QueueMissing, Reason::NotOpened];
+    let expected = [
+        Reason::Declared,
+        Reason::QueueMissing,
+        Reason::ExchangeNotShared,
+    ];
     assert_eq!(["a", "b", "c"].map(|name| reason(&plan, name)), expected);
     let [user] = &plan.desired.state.users[..] else {
         panic!("one user");
@@ -192,7 +199,7 @@ fn accesses_of_an_account_add_up_to_literal_names_and_opened_exchanges() {
 fn refused_accesses_grant_nothing() {
     let taken = object("taken", 2, json!({"serviceAccount": "admin"}));
     let plan = plan_of(vec![], vec![taken]);
-    assert_eq!(reason(&plan, "taken"), Reason::TakenBy);
+    assert_eq!(reason(&plan, "taken"), Reason::NameConflict);
     assert!(plan.desired.state.users.is_empty());
 }
 
@@ -212,7 +219,7 @@ fn long_access_keeps_its_user_and_the_names_that_fit() {
     let plan = plan_of(vec![object(&other, 1, json!({}))], vec![long, short]);
     assert_eq!(
         [reason(&plan, "long"), reason(&plan, "short")],
-        [Reason::TooLong, Reason::Declared]
+        [Reason::SizeLimitExceeded, Reason::Declared]
     );
     let expected = format!(r"^({}|amq\.gen-.*|{other})$", names[..3].join("|"));
     assert_eq!(
@@ -245,7 +252,7 @@ fn long_specification_is_not_cached_and_deletes_nothing() {
     let plan = plan_of(queues, vec![]);
     assert_eq!(
         [reason(&plan, "long"), reason(&plan, "short")],
-        [Reason::TooLong, Reason::Declared]
+        [Reason::SizeLimitExceeded, Reason::Declared]
     );
     assert!(plan.desired.keeps_topology);
 }
@@ -276,7 +283,7 @@ fn queues_beyond_the_limit_are_refused_and_nothing_is_deleted() {
     let plan = plan_of(queues.collect(), vec![]);
     assert_eq!(
         [reason(&plan, "q0"), reason(&plan, "q29")],
-        [Reason::Declared, Reason::TooLong]
+        [Reason::Declared, Reason::SizeLimitExceeded]
     );
     assert!(plan.desired.keeps_topology);
 }
@@ -367,8 +374,8 @@ fn subscription_keeps_its_binding_while_the_owner_is_not_ready() {
     let mut subscribed = Vec::new();
     for (is_declared, expected, exchanges) in [
         (Some(true), Reason::Declared, 1),
-        (Some(false), Reason::NotOpened, 0),
-        (None, Reason::NotOpened, 0),
+        (Some(false), Reason::ExchangeNotShared, 0),
+        (None, Reason::ExchangeNotShared, 0),
     ] {
         let offer = is_declared.map(|is_declared| crate::tenants::Offer {
             type_: "fanout".into(),
@@ -422,7 +429,7 @@ fn queue_that_is_too_long_keeps_its_subscribers_and_senders() {
     shrink_queue(Arc::make_mut(&mut queue));
     assert_eq!(queue.spec.exchanges[1].open_to, ["billing"]);
     let plan = plan_of(vec![queue], Vec::new());
-    assert_eq!(reason(&plan, "a"), Reason::TooLong);
+    assert_eq!(reason(&plan, "a"), Reason::SizeLimitExceeded);
     assert_eq!(plan.desired.state.topology.policies.len(), 1);
 }
 
@@ -520,7 +527,7 @@ fn deleted_queue_keeps_what_another_queue_declares() {
 fn queue_is_not_ready_in_a_broker_that_its_namespace_has_left() {
     let input = TenantInput {
         queues: vec![object("q", 1, json!({}))],
-        accessed_instead: Some(QueueRef::new("platform", "new")),
+        accessed_instead: Some(MessageQueueKey::new("platform", "new")),
         ..TenantInput::default()
     };
     let plan = TenantPlan::new(&tenant(), &BrokerSettings::default(), &input);

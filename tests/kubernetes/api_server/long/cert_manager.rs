@@ -235,7 +235,7 @@ async fn arrival(setup: &TestNamespace, tls: &Value) -> CertManager {
         .await;
     let cert_manager = CertManager::install(&setup.admin).await;
     let awaited = setup
-        .until_tls_is("CertificateAwaited", "Secret does not exist")
+        .until_tls_is("CertificatePending", "Secret does not exist")
         .await;
     assert_eq!(awaited.status, "False");
     assert_eq!(
@@ -339,7 +339,7 @@ async fn an_issuer_that_is_missing(setup: &TestNamespace) {
         .await
         .unwrap();
     setup
-        .until_tls_is("CertificateAwaited", "check that Issuer nobody is ready")
+        .until_tls_is("CertificatePending", "check that Issuer nobody is ready")
         .await;
     assert_eq!(setup.mounted().await, mounted);
     assert_eq!(setup.entry("hello-default-user", "ca.crt").await, told);

@@ -166,7 +166,7 @@ async fn a_rejected_volume_expansion_is_reported_and_can_be_reverted() {
     let degraded = find(&setup.status("hello").await, DEGRADED)
         .unwrap()
         .clone();
-    assert_eq!(degraded.reason, "VolumeCannotGrow");
+    assert_eq!(degraded.reason, "VolumeExpansionFailed");
     assert!(
         degraded.message.contains("must support resize"),
         "{}",
@@ -184,7 +184,7 @@ async fn a_rejected_volume_expansion_is_reported_and_can_be_reverted() {
     setup.reconcile("hello").await;
     assert_ne!(
         find(&setup.status("hello").await, DEGRADED).unwrap().reason,
-        "VolumeCannotGrow"
+        "VolumeExpansionFailed"
     );
     assert_eq!(
         setup.api::<StatefulSet>().get("hello").await.unwrap().uid(),

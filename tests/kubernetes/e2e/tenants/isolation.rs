@@ -114,7 +114,7 @@ fn in_the_broker(intruder: Tenant<'_>, victim: Tenant<'_>, bystander: Tenant<'_>
     let names = ["invoices.dead-letters", "orders", ".*"];
     let access = json!({"serviceAccount": "default", "consume": names, "publish": names});
     intruder.apply(&object("QueueAccess", "names", access))?;
-    intruder.wait_for("queueaccess/abroad", "NotOpened")?;
+    intruder.wait_for("queueaccess/abroad", "ExchangeNotShared")?;
     intruder.wait_for("queueaccess/names", "QueueMissing")?;
     let host = "shared.platform.svc";
     let account = Account {

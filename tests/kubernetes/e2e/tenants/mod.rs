@@ -558,7 +558,7 @@ fn changes_are_applied_or_reported(tenant: Tenant<'_>) -> Result<()> {
     wait_for_rows(tenant.kubernetes, &bindings, "amq.", &[])?;
 
     tenant.apply(&object("Queue", "second", json!({"name": "parts"})))?;
-    tenant.wait_for("queue/second", "TakenBy")?;
+    tenant.wait_for("queue/second", "NameConflict")?;
     tenant.kubectl(&["delete", "queue/parts"])?;
     tenant.wait_for("queue/second", "Declared")?;
 

@@ -23,14 +23,14 @@ pub(super) fn check(
         "deletionPolicy": "Delete",
     });
     subscriber.apply(&object("Queue", "news", spec))?;
-    let closed = subscriber.wait_for("queue/news", "NotOpened")?;
+    let closed = subscriber.wait_for("queue/news", "ExchangeNotShared")?;
     ensure!(
         closed.contains("exchange press with rival in subscribers"),
         "{closed}"
     );
     set_subscribers(owner, &json!([subscriber.name, bystander.name]))?;
     retry(KUBERNETES_HANG, || {
-        let closed = subscriber.wait_for("queue/news", "NotOpened")?;
+        let closed = subscriber.wait_for("queue/news", "ExchangeNotShared")?;
         ensure!(closed.contains("exchange internal"), "{closed}");
         Ok(())
     })?;
@@ -43,7 +43,7 @@ pub(super) fn check(
 
     set_subscribers(owner, &json!([]))?;
     publish(owner, "press", "withdrawn")?;
-    subscriber.wait_for("queue/news", "NotOpened")?;
+    subscriber.wait_for("queue/news", "ExchangeNotShared")?;
     wait_for_news(subscriber, &["news 1", "news.dead-letters 0"])?;
     subscriber.warren("move", &["news", "news.dead-letters", "--all"], "")?;
     wait_for_news(subscriber, &["news 0", "news.dead-letters 1"])?;

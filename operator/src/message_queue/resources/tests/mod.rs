@@ -26,7 +26,7 @@ use crate::message_queue::tls::{Certificates, PemPair, TrustBundle};
 use crate::message_queue::validate::{PlannedTls, validate};
 use crate::message_queue::watch::optional_apis::InstalledApis;
 use warren_client::credentials::Credentials;
-use warren_crds::names::{QUEUE_LABEL, QueueRef};
+use warren_crds::names::{MessageQueueKey, QUEUE_LABEL};
 use warren_crds::{Auth, Issuer, MessageQueue, MessageQueueSpec, Tls, TlsMode};
 
 /// Settings of an operator that runs in the cluster.
@@ -68,7 +68,7 @@ fn plan_of(manifest: &str) -> Plan {
         },
         (TlsMode::Disabled, _) => ObservedTls::Disabled,
     };
-    let broker_names = QueueRef::new("default", &queue.name_any()).broker_names("local");
+    let broker_names = MessageQueueKey::new("default", &queue.name_any()).broker_names("local");
     let issuer_config_maps = config_map(
         "corporate-ca",
         "ca.crt",
