@@ -77,7 +77,7 @@ fn only_labelled_pods_need_the_operator(kubernetes: &Kubernetes) -> Result<()> {
     if !webhooks.contains("warren-sidecar") {
         return labelled.map(drop);
     }
-    crate::check_rejected(labelled, "a labelled pod", "sidecar.warrenmq.dev")?;
+    crate::check_rejected(labelled, "failed calling webhook", "sidecar.warrenmq.dev")?;
 
     // The operator may publish its certificate, but not point the webhook at other objects or servers.
     let patch = |operation: &str| {
@@ -99,7 +99,7 @@ fn only_labelled_pods_need_the_operator(kubernetes: &Kubernetes) -> Result<()> {
         r#"{"op": "remove", "path": "/webhooks/0/matchConditions"}"#,
         r#"{"op": "add", "path": "/webhooks/0/clientConfig", "value": {"url": "https://example.com"}}"#,
     ] {
-        crate::check_rejected(patch(operation), operation, "only the caBundle")?;
+        crate::check_rejected(patch(operation), "denied request", "only the caBundle")?;
     }
     Ok(())
 }
