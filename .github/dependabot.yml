@@ -20,7 +20,6 @@ updates:
     directories:
       - /tests/system/faults/checker
       - /tools/bench/nats
-      - /tools/release/bundle-validator
       - /tools/kubernetes/programs/cert-manager
     schedule:
       interval: weekly

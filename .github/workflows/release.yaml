@@ -27,10 +27,6 @@ jobs:
         shell: bash
     steps:
       - uses: actions/checkout@v5
-      - uses: actions/setup-go@v6
-        with:
-          go-version: "1.26"
-          cache: false
       - name: Install the compiler for arm64
         run: |
           sudo apt-get update
@@ -108,12 +104,6 @@ jobs:
           subject-name: ${{ env.IMAGES }}/operator
           subject-digest: ${{ steps.images.outputs.operator }}
           push-to-registry: true
-      - name: Push and sign the bundle of the Operator Lifecycle Manager
-        run: |
-          version=${GITHUB_REF_NAME#v}
-          docker load --input "target/distrib/image-bundle-$version.tar"
-          docker push "$IMAGES/bundle:$version"
-          cosign sign --yes "$(docker inspect "$IMAGES/bundle:$version" --format '{{index .RepoDigests 0}}')"
       - name: Push and sign the chart
         run: |
           helm push "target/distrib/warren-${GITHUB_REF_NAME#v}.tgz" "oci://$IMAGES/charts" 2>&1 | tee pushed.txt

@@ -6,7 +6,6 @@
 //! | `image-<part>-<version>-linux-<architecture>.tar` | a container image for `docker load` |
 //! | `warren-<version>.tgz` | the Helm chart |
 //! | `warren-crds-<version>.yaml` | the CustomResourceDefinitions |
-//! | `image-bundle-<version>.tar` | the bundle for the Operator Lifecycle Manager, as an image |
 //! | `warren-krew-<version>.yaml` | the manifest of the kubectl plugin |
 //! | `warren-<part>-<version>.cdx.json` | the dependencies of a program, as CycloneDX |
 //! | `SHA256SUMS` | the checksums of the other files |
@@ -17,10 +16,9 @@
 //!
 //! | modules | contain |
 //! | --- | --- |
-//! | `programs`, `chart`, `bundle`, `krew`, `sbom` | one kind of file each |
+//! | `programs`, `chart`, `krew`, `sbom` | one kind of file each |
 //! | `names` | the names of images and of the repository |
 
-mod bundle;
 mod chart;
 mod krew;
 mod names;
@@ -67,7 +65,6 @@ fn main() -> Result<()> {
         build(architecture, &images, &dist)?;
     }
     chart::package(&images, &dist)?;
-    bundle::write(&images, &dist)?;
     krew::write(repository(&images), &dist)?;
     write_definitions(&dist)?;
 

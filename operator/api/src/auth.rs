@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::duration::seconds;
 use super::issuer::Issuer;
 use super::migration::SecretRef;
-use super::without_defaults;
+use super::shared::without_defaults;
 
 /// Broker users and their permissions. The default user always exists and has full access.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]

@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::duration::seconds;
-use super::{MessageQueueSpec, SecretRef};
+use super::migration::SecretRef;
 
 /// Continuous backup of messages, users and topology to an object store.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -164,16 +164,6 @@ impl StandbyOf {
     /// Returns whether promotion has been requested.
     pub fn is_promoted(&self) -> bool {
         self.promotion_token.is_some() || self.accept_loss == Some(true)
-    }
-}
-
-impl MessageQueueSpec {
-    /// Returns the URL of the backup to bootstrap from, if any.
-    pub fn restore_source(&self) -> Option<&str> {
-        match (&self.standby_of, &self.restore) {
-            (Some(standby), _) => Some(&standby.source),
-            (None, restore) => Some(&restore.as_ref()?.source),
-        }
     }
 }
 

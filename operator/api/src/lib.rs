@@ -6,6 +6,20 @@
 //!
 //! Enum values are CamelCase, following Kubernetes conventions. Values defined by AMQP, RabbitMQ or
 //! an RFC keep their spelling, such as `quorum`, `topic`, `classic_queues` or `RS256`.
+//!
+//! # Modules
+//!
+//! A module imports only from the rows below its own.
+//!
+//! | modules | contain |
+//! | --- | --- |
+//! | `tenant_object` | what Queue and QueueAccess have in common |
+//! | `queue_access`, [`names`] | the QueueAccess kind; names of labels and generated objects |
+//! | `message_queue`, `queue` | the MessageQueue and Queue kinds |
+//! | `topology` | `spec.topology` |
+//! | `auth`, `backup`, `config`, `tls`, `vhost_limits`, `queue_settings` | sections of a spec that use the types below |
+//! | `consumers`, `issuer`, `management`, `migration`, `monitoring`, `network_policy`, `object_problem`, `pod_additions` | the other sections of a spec or status |
+//! | `shared`, [`duration`], [`quantity`] | common types; parsers for durations and quantities |
 
 mod auth;
 mod backup;
@@ -25,6 +39,7 @@ pub mod quantity;
 mod queue;
 mod queue_access;
 mod queue_settings;
+mod shared;
 mod tenant_object;
 mod tls;
 mod topology;
@@ -38,11 +53,10 @@ pub use issuer::{ConfigMapKey, Issuer, RightsFrom, SignatureAlgorithm};
 pub use management::ManagementRoute;
 pub use message_queue::PAUSED_ANNOTATION;
 pub use message_queue::{
-    Binding, CertificateAuthority, DeletionPolicy, ImagePullPolicy, IpFamilyPolicy, Member,
-    MessageQueue, MessageQueueMeta, MessageQueueSpec, MessageQueueStatus, PodSecurity,
-    ResourceAmounts, Resources, Role, Service, ServiceType, Storage, UpgradePolicy,
+    Binding, CertificateAuthority, ImagePullPolicy, IpFamilyPolicy, Member, MessageQueue,
+    MessageQueueMeta, MessageQueueSpec, MessageQueueStatus, PodSecurity, ResourceAmounts,
+    Resources, Role, Service, ServiceType, Storage, UpgradePolicy,
 };
-
 pub use migration::{
     MigrateFrom, MigratedQueue, MigrationPhase, MigrationState, MigrationStatus, MigrationStep,
     MovingTenants, SecretRef,
@@ -55,11 +69,12 @@ pub use queue::{MessageQueueRef, NamespaceExchange, NamespaceQueue, QueueStatus}
 pub use queue_access::{ForeignExchange, QueueAccess, QueueAccessSpec, QueueAccessStatus};
 pub use queue_settings::DEAD_LETTERS_SUFFIX;
 pub use queue_settings::{ExchangeBinding, QueueSettings, QueueType};
+pub use shared::{Arguments, DeletionPolicy};
 pub use tenant_object::{Location, TenantObject};
 pub use tls::{IssuerRef, Lifetimes, Tls, TlsMode};
 pub use topology::{
-    Arguments, Binding as QueueBinding, DefinitionsRef, DestinationType, Exchange, Policy, Queue,
-    Topology, Vhost,
+    Binding as QueueBinding, DefinitionsRef, DestinationType, Exchange, Policy, Queue, Topology,
+    Vhost,
 };
 pub use vhost_limits::VhostLimits;
 
@@ -67,17 +82,6 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceDefinition, JSON, JSONSchemaProps, JSONSchemaPropsOrArray,
 };
 use kube::CustomResourceExt;
-use schemars::Schema;
-use schemars::transform::{RecursiveTransform, Transform};
-
-/// Strips schema defaults from list items. The API server would write them into stored objects,
-/// which GitOps tools report as drift. The operator applies the same defaults itself.
-fn without_defaults(schema: &mut Schema) {
-    RecursiveTransform(|schema: &mut Schema| {
-        schema.remove("default");
-    })
-    .transform(schema);
-}
 
 /// Returns all CustomResourceDefinitions.
 pub fn crds() -> Vec<CustomResourceDefinition> {

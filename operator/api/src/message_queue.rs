@@ -29,10 +29,10 @@ use super::monitoring::Monitoring;
 use super::network_policy::NetworkAccess;
 use super::object_problem::ObjectProblem;
 use super::pod_additions::{BrokerAccount, DisruptionBudget, ExtraVolume, Variable};
+use super::shared::{DeletionPolicy, without_defaults};
 use super::tls::Tls;
 use super::topology::Topology;
 use super::vhost_limits::VhostLimits;
-use super::without_defaults;
 
 /// Desired state of a MessageQueue.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
@@ -305,6 +305,16 @@ pub struct MessageQueueSpec {
     pub topology_spread_constraints: Vec<TopologySpreadConstraint>,
 }
 
+impl MessageQueueSpec {
+    /// Returns the URL of the backup to bootstrap from, if any.
+    pub fn restore_source(&self) -> Option<&str> {
+        match (&self.standby_of, &self.restore) {
+            (Some(standby), _) => Some(&standby.source),
+            (None, restore) => Some(&restore.as_ref()?.source),
+        }
+    }
+}
+
 /// A MessageQueue with only its metadata.
 pub type MessageQueueMeta = PartialObjectMeta<MessageQueue>;
 
@@ -469,16 +479,6 @@ impl Default for Storage {
             deletion_policy: DeletionPolicy::default(),
         }
     }
-}
-
-/// What happens to volumes or broker objects that are no longer declared.
-#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum DeletionPolicy {
-    /// Keep them, including their messages.
-    #[default]
-    Retain,
-    /// Delete them, including their messages.
-    Delete,
 }
 
 /// When the kubelet pulls the image.

@@ -15,9 +15,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::consumers::{Consumer, ConsumerStatus, Scaling, Target};
-use super::message_queue::DeletionPolicy;
 use super::queue_settings::{DEAD_LETTERS_SUFFIX, QueueSettings, flat_arguments};
-use super::topology::Arguments;
+use super::shared::{Arguments, DeletionPolicy};
 
 /// Desired state of a Queue.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]

@@ -11,7 +11,7 @@ use kube::KubeSchema;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
-use super::topology::Arguments;
+use super::shared::Arguments;
 
 /// Suffix appended to a queue's name to form the name of its dead-letter queue.
 pub const DEAD_LETTERS_SUFFIX: &str = ".dead-letters";

@@ -10,16 +10,11 @@ use std::collections::BTreeMap;
 use kube::KubeSchema;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::auth::default_vhost;
-use super::message_queue::DeletionPolicy;
 use super::queue_settings::{QueueSettings, QueueType};
+use super::shared::{Arguments, DeletionPolicy, without_defaults};
 use super::vhost_limits::VhostLimits;
-use super::without_defaults;
-
-/// RabbitMQ-style arguments, such as `x-message-ttl`.
-pub type Arguments = BTreeMap<String, Value>;
 
 /// Virtual hosts, exchanges, queues, bindings and policies to declare. The operator creates missing
 /// objects within ten seconds.

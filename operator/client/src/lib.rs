@@ -2,6 +2,12 @@
 //!
 //! Create a [`BrokerApi`] from an [`Endpoint`], then use its typed methods or [`BrokerApi::call`]. The operator logs in as the
 //! default user. Requests go through kube's HTTP client, which already provides TLS, timeouts and streaming.
+//!
+//! # Modules
+//!
+//! | modules | contain |
+//! | --- | --- |
+//! | [`credentials`], `pacer` | the default user's login; the rate limit for requests |
 
 pub mod credentials;
 mod pacer;

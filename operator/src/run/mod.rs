@@ -226,7 +226,7 @@ fn random_identity() -> Result<String, RunError> {
 fn scopes(namespaces: &[String]) -> Vec<Scope> {
     match namespaces {
         [] => vec![Scope::All],
-        // The Operator Lifecycle Manager sets an empty variable for all namespaces.
+        // An empty variable means all namespaces, as in other operators.
         [one] if one.is_empty() => vec![Scope::All],
         some => some.iter().cloned().map(Scope::Namespace).collect(),
     }

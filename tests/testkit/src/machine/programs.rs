@@ -75,15 +75,6 @@ const HISTORY_CHECKER: Module = Module {
     is_measured: false,
 };
 
-/// The checker of the OLM bundle of a release.
-const BUNDLE_VALIDATOR: Module = Module {
-    directory: "tools/release/bundle-validator",
-    principal: "github.com/operator-framework/api",
-    sources: &["main.go"],
-    minutes: 3,
-    is_measured: false,
-};
-
 /// The health checks of Flux and Argo CD.
 const HEALTH_CHECKER: Module = Module {
     directory: "tests/kubernetes/e2e/tenants/health",
@@ -274,20 +265,6 @@ impl Programs {
             &[Program {
                 name: "checker",
                 package: "warrenmq.dev/tests/checker",
-            }],
-        )
-    }
-
-    /// Finds `bundle-validator` in the cache, or builds it in about three minutes on two CPUs. It checks an OLM bundle.
-    ///
-    /// # Errors
-    /// As for [`Self::kubernetes`].
-    pub fn bundle_validator() -> Result<Self> {
-        Self::build(
-            &BUNDLE_VALIDATOR,
-            &[Program {
-                name: "bundle-validator",
-                package: "warrenmq.dev/release/bundle-validator",
             }],
         )
     }
@@ -563,13 +540,7 @@ mod tests {
 
     #[test]
     fn modules_have_a_version() {
-        for module in [
-            KUBERNETES,
-            CERT_MANAGER,
-            HISTORY_CHECKER,
-            BUNDLE_VALIDATOR,
-            HEALTH_CHECKER,
-        ] {
+        for module in [KUBERNETES, CERT_MANAGER, HISTORY_CHECKER, HEALTH_CHECKER] {
             assert!(
                 module.version().unwrap().starts_with('v'),
                 "{}",
