@@ -625,6 +625,42 @@ async fn queue_with_a_refused_policy_is_not_applied_in_part() -> Result<()> {
 }
 
 #[tokio::test]
+async fn queue_with_any_invalid_part_creates_nothing() -> Result<()> {
+    let mut managed = ManagedBroker::new()?;
+    for (part, value) in [
+        ("/queues/0/policy", json!({"max-lenght": 5})),
+        ("/queues/0/arguments", json!({"x-foo": 5})),
+        ("/queues/0/arguments", json!({"x-message-ttl": "abc"})),
+        ("/exchanges/0/arguments", json!({"nope": 1})),
+    ] {
+        let mut topology = json!({
+            "exchanges": [{"vhost": "shop", "name": "e", "type": "direct", "arguments": {}}],
+            "queues": [{
+                "vhost": "shop", "name": "q", "policy": {}, "arguments": {}, "deadLetters": {},
+                "bindings": [{"exchange": "e", "routingKey": "q"}],
+            }],
+        });
+        *topology.pointer_mut(part).unwrap() = value;
+        let mut desired = namespace(&[], topology)?;
+        desired.exchanges_by_queue = [("q".into(), vec!["e".into()])].into();
+        let problems = managed.declare(&desired).await?.topology;
+        assert_eq!(problems.len(), 1, "{part}: {problems:?}");
+        for path in [
+            "queues/shop/q",
+            "queues/shop/q.dead-letters",
+            "exchanges/shop/e",
+            "policies/shop/q",
+        ] {
+            assert!(
+                !managed.exists(&format!("/api/{path}")).await?,
+                "{part}: {path}"
+            );
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn backlog_is_dead_lettered_only_when_its_route_exists() -> Result<()> {
     let mut managed = ManagedBroker::new()?;
     let mut queue = json!({"vhost": "shop", "name": "q", "type": "classic"});

@@ -1,7 +1,8 @@
 //! Imports `spec.topology.definitionsConfigMapRef` into a running broker.
 //!
 //! The broker could read the file at start, but then a change would need a restart, and a mistake would stop the broker.
-//! A global parameter records which file was imported, so each file is imported once per volume.
+//! A global parameter records the last import, so each file is imported once per volume, even if some entries were refused.
+//! Repeating it would bring back users that an administrator has deleted.
 
 use http::Method;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -12,8 +13,16 @@ use warren_crds::{DefinitionsRef, ObjectProblem, ObjectReason};
 
 use crate::platform::fingerprint::fingerprint;
 
-/// Path of the global parameter with the fingerprint of the imported file.
+/// Path of the global parameter with the fingerprint of the imported file, and the broker's refusal if any.
 const IMPORTED: &str = "/api/global-parameters/warren_definitions";
+
+/// The result of [`Definitions::import`].
+#[derive(Default)]
+pub(super) struct Import {
+    /// Whether this call sent the file to the broker.
+    pub(super) is_new: bool,
+    pub(super) problem: Option<ObjectProblem>,
+}
 
 /// One version of the definitions.
 pub(super) struct Definitions {
@@ -38,7 +47,7 @@ impl Definitions {
         self.source == *source && self.version.as_deref() == version
     }
 
-    /// Imports the definitions unless the broker already has them. Returns the problem that a user must solve.
+    /// Imports the definitions unless the broker has already received them.
     ///
     /// # Errors
     /// The broker is unavailable.
@@ -46,41 +55,52 @@ impl Definitions {
         &self,
         api: &BrokerApi,
         default_user: &str,
-    ) -> Result<Option<ObjectProblem>, BrokerError> {
+    ) -> Result<Import, BrokerError> {
         let DefinitionsRef { name, key } = &self.source;
-        let problem = |reason, message| {
-            Ok(Some(ObjectProblem {
-                object: format!("ConfigMap {name}"),
-                reason,
-                message,
-            }))
+        let problem = |reason, message| ObjectProblem {
+            object: format!("ConfigMap {name}"),
+            reason,
+            message,
         };
         let Some(text) = &self.text else {
             let command = format!("kubectl create configmap {name} --from-file={key}=FILE");
             let message =
                 format!("it doesn't exist or has no key '{key}'; create it with `{command}`");
-            return problem(ObjectReason::ConfigMapMissing, message);
+            return Ok(Import {
+                is_new: false,
+                problem: Some(problem(ObjectReason::ConfigMapMissing, message)),
+            });
         };
-        let imported = json!({"value": fingerprint([text.as_str()])});
-        if call(api, Method::GET, IMPORTED, None).await?.body["value"] == imported["value"] {
-            return Ok(None);
+        let file = fingerprint([text.as_str()]);
+        let mut record = call(api, Method::GET, IMPORTED, None).await?.body;
+        let is_new = record["value"]["file"] != file;
+        if is_new {
+            let refusal = send(api, text, default_user).await?;
+            record = json!({"value": {"file": file, "refusal": refusal}});
+            call(api, Method::PUT, IMPORTED, Some(&record)).await?;
         }
-        let mut document = match serde_json::from_str(text) {
-            Ok(document) => document,
-            Err(error) => {
-                let message = format!("'{key}' is not valid JSON: {error}");
-                return problem(ObjectReason::Refused, message);
-            }
-        };
-        remove_operator_entries(&mut document, default_user);
-        // A successful import can still skip entries for features that Warren lacks. The broker logs those.
-        let answer = call(api, Method::POST, "/api/definitions", Some(&document)).await?;
-        if !answer.status.is_success() {
-            return problem(ObjectReason::Refused, answer.reason());
-        }
-        call(api, Method::PUT, IMPORTED, Some(&imported)).await?;
-        Ok(None)
+        let problem = record["value"]["refusal"].as_str().map(|refusal| {
+            let message = format!("{refusal}. Change '{key}' to import it again");
+            problem(ObjectReason::Refused, message)
+        });
+        Ok(Import { is_new, problem })
     }
+}
+
+/// Sends a definitions file to the broker. Returns why it was refused, in whole or in part.
+async fn send(
+    api: &BrokerApi,
+    text: &str,
+    default_user: &str,
+) -> Result<Option<String>, BrokerError> {
+    let mut document = match serde_json::from_str(text) {
+        Ok(document) => document,
+        Err(error) => return Ok(Some(format!("the file is not valid JSON: {error}"))),
+    };
+    remove_operator_entries(&mut document, default_user);
+    // A successful import can still skip entries for features that Warren lacks. The broker logs those.
+    let answer = call(api, Method::POST, "/api/definitions", Some(&document)).await?;
+    Ok((!answer.status.is_success()).then(|| format!("{:.1000}", answer.reason())))
 }
 
 async fn call(

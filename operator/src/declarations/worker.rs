@@ -25,7 +25,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use tracing::{debug, info, warn};
 
 use super::backup::{self, BackupReport, ReportLimiter};
-use super::definitions::Definitions;
+use super::definitions::{Definitions, Import};
 use super::desired::{DesiredState, DesiredUser, Login};
 use super::migration::{self, MigrationReport, continue_migration, end_migration};
 use super::object::BrokerObject;
@@ -631,19 +631,27 @@ impl Worker {
         if version == self.synced_version {
             return Ok(());
         }
-        // Import definitions first, so that the declarations override them.
-        let import_problem = match &self.definitions {
-            Some(definitions) => definitions.import(&api, &default_user).await?,
-            None => None,
-        };
         let desired = self.desired_state(spec);
         let mut report =
             synchronize(&api, &spec.uid, &desired, &mut self.cache, Instant::now()).await?;
+        // The lists come first because an existing queue can't be changed, and again afterwards because a policy or user can.
+        let import = match &self.definitions {
+            Some(definitions) => definitions.import(&api, &default_user).await?,
+            None => Import::default(),
+        };
+        if import.is_new {
+            self.cache.forget_rejections();
+            let again =
+                synchronize(&api, &spec.uid, &desired, &mut self.cache, Instant::now()).await?;
+            if import.problem.is_none() {
+                report.written.push("the definitions file".to_owned());
+            }
+            (report.users, report.topology) = (again.users, again.topology);
+        }
         let is_synced = report.users.is_empty() && report.topology.is_empty();
         // Remember only a clean sync, so that problems are retried.
         self.synced_version = if is_synced { version } else { None };
-        // A refused import is tried again whenever the topology changes, because it may need a declared virtual host.
-        report.topology.extend(import_problem);
+        report.topology.extend(import.problem);
         self.is_empty = is_synced && desired.objects().is_empty() && self.definitions.is_none();
         // Drop the connection: there is nothing to sync until the spec changes.
         if self.is_empty {

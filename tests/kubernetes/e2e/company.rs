@@ -43,9 +43,7 @@ impl Company<'_> {
             public_certificate()?,
         )?;
         self.set_password("first")?;
-        self.set_definitions(
-            r#"{"queues": [{"vhost": "/", "name": "imported", "durable": true}]}"#,
-        )?;
+        self.set_queues(&[("/", "imported"), ("/", "converted")])?;
         let sidecar = Sidecar {
             queue: NAME,
             account: "default",
@@ -73,7 +71,11 @@ impl Company<'_> {
                 "defaultUserSecretRef": {"name": "company-admin"},
                 "serviceAccounts": [{"name": "default", "permissions": [{"read": ".*"}]}],
             },
-            "topology": {"definitionsConfigMapRef": {"name": "company-definitions"}},
+            "topology": {
+                "definitionsConfigMapRef": {"name": "company-definitions"},
+                // The file has this queue as a classic one.
+                "queues": [{"name": "converted", "type": "quorum"}],
+            },
             "consumers": [{
                 "name": "workers", "queue": "imported", "target": {"kind": "Deployment", "name": NAME},
                 "minReplicas": 1, "maxReplicas": 1, "depthPerReplica": 1,
@@ -124,7 +126,24 @@ impl Company<'_> {
             "{.data.password}",
             "c2Vjb25k",
         )?;
-        self.set_definitions(r#"{"queues": [{"vhost": "/", "name": "later", "durable": true}]}"#)?;
+        // A file that was refused in part is not imported again, so a deleted queue stays deleted.
+        self.set_queues(&[("/", "deleted"), ("missing", "refused")])?;
+        self.wait_for_queue("deleted")?;
+        self.kubectl(&[
+            "exec",
+            "company-0",
+            "--",
+            "/warren",
+            "delete",
+            "queue",
+            "deleted",
+            "--yes",
+        ])?;
+        let marker =
+            json!([{"op": "add", "path": "/spec/topology/queues/-", "value": {"name": "marker"}}]);
+        self.kubectl(&["patch", QUEUE, "--type=json", "-p", &marker.to_string()])?;
+        self.wait_for_queue("marker")?;
+        self.set_queues(&[("/", "later")])?;
         self.wait_for(
             QUEUE,
             r#"{.status.conditions[?(@.type=="TopologyReady")].status}"#,
@@ -132,7 +151,7 @@ impl Company<'_> {
         )?;
         let queues = self.warren(&["queues", NAME, "name"])?;
         ensure!(
-            queues.contains("later") && queues.contains("imported"),
+            queues.contains("later") && queues.contains("imported") && !queues.contains("deleted"),
             "{queues}"
         );
         ensure!(self.kubectl(&uid)? == before, "the broker has restarted");
@@ -142,6 +161,21 @@ impl Company<'_> {
     fn set_password(&self, password: &str) -> Result<()> {
         let entries = json!({"username": "admin", "password": password});
         self.apply("Secret", "company-admin", "stringData", entries)
+    }
+
+    fn wait_for_queue(&self, name: &str) -> Result<()> {
+        retry(KUBERNETES_HANG, || {
+            let queues = self.warren(&["queues", NAME, "name"])?;
+            ensure!(queues.contains(name), "{queues}");
+            Ok(())
+        })
+    }
+
+    /// Sets the definitions to these queues, each given as its virtual host and name.
+    fn set_queues(&self, queues: &[(&str, &str)]) -> Result<()> {
+        let queue = |(vhost, name): &_| json!({"vhost": vhost, "name": name, "durable": true});
+        let queues: Vec<Value> = queues.iter().map(queue).collect();
+        self.set_definitions(&json!({ "queues": queues }).to_string())
     }
 
     fn set_definitions(&self, text: &str) -> Result<()> {

@@ -156,13 +156,16 @@ impl ApiRequest {
         }
     }
 
-    /// Checks whether an administrative change would be accepted, without making it.
-    pub(super) fn check(&self, vhost: &str, asked: Administration) -> Result<(), ApiError> {
+    /// Like [`Self::change`], but with `dry-run=true` in the query it only validates the declaration.
+    pub(super) async fn declare(&self, vhost: &str, action: Action) -> Result<(), ApiError> {
+        if !self.query.flag("dry-run") {
+            return self.change(vhost, action).await.map(drop);
+        }
         let request = Request {
             connection: ConnectionId::NODE,
             identity: self.caller.identity.clone(),
             vhost: Arc::from(vhost),
-            action: Action::Administer(asked),
+            action,
         };
         self.topology.prepare(&request)?;
         Ok(())

@@ -105,6 +105,7 @@ pub async fn synchronize(
         now,
         password_overlap: desired.password_overlap,
         difference_remedy: DIFFERENCE_REMEDY,
+        withheld: Vec::new(),
         report: SyncReport::default(),
     };
     let (listed, too_long): (Vec<_>, Vec<_>) = desired
@@ -173,6 +174,8 @@ struct Sync<'a> {
     password_overlap: Duration,
     /// Remedy for an existing queue or exchange that differs from its declaration.
     difference_remedy: &'static str,
+    /// Objects that aren't created because their Queue is refused.
+    withheld: Vec<BrokerObject>,
     report: SyncReport,
 }
 
@@ -245,11 +248,22 @@ impl Sync<'_> {
         Ok(())
     }
 
-    /// Returns whether an object exists and the broker refuses its declaration, which is then reported. Creates nothing.
-    async fn differs(&mut self, declaration: &Declaration) -> Result<bool, BrokerError> {
+    /// Returns whether the broker would refuse to create a queue or exchange, which is then reported. Creates nothing.
+    async fn is_invalid(&mut self, declaration: &Declaration) -> Result<bool, BrokerError> {
+        let Declaration { object, body } = declaration;
+        let path = format!("{}?strict=true&dry-run=true", object.path());
+        let answer = self.call(Method::PUT, &path, Some(body)).await?;
+        if !answer.status.is_success() {
+            self.add_rejection(object, false, answer.reason());
+        }
+        Ok(!answer.status.is_success())
+    }
+
+    /// Returns whether the broker refuses a declaration, which is then reported. Creates nothing.
+    async fn refuses(&mut self, declaration: &Declaration) -> Result<bool, BrokerError> {
         let Declaration { object, body } = declaration;
         let Some(found) = self.read(object).await? else {
-            return Ok(false);
+            return self.is_invalid(declaration).await;
         };
         let fingerprint = fingerprint_of(Some(&found), body);
         let known = self.cache.objects.get(&key(object));
@@ -326,7 +340,7 @@ impl Sync<'_> {
         };
         if object.is_user() {
             self.report.users.push(problem);
-        } else {
+        } else if !self.report.topology.contains(&problem) {
             self.report.topology.push(problem);
         }
     }

@@ -9,7 +9,7 @@
 //! A restore in another cluster changes every UID, so a second tag holds the UID of the MessageQueue's namespace. If that differs
 //! too, the virtual host goes to the namespace with the same name.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::{Duration, Instant};
 
 use http::{Method, StatusCode};
@@ -53,6 +53,8 @@ pub enum MessageStore {
 pub struct DesiredNamespace {
     /// Users, and objects in the virtual host.
     pub state: DesiredState,
+    /// For the queue of each Queue, the names of the exchanges that this Queue declares.
+    pub exchanges_by_queue: BTreeMap<String, Vec<String>>,
     /// Limits of the virtual host.
     pub limits: VhostLimits,
     /// Declared objects that are deleted with their messages when their Queue is deleted.
@@ -86,7 +88,11 @@ impl DesiredNamespace {
         });
         self.kept.extend(own.cloned());
         let topology = &mut self.state.topology;
-        topology.queues.retain(|it| it.name != name);
+        let is_other = |queue: &String| {
+            // The dead-letter queue can have a Queue of its own.
+            !names.contains(queue) || (queue != name && self.exchanges_by_queue.contains_key(queue))
+        };
+        topology.queues.retain(|it| is_other(&it.name));
         topology.policies.retain(|it| it.name != name);
         // A replaced Queue's retained queue has lost its bindings, and its consumers still need them restored.
         let is_own = recorded
@@ -98,6 +104,23 @@ impl DesiredNamespace {
         for name in names {
             self.disposable.remove(&MessageStore::Queue(name));
         }
+    }
+
+    /// Removes the exchanges that only refused Queues need. Without their bindings, they would drop messages.
+    fn remove_unused_exchanges(&mut self) {
+        let topology = &mut self.state.topology;
+        let (mut used, mut unused) = (HashSet::new(), HashSet::new());
+        used.extend(topology.bindings.iter().map(|it| &it.source));
+        for (queue, exchanges) in &self.exchanges_by_queue {
+            if topology.queues.iter().any(|it| it.name == *queue) {
+                used.extend(exchanges);
+            } else {
+                unused.extend(exchanges);
+            }
+        }
+        topology
+            .exchanges
+            .retain(|it| used.contains(&it.name) || !unused.contains(&it.name));
     }
 
     fn remove_bindings_to(&mut self, queue: &str) {
@@ -147,6 +170,7 @@ impl<'a> NamespaceSync<'a> {
                 now: Instant::now(),
                 password_overlap: Duration::ZERO,
                 difference_remedy: DIFFERENCE_REMEDY,
+                withheld: Vec::new(),
                 report: SyncReport::default(),
             },
             namespace,
@@ -229,6 +253,9 @@ impl<'a> NamespaceSync<'a> {
         let mut known_grants = records.own.clone();
         known_grants.retain(BrokerObject::grants_access);
         self.declare_among(&desired.state, &known_grants).await?;
+        self.sync
+            .declare_limits(self.namespace, &desired.limits)
+            .await?;
         let desired = &self.without_refused_queues(desired, &records).await?;
         needed.extend(desired.kept.iter().map(key));
         let is_needed = |object: &BrokerObject| needed.contains(&key(object));
@@ -239,9 +266,6 @@ impl<'a> NamespaceSync<'a> {
         if records != stored {
             self.declared.write(self.sync.api, &records).await?;
         }
-        self.sync
-            .declare_limits(self.namespace, &desired.limits)
-            .await?;
         self.declare_among(&desired.state, &[&records.own[..], &foreign].concat())
             .await?;
         self.declare_pauses(desired).await?;
@@ -261,7 +285,7 @@ impl<'a> NamespaceSync<'a> {
     }
 
     /// Validates each queue before any part of it is applied, and leaves the refused ones as they are. A queue is refused if
-    /// it exists with another type or other arguments, or if its policy is invalid.
+    /// it exists with another type or other arguments, or if it, its policy or one of its new exchanges is invalid.
     async fn without_refused_queues(
         &mut self,
         desired: &DesiredNamespace,
@@ -269,19 +293,44 @@ impl<'a> NamespaceSync<'a> {
     ) -> Result<DesiredNamespace, BrokerError> {
         let mut accepted = desired.clone();
         let declarations = desired.state.topology();
+        let mut invalid_exchanges = HashSet::new();
+        for declaration in &declarations {
+            if let BrokerObject::Exchange(_, name) = &declaration.object
+                && self.sync.read(&declaration.object).await?.is_none()
+                && self.sync.is_invalid(declaration).await?
+            {
+                invalid_exchanges.insert(name);
+            }
+        }
         for declaration in &declarations {
             let BrokerObject::Queue(_, name) = &declaration.object else {
                 continue;
             };
-            if self.sync.differs(declaration).await? {
+            let mut exchanges = desired.exchanges_by_queue.get(name).into_iter().flatten();
+            let has_invalid_exchange = exchanges.any(|it| invalid_exchanges.contains(it));
+            if self.sync.refuses(declaration).await? {
                 accepted.leave_queue(name, &records.own);
                 accepted.paused.remove(name);
-            } else if self.sync.refuses_policy(declaration, &declarations).await? {
+            } else if has_invalid_exchange
+                || self.sync.refuses_policy(declaration, &declarations).await?
+            {
                 accepted.leave_queue(name, &records.own);
                 // Without the policy, messages from a new binding would be stored with no TTL.
                 accepted.remove_bindings_to(name);
             }
         }
+        accepted.remove_unused_exchanges();
+        let exchanges = &mut accepted.state.topology.exchanges;
+        exchanges.retain(|it| !invalid_exchanges.contains(&it.name));
+        let present: HashSet<String> = accepted
+            .state
+            .objects()
+            .iter()
+            .chain(&accepted.kept)
+            .map(key)
+            .collect();
+        self.sync.withheld = desired.state.objects();
+        self.sync.withheld.retain(|it| !present.contains(&key(it)));
         Ok(accepted)
     }
 

@@ -137,12 +137,13 @@ impl Sync<'_> {
             return;
         };
         let exchange = Some(BrokerObject::Exchange(vhost.clone(), name.to_owned()));
-        let bindings: Vec<_> = all
-            .iter()
-            .filter(|it| it.object.source() == exchange)
+        let declared = all.iter().map(|it| &it.object);
+        let bindings: Vec<_> = declared
+            .chain(&self.withheld)
+            .filter(|it| it.source() == exchange)
             .collect();
-        let are_refused =
-            !bindings.is_empty() && bindings.iter().all(|it| self.has_problem(&it.object));
+        let is_refused = |it: &&BrokerObject| self.has_problem(it) || self.withheld.contains(it);
+        let are_refused = !bindings.is_empty() && bindings.iter().all(is_refused);
         if are_refused && !self.has_problem(&policy.object) {
             let message = format!(
                 "the broker refuses the bindings of its dead-letter-exchange {name}: correct them or their queues"

@@ -233,6 +233,9 @@ impl TenantPlan {
         if queue.spec.paused {
             self.desired.paused.insert(name.clone());
         }
+        let exchanges = own.topology.exchanges.iter().map(|it| it.name.clone());
+        let by_queue = &mut self.desired.exchanges_by_queue;
+        by_queue.insert(name.clone(), exchanges.collect());
         self.owners.insert(name, queue.name_any());
         if queue.spec.deletion_policy == DeletionPolicy::Delete {
             let queues = own.topology.queues.iter().map(|it| it.name.clone());

@@ -155,7 +155,7 @@ async fn declare(request: ApiRequest) -> ApiResult {
         arguments,
     };
     request
-        .change(vhost.name(), Action::DeclareExchange(declaration))
+        .declare(vhost.name(), Action::DeclareExchange(declaration))
         .await?;
     Ok(ApiResponse::put(is_new))
 }

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
-use warren_core::topology::{Administration, Policy, PolicyDeclaration, Vhost, policy_key_applies};
+use warren_core::topology::{
+    Action, Administration, Policy, PolicyDeclaration, Vhost, policy_key_applies,
+};
 
 use crate::definitions;
 use crate::json::tables::of_table;
@@ -177,12 +179,8 @@ async fn make(request: ApiRequest, operator: Operator) -> ApiResult {
     let declaration = body
         .declaration(request.parameter("policy").to_owned(), operator)
         .map_err(ApiError::bad_request)?;
-    let change = Administration::PutPolicy(declaration);
-    if request.query.get("dry-run") == Some("true") {
-        request.check(vhost.name(), change)?;
-        return Ok(ApiResponse::Done);
-    }
-    request.administer(vhost.name(), change).await?;
+    let action = Action::Administer(Administration::PutPolicy(declaration));
+    request.declare(vhost.name(), action).await?;
     Ok(ApiResponse::put(is_new))
 }
 

@@ -466,7 +466,7 @@ async fn declare(request: ApiRequest) -> ApiResult {
     };
     let is_new = known.is_none();
     request
-        .change(vhost.name(), Action::DeclareQueue(declaration))
+        .declare(vhost.name(), Action::DeclareQueue(declaration))
         .await?;
     if let Some(queue) = known {
         request.handles.amqp.record_queue_use(queue).await;
