@@ -26,7 +26,7 @@ test: ## Run the unit tests, the simulations and the tests with real brokers; ne
 
 lint: ## Check formatting, links, licences, module order, clippy and rustdoc
 	cargo fmt --all --check
-	$(TOOL) biome check --error-on-warnings --config-path .config/biome-ui.json broker/admin/src/management/ui
+	$(TOOL) biome check --error-on-warnings --config-path .config/biome-ui.json broker/management/src/ui
 	@$(MAKE) --no-print-directory docs
 	$(TOOL) cargo-deny --log-level error check bans licenses sources
 	$(RUN) imports

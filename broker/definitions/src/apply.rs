@@ -14,25 +14,23 @@ use warren_node::authentication::Authenticator;
 use warren_node::limits::METADATA_REQUESTS_AT_ONCE;
 use warren_node::mailbox::metadata::{MetadataHandle, MetadataResult};
 
-use super::requests::RESERVED_PREFIX;
-use super::{Definition, Definitions, Missing, Skipped, limits, policies};
+use crate::requests::RESERVED_PREFIX;
+use crate::{Definition, Definitions, Missing, Skipped, policies, unnamed_limits};
 
 /// The parts of the node that [`apply`] uses.
 #[derive(Clone)]
-pub(crate) struct Importer {
-    pub(crate) topology: Arc<ArcSwap<Topology>>,
-    pub(crate) metadata: MetadataHandle,
+pub struct Importer {
+    /// The current topology.
+    pub topology: Arc<ArcSwap<Topology>>,
+    /// The task that applies topology changes.
+    pub metadata: MetadataHandle,
     /// Knows the node's own user, and hashes passwords.
-    pub(crate) authentication: Arc<Authenticator>,
+    pub authentication: Arc<Authenticator>,
 }
 
 impl Importer {
     /// Sends a request in the name of the node. Returns the reason if the topology refuses it.
-    pub(crate) async fn administer(
-        &self,
-        vhost: Arc<str>,
-        asked: Administration,
-    ) -> Option<Exception> {
+    pub async fn administer(&self, vhost: Arc<str>, asked: Administration) -> Option<Exception> {
         let request = MetadataRequest::Topology(Request {
             connection: ConnectionId::NODE,
             identity: Identity::Node(Arc::from("node")),
@@ -47,7 +45,7 @@ impl Importer {
 ///
 /// # Errors
 /// The node stops.
-pub(crate) async fn apply(
+pub async fn apply(
     definitions: Definitions,
     user: &Arc<str>,
     importer: &Importer,
@@ -102,7 +100,7 @@ impl Import<'_> {
             if let Some(named) = definition.named_limits.take() {
                 // An earlier file of the directory may have set the other limits.
                 self.receive_answers(0).await?;
-                limits::keep_unnamed(
+                unnamed_limits::keep_unnamed(
                     &mut definition.request,
                     &named,
                     &self.importer.topology.load(),
@@ -207,12 +205,12 @@ fn node_user(list: &[Definition], importer: &Importer) -> Option<String> {
 }
 
 /// Keeps the first report of a skipped entry. The entry can need several requests, which all fail.
-pub(super) fn report_once(skipped: &mut Vec<Skipped>) {
+pub(crate) fn report_once(skipped: &mut Vec<Skipped>) {
     skipped.dedup_by(|next, first| next.entry == first.entry && next.is_whole && first.is_whole);
 }
 
 impl Definition {
-    pub(super) fn creates_user(&self) -> bool {
+    pub(crate) fn creates_user(&self) -> bool {
         matches!(
             &self.request.action,
             Action::Administer(Administration::PutUser { .. })
@@ -228,7 +226,7 @@ impl Definition {
     }
 
     /// Returns true if the definition is about a user or the permissions of one.
-    pub(crate) fn concerns_user(&self) -> bool {
+    pub fn concerns_user(&self) -> bool {
         matches!(
             &self.request.action,
             Action::Administer(
@@ -240,7 +238,7 @@ impl Definition {
     }
 
     /// Returns true for permissions that the node's own user has already.
-    pub(super) fn grants_all_permissions_to(&self, node_user: Option<&str>) -> bool {
+    pub(crate) fn grants_all_permissions_to(&self, node_user: Option<&str>) -> bool {
         let Action::Administer(Administration::SetPermissions {
             user,
             configure,
@@ -297,7 +295,7 @@ impl Definition {
     }
 
     /// Describes why the topology refuses the request.
-    pub(super) fn refused(&self, refusal: &Exception) -> Skipped {
+    pub(crate) fn refused(&self, refusal: &Exception) -> Skipped {
         let (Exception::Channel { code, text } | Exception::Connection { code, text }) = refusal;
         let is_binding = matches!(
             self.request.action,

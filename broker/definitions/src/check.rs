@@ -9,9 +9,9 @@ use warren_core::limits::TopologyLimits;
 use warren_core::topology::{Action, DEFAULT_VHOST, Request, Topology};
 use warren_node::authentication::GUEST;
 
-use super::apply::report_once;
-use super::files::{DefinitionsFileError, load};
-use super::{Definition, Definitions, DefinitionsError, Skipped, read};
+use crate::apply::report_once;
+use crate::files::{DefinitionsFileError, load};
+use crate::{Definition, Definitions, DefinitionsError, Skipped, read};
 
 /// Returns the entries of a document that an empty node would skip.
 ///
@@ -85,7 +85,7 @@ fn apply_to_empty_node(definitions: Definitions) -> Vec<Skipped> {
 }
 
 /// Returns the topology of an empty node after an import, and the entries that it would skip.
-pub(crate) fn trial_topology(definitions: Definitions) -> (Topology, Vec<Skipped>) {
+pub fn trial_topology(definitions: Definitions) -> (Topology, Vec<Skipped>) {
     let Definitions {
         list, mut skipped, ..
     } = definitions;

@@ -9,11 +9,11 @@ use warren_core::topology::{Administration, DEFAULT_VHOST};
 use warren_node::authentication::{GUEST, check_default_user_files};
 use warren_node::observability::problems::Problems;
 
-use super::definitions_file;
-use crate::definitions::{self, Definitions, Importer};
+use crate::definitions_file;
+use crate::{Definitions, Importer};
 
 /// Creates the virtual host and the definitions, and warns about users that cannot log in or that anybody can use.
-pub(super) async fn create(
+pub async fn create_configured(
     definitions: Definitions,
     config: &Config,
     importer: &Importer,
@@ -128,12 +128,12 @@ async fn create_user(user: &StoredUser, vhost: &str, importer: &Importer) {
         "users": [{"name": name, "password": password, "tags": user.tags}],
         "permissions": [{"user": name, "vhost": vhost, "configure": configure, "write": write, "read": read}],
     });
-    let definitions = definitions::read(document.to_string().as_bytes(), None)
-        .expect("the document is a JSON object");
-    let Ok(skipped) = definitions::apply(definitions, &Arc::from("node"), importer).await else {
+    let definitions =
+        crate::read(document.to_string().as_bytes(), None).expect("the document is a JSON object");
+    let Ok(skipped) = crate::apply(definitions, &Arc::from("node"), importer).await else {
         return;
     };
-    for line in definitions::report(&skipped) {
+    for line in crate::report(&skipped) {
         warn!("default_user: {line}");
     }
 }

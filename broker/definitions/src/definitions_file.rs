@@ -12,9 +12,7 @@ use warren_config::{Config, FirstUser};
 use warren_core::topology::{Administration, DEFAULT_VHOST, Topology};
 use warren_node::observability::problems::{ProblemKind, Problems};
 
-use crate::definitions::{
-    self, DIGEST_PARAMETER, Definitions, FileVersion, Importer, Skipped, UnusableRestriction,
-};
+use crate::{DIGEST_PARAMETER, Definitions, FileVersion, Importer, Skipped, UnusableRestriction};
 
 /// Maximum length of the error that the log keeps for later leaders, in bytes.
 const STORED_ERROR_BYTES: usize = 500;
@@ -71,7 +69,7 @@ fn read(config: &Config) -> anyhow::Result<Definitions> {
     let Some(path) = &config.definitions else {
         return Ok(Definitions::default());
     };
-    let definitions = definitions::load(path)?;
+    let definitions = crate::load(path)?;
     // Docker mounts a new directory if the file on the host does not exist.
     if definitions.list.is_empty() && path.is_dir() {
         warn!(path = %path.display(), "the path of the definitions is a directory without definitions");
@@ -81,7 +79,7 @@ fn read(config: &Config) -> anyhow::Result<Definitions> {
 }
 
 /// Applies the definitions, unless the settings or the version of the last load exclude that.
-pub(super) async fn apply(
+pub(crate) async fn apply(
     mut definitions: Definitions,
     config: &Config,
     importer: &Importer,
@@ -106,11 +104,10 @@ pub(super) async fn apply(
         }
     }
     let count = definitions.list.len();
-    let Ok(skipped) = definitions::apply(definitions, &Arc::from("definitions"), importer).await
-    else {
+    let Ok(skipped) = crate::apply(definitions, &Arc::from("definitions"), importer).await else {
         return;
     };
-    for line in definitions::report(&skipped) {
+    for line in crate::report(&skipped) {
         warn!("definitions: {line}");
     }
     info!(count, skipped = skipped.len(), "definitions are loaded");

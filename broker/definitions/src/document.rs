@@ -8,16 +8,16 @@ use warren_core::topology::DEFAULT_VHOST;
 const ORIGINAL_VHOST: &str = "original_vhost_name";
 
 /// A definitions document.
-pub(super) struct Document {
+pub(crate) struct Document {
     keys: Map<String, Json>,
     /// The virtual host of entries that name none.
-    pub(super) vhost: String,
+    pub(crate) vhost: String,
     /// True if all entries go into `vhost`, whichever virtual host they name.
-    pub(super) has_target: bool,
+    pub(crate) has_target: bool,
     /// True if the document is the export of another virtual host than the target.
-    pub(super) is_copy: bool,
+    pub(crate) is_copy: bool,
     /// True if queues whose names a broker has generated are declared, too.
-    pub(super) has_generated_names: bool,
+    pub(crate) has_generated_names: bool,
 }
 
 impl Document {
@@ -25,7 +25,7 @@ impl Document {
     ///
     /// # Errors
     /// The text is not a JSON object.
-    pub(super) fn parse(bytes: &[u8], target: Option<&str>) -> Result<Self, serde_json::Error> {
+    pub(crate) fn parse(bytes: &[u8], target: Option<&str>) -> Result<Self, serde_json::Error> {
         // Editors on Windows put a byte order mark in front of the text.
         let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
         let keys = match serde_json::from_slice(bytes) {
@@ -49,7 +49,7 @@ impl Document {
     }
 
     /// Removes a key and returns its value. `null` is returned for a missing key.
-    pub(super) fn take(&mut self, key: &str) -> Json {
+    pub(crate) fn take(&mut self, key: &str) -> Json {
         self.keys.remove(key).unwrap_or_default()
     }
 }

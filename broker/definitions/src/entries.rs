@@ -4,146 +4,145 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::Value as Json;
-
-use crate::json::fields::{arguments, flag, integer, object, tags};
+use warren_json::fields::{arguments, flag, integer, object, tags};
 
 #[derive(Deserialize)]
-pub(super) struct VhostEntry {
-    pub(super) name: String,
+pub(crate) struct VhostEntry {
+    pub(crate) name: String,
     #[serde(default)]
-    pub(super) limits: Json,
+    pub(crate) limits: Json,
     #[serde(default, deserialize_with = "object")]
-    pub(super) metadata: VhostMetadata,
+    pub(crate) metadata: VhostMetadata,
     // Before RabbitMQ 3.9 these fields were not in the metadata.
-    pub(super) description: Option<String>,
+    pub(crate) description: Option<String>,
     #[serde(default, deserialize_with = "tags")]
-    pub(super) tags: Vec<String>,
-    pub(super) default_queue_type: Option<String>,
+    pub(crate) tags: Vec<String>,
+    pub(crate) default_queue_type: Option<String>,
     #[serde(default, deserialize_with = "flag")]
-    pub(super) tracing: bool,
+    pub(crate) tracing: bool,
 }
 
 #[derive(Default, Deserialize)]
-pub(super) struct VhostMetadata {
+pub(crate) struct VhostMetadata {
     #[serde(default)]
-    pub(super) description: String,
+    pub(crate) description: String,
     #[serde(default, deserialize_with = "tags")]
-    pub(super) tags: Vec<String>,
-    pub(super) default_queue_type: Option<String>,
-    pub(super) protected_from_deletion: Option<bool>,
+    pub(crate) tags: Vec<String>,
+    pub(crate) default_queue_type: Option<String>,
+    pub(crate) protected_from_deletion: Option<bool>,
 }
 
 #[derive(Deserialize)]
-pub(super) struct UserEntry {
-    pub(super) name: String,
-    pub(super) password: Option<String>,
-    pub(super) password_hash: Option<String>,
-    pub(super) hashing_algorithm: Option<String>,
+pub(crate) struct UserEntry {
+    pub(crate) name: String,
+    pub(crate) password: Option<String>,
+    pub(crate) password_hash: Option<String>,
+    pub(crate) hashing_algorithm: Option<String>,
     #[serde(default, deserialize_with = "tags")]
-    pub(super) tags: Vec<String>,
+    pub(crate) tags: Vec<String>,
     /// The form of tags before RabbitMQ 2.3.
     #[serde(default, deserialize_with = "flag")]
-    pub(super) administrator: bool,
+    pub(crate) administrator: bool,
     #[serde(default)]
-    pub(super) limits: Json,
+    pub(crate) limits: Json,
     /// Permissions by virtual host.
     #[serde(default, deserialize_with = "object")]
-    pub(super) permissions: BTreeMap<String, Permissions>,
+    pub(crate) permissions: BTreeMap<String, Permissions>,
 }
 
 #[derive(Deserialize)]
-pub(super) struct Permissions {
-    pub(super) configure: String,
-    pub(super) write: String,
-    pub(super) read: String,
+pub(crate) struct Permissions {
+    pub(crate) configure: String,
+    pub(crate) write: String,
+    pub(crate) read: String,
 }
 
 #[derive(Deserialize)]
-pub(super) struct PermissionsEntry {
-    pub(super) user: String,
-    pub(super) vhost: String,
+pub(crate) struct PermissionsEntry {
+    pub(crate) user: String,
+    pub(crate) vhost: String,
     #[serde(flatten)]
-    pub(super) permissions: Permissions,
+    pub(crate) permissions: Permissions,
 }
 
 #[derive(Deserialize)]
-pub(super) struct TopicPermissionsEntry {
-    pub(super) user: String,
-    pub(super) vhost: String,
-    pub(super) exchange: String,
+pub(crate) struct TopicPermissionsEntry {
+    pub(crate) user: String,
+    pub(crate) vhost: String,
+    pub(crate) exchange: String,
     // Any value, because a skipped entry would allow all routing keys.
     #[serde(default)]
-    pub(super) write: Json,
+    pub(crate) write: Json,
     #[serde(default)]
-    pub(super) read: Json,
+    pub(crate) read: Json,
 }
 
 #[derive(Deserialize)]
-pub(super) struct ParameterEntry {
-    pub(super) vhost: String,
-    pub(super) component: String,
+pub(crate) struct ParameterEntry {
+    pub(crate) vhost: String,
+    pub(crate) component: String,
     /// The owner of a shovel that is not an administrator's. RabbitMQ does not have this field.
-    pub(super) user: Option<String>,
-    pub(super) name: String,
+    pub(crate) user: Option<String>,
+    pub(crate) name: String,
     #[serde(default)]
-    pub(super) value: Json,
+    pub(crate) value: Json,
 }
 
 #[derive(Deserialize)]
-pub(super) struct GlobalParameterEntry {
-    pub(super) name: String,
+pub(crate) struct GlobalParameterEntry {
+    pub(crate) name: String,
     #[serde(default)]
-    pub(super) value: Json,
+    pub(crate) value: Json,
 }
 
 #[derive(Deserialize)]
-pub(super) struct PolicyEntry {
-    pub(super) vhost: String,
-    pub(super) name: String,
+pub(crate) struct PolicyEntry {
+    pub(crate) vhost: String,
+    pub(crate) name: String,
     #[serde(flatten)]
-    pub(super) rule: PolicyRule,
+    pub(crate) rule: PolicyRule,
 }
 
 #[derive(Deserialize)]
-pub(super) struct PolicyRule {
-    pub(super) pattern: String,
+pub(crate) struct PolicyRule {
+    pub(crate) pattern: String,
     #[serde(deserialize_with = "arguments")]
-    pub(super) definition: BTreeMap<String, Json>,
+    pub(crate) definition: BTreeMap<String, Json>,
     #[serde(default, deserialize_with = "integer")]
-    pub(super) priority: i64,
+    pub(crate) priority: i64,
     #[serde(default, rename = "apply-to")]
-    pub(super) apply_to: Option<String>,
+    pub(crate) apply_to: Option<String>,
 }
 
 #[derive(Deserialize)]
-pub(super) struct ExchangeEntry {
-    pub(super) vhost: String,
-    pub(super) name: String,
+pub(crate) struct ExchangeEntry {
+    pub(crate) vhost: String,
+    pub(crate) name: String,
     #[serde(rename = "type")]
-    pub(super) kind: String,
+    pub(crate) kind: String,
     #[serde(default = "durable", deserialize_with = "flag")]
-    pub(super) durable: bool,
+    pub(crate) durable: bool,
     #[serde(default, deserialize_with = "flag")]
-    pub(super) auto_delete: bool,
+    pub(crate) auto_delete: bool,
     #[serde(default, deserialize_with = "flag")]
-    pub(super) internal: bool,
+    pub(crate) internal: bool,
     #[serde(default, deserialize_with = "arguments")]
-    pub(super) arguments: BTreeMap<String, Json>,
+    pub(crate) arguments: BTreeMap<String, Json>,
 }
 
 #[derive(Deserialize)]
-pub(super) struct QueueEntry {
-    pub(super) vhost: String,
-    pub(super) name: String,
+pub(crate) struct QueueEntry {
+    pub(crate) vhost: String,
+    pub(crate) name: String,
     /// The type of a queue without the argument `x-queue-type`.
     #[serde(rename = "type")]
-    pub(super) kind: Option<String>,
+    pub(crate) kind: Option<String>,
     #[serde(default = "durable", deserialize_with = "flag")]
-    pub(super) durable: bool,
+    pub(crate) durable: bool,
     #[serde(default, deserialize_with = "flag")]
-    pub(super) auto_delete: bool,
+    pub(crate) auto_delete: bool,
     #[serde(default, deserialize_with = "arguments")]
-    pub(super) arguments: BTreeMap<String, Json>,
+    pub(crate) arguments: BTreeMap<String, Json>,
 }
 
 /// The default of `durable`. In requests to the management API the default is `false`.
@@ -152,13 +151,13 @@ fn durable() -> bool {
 }
 
 #[derive(Deserialize)]
-pub(super) struct BindingEntry {
-    pub(super) vhost: String,
-    pub(super) source: String,
-    pub(super) destination: String,
-    pub(super) destination_type: String,
+pub(crate) struct BindingEntry {
+    pub(crate) vhost: String,
+    pub(crate) source: String,
+    pub(crate) destination: String,
+    pub(crate) destination_type: String,
     #[serde(default)]
-    pub(super) routing_key: String,
+    pub(crate) routing_key: String,
     #[serde(default, deserialize_with = "arguments")]
-    pub(super) arguments: BTreeMap<String, Json>,
+    pub(crate) arguments: BTreeMap<String, Json>,
 }

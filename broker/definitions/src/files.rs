@@ -4,21 +4,11 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use warren_node::alarms::memory_limit::process_memory_limit;
 
-use super::{Definitions, DefinitionsError, read};
 use crate::limits::{DEFINITIONS_BYTES, DEFINITIONS_MEMORY};
-
-/// The content and the age of a definitions file, or of all files in a directory.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct FileVersion {
-    /// SHA-256 of the content, in hexadecimal.
-    pub(crate) sha256: String,
-    /// Time of the last change on this host, in milliseconds since 1970.
-    pub(crate) changed_ms: i64,
-}
+use crate::{Definitions, DefinitionsError, FileVersion, read};
 
 /// Why a definitions file cannot be used.
 #[derive(Debug, thiserror::Error)]

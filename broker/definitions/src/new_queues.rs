@@ -4,18 +4,14 @@ use std::collections::BTreeSet;
 
 use warren_core::topology::{Action, Request, Topology};
 
-use super::Definitions;
+use crate::Definitions;
 
 impl Definitions {
     /// Keeps the definitions of these queues, of their bindings and of the bound exchanges, and all definitions in virtual
     /// hosts that `topology` lacks. Each queue is a virtual host and a name.
     ///
     /// Other definitions would bring back objects that applications have deleted.
-    pub(crate) fn retain_for_queues(
-        &mut self,
-        queues: &BTreeSet<(String, String)>,
-        topology: &Topology,
-    ) {
+    pub fn retain_for_queues(&mut self, queues: &BTreeSet<(String, String)>, topology: &Topology) {
         let exchanges: BTreeSet<_> = self
             .list
             .iter()
@@ -60,7 +56,7 @@ mod tests {
     use warren_core::limits::TopologyLimits;
 
     use super::*;
-    use crate::definitions::read;
+    use crate::read;
 
     #[test]
     fn new_queue_brings_back_no_other_objects() {

@@ -2,14 +2,14 @@
 
 use serde_json::Value as Json;
 
-use super::entries::QueueEntry;
+use crate::entries::QueueEntry;
 
 const TYPE: &str = "x-queue-type";
 const VERSION: &str = "x-queue-version";
 const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
 
 /// Moves the type of a queue into its arguments, and removes outdated ones. Returns their names and the reasons.
-pub(super) fn update(queue: &mut QueueEntry) -> Vec<(&'static str, &'static str)> {
+pub(crate) fn update(queue: &mut QueueEntry) -> Vec<(&'static str, &'static str)> {
     let arguments = &mut queue.arguments;
     // RabbitMQ has stored this type for classic queues in virtual hosts without a default type.
     if arguments.get(TYPE).is_some_and(|kind| kind == "undefined") {

@@ -11,7 +11,7 @@ use warren_core::topology::{HashingAlgorithm, PasswordHash};
 ///
 /// # Errors
 /// The text is not Base64, or Warren does not have the algorithm.
-pub(crate) fn password_hash(hash: &str, algorithm: Option<&str>) -> Result<PasswordHash, String> {
+pub fn password_hash(hash: &str, algorithm: Option<&str>) -> Result<PasswordHash, String> {
     // The command `base64` wraps its lines, and RabbitMQ accepts that.
     let hash: String = hash.split_ascii_whitespace().collect();
     let bytes = BASE64_STANDARD.decode(hash).map_err(|error| {
@@ -38,7 +38,7 @@ pub(crate) fn password_hash(hash: &str, algorithm: Option<&str>) -> Result<Passw
 ///
 /// # Errors
 /// As for [`password_hash`], or the length fits no algorithm.
-pub(super) fn usable_hash(hash: &str, algorithm: Option<&str>) -> Result<PasswordHash, String> {
+pub(crate) fn usable_hash(hash: &str, algorithm: Option<&str>) -> Result<PasswordHash, String> {
     let hash = password_hash(hash, algorithm)?;
     let length = hash.bytes.len();
     let expected = hash.algorithm.salt_bytes() + hash.algorithm.digest_bytes();

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use warren_core::ConnectionId;
 use warren_core::topology::{Action, Administration, Identity, PolicyDeclaration, Request};
 
-use super::Definition;
+use crate::Definition;
 
 /// Policies by their kind and name. Of two equal keys, the later entry applies.
 type Policies = BTreeMap<(bool, String), PolicyDeclaration>;
 
 /// Removes the policies from `list`, and returns one request for each of their virtual hosts.
-pub(super) fn take_combined(list: &mut Vec<Definition>) -> BTreeMap<Arc<str>, Definition> {
+pub(crate) fn take_combined(list: &mut Vec<Definition>) -> BTreeMap<Arc<str>, Definition> {
     let mut by_vhost: BTreeMap<Arc<str>, Policies> = BTreeMap::new();
     list.retain(|Definition { request, .. }| {
         let Action::Administer(Administration::PutPolicy(policy)) = &request.action else {

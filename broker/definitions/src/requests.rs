@@ -13,25 +13,25 @@ use warren_core::topology::{
     is_ignored_policy_key, policy_key_applies,
 };
 use warren_core::{ConnectionId, Secret};
+use warren_json::arguments::table;
+use warren_json::fields;
+use warren_transfer::shovel;
 
-use super::document::Document;
-use super::entries::{
+use crate::document::Document;
+use crate::entries::{
     BindingEntry, ExchangeEntry, GlobalParameterEntry, ParameterEntry, Permissions,
     PermissionsEntry, PolicyEntry, PolicyRule, QueueEntry, TopicPermissionsEntry, UserEntry,
     VhostEntry, VhostMetadata,
 };
-use super::old_arguments;
-use super::passwords::usable_hash;
-use super::{DIGEST_PARAMETER, Definition, Definitions, Missing, Skipped};
-use crate::json::arguments::table;
-use crate::json::fields;
-use crate::shovel;
+use crate::old_arguments;
+use crate::passwords::usable_hash;
+use crate::{DIGEST_PARAMETER, Definition, Definitions, DefinitionsError, Missing, Skipped};
 
 /// Names with this prefix belong to the broker. RabbitMQ skips such entries too.
-pub(super) const RESERVED_PREFIX: &str = "amq.";
+pub(crate) const RESERVED_PREFIX: &str = "amq.";
 
 /// The start of the names that a broker generates for queues.
-pub(crate) const GENERATED_PREFIX: &str = "amq.gen-";
+pub const GENERATED_PREFIX: &str = "amq.gen-";
 
 /// A pattern that matches no text.
 const NO_ROUTING_KEY: &str = "$.";
@@ -50,8 +50,24 @@ const CLUSTER_PARAMETERS: [&str; 10] = [
     SHOVELS_STOPPED,
 ];
 
+/// Reads a definitions document. With `target`, all exchanges, queues, bindings, policies and parameters go into this
+/// virtual host, and the rest of the document is ignored.
+///
+/// # Errors
+/// The document is not a JSON object.
+pub fn read(bytes: &[u8], target: Option<&str>) -> Result<Definitions, DefinitionsError> {
+    Ok(of_document(Document::parse(bytes, target)?))
+}
+
+/// Like [`read`], and also declares queues whose names a broker has generated. A migration needs them for their messages.
+pub fn read_with_generated_names(bytes: &[u8]) -> Result<Definitions, DefinitionsError> {
+    let mut document = Document::parse(bytes, None)?;
+    document.has_generated_names = true;
+    Ok(of_document(document))
+}
+
 /// Returns the requests for a document.
-pub(super) fn of_document(mut document: Document) -> Definitions {
+fn of_document(mut document: Document) -> Definitions {
     let mut builder = RequestBuilder {
         definitions: Definitions::default(),
         entry: Arc::from(""),
@@ -602,7 +618,7 @@ const UNDEFINED: &str = "undefined";
 ///
 /// # Errors
 /// The name is unknown.
-pub(crate) fn policy_target(name: Option<&str>) -> Result<ApplyTo, String> {
+pub fn policy_target(name: Option<&str>) -> Result<ApplyTo, String> {
     let name = name.filter(|name| *name != UNDEFINED).unwrap_or("all");
     ApplyTo::from_name(name).ok_or_else(|| {
         let known = ApplyTo::ALL.map(ApplyTo::name).join(", ");
@@ -611,17 +627,17 @@ pub(crate) fn policy_target(name: Option<&str>) -> Result<ApplyTo, String> {
 }
 
 /// Converts a limit. A negative number removes the limit, as in RabbitMQ.
-pub(crate) fn limit(value: i64) -> Option<u64> {
+pub fn limit(value: i64) -> Option<u64> {
     u64::try_from(value).ok()
 }
 
 /// Converts a limit of connections or channels.
-pub(crate) fn count_limit(limit: Option<u64>) -> Option<u32> {
+pub fn count_limit(limit: Option<u64>) -> Option<u32> {
     limit.map(|limit| u32::try_from(limit).unwrap_or(u32::MAX))
 }
 
 /// Returns a sentence with the names of limits.
-pub(crate) fn known_limits(names: &[&str]) -> String {
+pub fn known_limits(names: &[&str]) -> String {
     let (last, others) = names.split_last().unwrap_or((&"", &[]));
     format!("the known limits are {} and {last}", others.join(", "))
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use warren_core::limits::TopologyLimits;
 use warren_core::topology::{Action, Administration, DEFAULT_VHOST, Pattern, Request, Topology};
 
-use super::{Definition, Definitions, Skipped};
+use crate::{Definition, Definitions, Skipped};
 
 /// A user, permissions or a policy that the broker cannot apply.
 #[derive(Debug, thiserror::Error)]
@@ -36,7 +36,7 @@ impl Definitions {
 }
 
 impl Definition {
-    pub(super) fn check_restriction(&self, empty: &Topology) -> Result<(), UnusableRestriction> {
+    pub(crate) fn check_restriction(&self, empty: &Topology) -> Result<(), UnusableRestriction> {
         let Action::Administer(asked) = &self.request.action else {
             return Ok(());
         };

@@ -5,7 +5,7 @@
 use warren_core::topology::{Action, Administration, Request, Topology, VhostLimits};
 
 /// Copies the current limits into a request that sets limits, except for the `named` ones.
-pub(super) fn keep_unnamed(request: &mut Request, named: &[String], topology: &Topology) {
+pub(crate) fn keep_unnamed(request: &mut Request, named: &[String], topology: &Topology) {
     let is_named = |limit: &str| named.iter().any(|name| name == limit);
     match &mut request.action {
         Action::Administer(Administration::SetUserLimits { user, limits }) => {

@@ -10,12 +10,12 @@ use warren_amqp::{ArrayBuilder, Table, TableBuilder, TableLimits, Value};
 ///
 /// # Errors
 /// A number or a name is too large, or the arguments are nested too deeply.
-pub(crate) fn table(arguments: &BTreeMap<String, Json>) -> Result<Bytes, String> {
+pub fn table(arguments: &BTreeMap<String, Json>) -> Result<Bytes, String> {
     table_within(arguments, &warren_amqp::limits::TABLE)
 }
 
 /// Like [`table`], with other limits than those of arguments.
-pub(crate) fn table_within(
+pub fn table_within(
     arguments: &BTreeMap<String, Json>,
     limits: &TableLimits,
 ) -> Result<Bytes, String> {

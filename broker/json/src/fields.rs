@@ -10,7 +10,7 @@ use serde_json::{Map, Value as Json};
 ///
 /// # Errors
 /// A field is missing or has an invalid value. The text names the field.
-pub(crate) fn read<T: DeserializeOwned>(mut object: Map<String, Json>) -> Result<T, String> {
+pub fn read<T: DeserializeOwned>(mut object: Map<String, Json>) -> Result<T, String> {
     object.retain(|_, value| !value.is_null());
     serde_path_to_error::deserialize(Json::Object(object)).map_err(|error| {
         let path = error.path().to_string();
@@ -23,7 +23,7 @@ pub(crate) fn read<T: DeserializeOwned>(mut object: Map<String, Json>) -> Result
 }
 
 /// Deserializes `true`, `false`, or the text of either.
-pub(crate) fn flag<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error> {
+pub fn flag<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error> {
     match Json::deserialize(from)? {
         Json::Bool(value) => Ok(value),
         Json::String(text) if text == "true" => Ok(true),
@@ -33,20 +33,18 @@ pub(crate) fn flag<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error>
 }
 
 /// Deserializes a number without its fraction, or the text of a whole number.
-pub(crate) fn integer<'de, D: Deserializer<'de>>(from: D) -> Result<i64, D::Error> {
+pub fn integer<'de, D: Deserializer<'de>>(from: D) -> Result<i64, D::Error> {
     integer_of(&Json::deserialize(from)?)
         .ok_or_else(|| Error::custom("not_integer: write a whole number"))
 }
 
 /// Like [`integer`], for a field that may be missing.
-pub(crate) fn optional_integer<'de, D: Deserializer<'de>>(
-    from: D,
-) -> Result<Option<i64>, D::Error> {
+pub fn optional_integer<'de, D: Deserializer<'de>>(from: D) -> Result<Option<i64>, D::Error> {
     integer(from).map(Some)
 }
 
 /// Returns the number that [`integer`] reads.
-pub(crate) fn integer_of(value: &Json) -> Option<i64> {
+pub fn integer_of(value: &Json) -> Option<i64> {
     match value {
         Json::Number(number) => number.as_i64().or_else(|| {
             // The cast cuts off the fraction, and a number beyond the bounds becomes the nearest one.
@@ -59,7 +57,7 @@ pub(crate) fn integer_of(value: &Json) -> Option<i64> {
 }
 
 /// Deserializes an object. An empty list counts as an empty object, because PHP and Erlang write empty objects as `[]`.
-pub(crate) fn object<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(
+pub fn object<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(
     from: D,
 ) -> Result<T, D::Error> {
     match Json::deserialize(from)? {
@@ -70,9 +68,7 @@ pub(crate) fn object<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(
 }
 
 /// Deserializes arguments. Unlike [`object`], this keeps arguments that are `null`.
-pub(crate) fn arguments<'de, D: Deserializer<'de>>(
-    from: D,
-) -> Result<BTreeMap<String, Json>, D::Error> {
+pub fn arguments<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, Json>, D::Error> {
     match Json::deserialize(from)? {
         Json::Array(list) if list.is_empty() => Ok(BTreeMap::new()),
         Json::Object(fields) => Ok(fields.into_iter().collect()),
@@ -81,7 +77,7 @@ pub(crate) fn arguments<'de, D: Deserializer<'de>>(
 }
 
 /// Deserializes tags: a list, or one text with commas as in exports before RabbitMQ 3.9.
-pub(crate) fn tags<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+pub fn tags<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
     enum Tags {

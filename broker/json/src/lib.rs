@@ -1,7 +1,19 @@
-//! JSON that definitions, shovels and the management API have in common.
+//! JSON helpers shared by definitions, shovels and the management API.
+//!
+//! They convert between JSON and AMQP field tables, parse fields as leniently as RabbitMQ does, and estimate how much memory a
+//! document needs so that callers can reserve it before parsing.
+//!
+//! # Modules
+//!
+//! A module imports only from the rows below its own.
+//!
+//! | modules | contain |
+//! | --- | --- |
+//! | `arguments`, `tables`, `typed_fields` | JSON to field tables; field tables to JSON; the same with AMQP types preserved |
+//! | `fields`, `size` | lenient deserializers; memory estimates |
 
-pub(crate) mod arguments;
-pub(crate) mod fields;
-pub(crate) mod size;
-pub(crate) mod tables;
-pub(crate) mod typed_fields;
+pub mod arguments;
+pub mod fields;
+pub mod size;
+pub mod tables;
+pub mod typed_fields;

@@ -3,7 +3,7 @@
 use serde_json::Value as Json;
 
 /// Bytes of a node of an object's B-tree.
-pub(crate) const NODE_BYTES: u64 = 640;
+pub const NODE_BYTES: u64 = 640;
 
 /// Entries of an object that fit into one node.
 const NODE_ENTRIES: u64 = 11;
@@ -27,7 +27,7 @@ enum Open {
 }
 
 /// Estimates the bytes of the tree that parsing `text` allocates. The text may be invalid.
-pub(crate) fn parsed_bytes(text: &[u8]) -> u64 {
+pub fn parsed_bytes(text: &[u8]) -> u64 {
     let mut bytes = 0;
     let mut open = Vec::new();
     let mut rest = text.iter();
@@ -79,7 +79,7 @@ fn entry_bytes(number: u64) -> u64 {
 }
 
 /// Estimates the bytes of a tree together with its text.
-pub(crate) fn rendered_bytes(json: &Json) -> u64 {
+pub fn rendered_bytes(json: &Json) -> u64 {
     match json {
         // Most of them have a short text, and none needs an allocation.
         Json::Null | Json::Bool(_) | Json::Number(_) => 8,
@@ -98,7 +98,7 @@ pub(crate) fn rendered_bytes(json: &Json) -> u64 {
 }
 
 /// Returns the bytes of a string in a tree together with its escaped text.
-pub(crate) fn string_bytes(text: &str) -> u64 {
+pub fn string_bytes(text: &str) -> u64 {
     let escaped = text.bytes().map(|byte| match byte {
         b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 2,
         0..0x20 => 6,

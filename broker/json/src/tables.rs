@@ -5,10 +5,10 @@ use std::sync::Arc;
 use serde_json::{Map, Value as Json};
 use warren_amqp::{Array, Table, Value};
 
-use crate::json::size::NODE_BYTES;
+use crate::size::NODE_BYTES;
 
 /// Converts a valid field table to JSON.
-pub(crate) fn of_table(octets: &[u8]) -> Json {
+pub fn of_table(octets: &[u8]) -> Json {
     table(Table::new(octets))
 }
 
@@ -27,7 +27,7 @@ fn array(array: Array<'_>) -> Json {
 
 /// Converts a value of a field table to JSON. Invalid UTF-8 becomes the replacement character, and a decimal becomes
 /// null.
-pub(crate) fn of_value(value: Value<'_>) -> Json {
+pub fn of_value(value: Value<'_>) -> Json {
     match value {
         Value::Bool(value) => value.into(),
         Value::F32(value) => f64::from(value).into(),
@@ -41,7 +41,7 @@ pub(crate) fn of_value(value: Value<'_>) -> Json {
 }
 
 /// Estimates the bytes that [`of_table`] and its text need.
-pub(crate) fn cost_of_table(table: Table<'_>) -> usize {
+pub fn cost_of_table(table: Table<'_>) -> usize {
     table
         .iter()
         .map_while(Result::ok)
@@ -62,7 +62,7 @@ fn cost(value: Value<'_>) -> usize {
 }
 
 /// Estimates the bytes of a text in JSON: 6 for a control character, 3 for invalid UTF-8.
-pub(crate) fn shown_length(text: &[u8]) -> usize {
+pub fn shown_length(text: &[u8]) -> usize {
     text.iter()
         .map(|byte| match byte {
             _ if byte.is_ascii_control() => 6,
@@ -73,6 +73,6 @@ pub(crate) fn shown_length(text: &[u8]) -> usize {
 }
 
 /// Converts names or tags to a list.
-pub(crate) fn texts(texts: &[Arc<str>]) -> Json {
+pub fn texts(texts: &[Arc<str>]) -> Json {
     texts.iter().map(|text| Json::from(&**text)).collect()
 }

@@ -8,7 +8,7 @@ use warren_amqp::{Table, Value};
 /// Returns a list with `[name, type, value]` for each field of a valid table, in its order.
 ///
 /// The value of a table or an array is such a list too. All other values are texts, and bytes are hexadecimal.
-pub(crate) fn typed_fields(table: Table<'_>) -> Json {
+pub fn typed_fields(table: Table<'_>) -> Json {
     table
         .iter()
         .map_while(Result::ok)

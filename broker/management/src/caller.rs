@@ -17,28 +17,27 @@ use warren_node::network::http::host;
 use warren_node::network::http::server::RequestSlot;
 use warren_node::observability::metrics::LoginProtocol;
 
-use super::ApiHandles;
-use super::response::ApiError;
-use super::route_types::Access;
-use super::sessions::{SessionId, Sessions};
+use crate::handles::ApiHandles;
+use crate::response::ApiError;
+use crate::sessions::{SessionId, Sessions};
 
 /// The header with a random number for each change that a session requests.
 const REQUEST_ID: &str = "warren-request-id";
 
 /// An authenticated user.
 #[derive(Debug, Clone)]
-pub(super) struct Caller {
-    pub(super) identity: Identity,
+pub(crate) struct Caller {
+    pub(crate) identity: Identity,
     /// RabbitMQ's tags, at the time of the request.
-    pub(super) tags: Vec<Arc<str>>,
+    pub(crate) tags: Vec<Arc<str>>,
     /// The expiry of the credentials. `None`: they do not expire.
-    pub(super) expires: Option<SystemTime>,
-    pub(super) proof: Proof,
+    pub(crate) expires: Option<SystemTime>,
+    pub(crate) proof: Proof,
 }
 
 /// The content of a request's header `Authorization`.
 #[derive(Debug, Clone)]
-pub(super) enum Proof {
+pub(crate) enum Proof {
     /// The whole value, which has a password or an access token.
     Credentials(Secret),
     /// The token of a session.
@@ -47,7 +46,7 @@ pub(super) enum Proof {
 
 impl Caller {
     /// Authenticates the credentials of a request, or returns 401. Returns 503 if those of a session cannot be checked.
-    pub(super) async fn authenticate(
+    pub(crate) async fn authenticate(
         headers: &HeaderMap,
         peer: IpAddr,
         slot: Option<&RequestSlot>,
@@ -97,7 +96,7 @@ impl Caller {
     }
 
     /// Refuses a user without a tag that the route requires.
-    pub(super) fn check_access(&self, access: Access) -> Result<(), ApiError> {
+    pub(crate) fn check_access(&self, access: Access) -> Result<(), ApiError> {
         let tags = access.tags();
         if tags.is_empty() || tags.iter().any(|tag| self.has_tag(tag)) {
             return Ok(());
@@ -112,27 +111,27 @@ impl Caller {
 
     /// Returns the key under which the caller shares limits. A team can create any number of ServiceAccounts, so those
     /// of a namespace have one key.
-    pub(super) fn tenant(&self) -> Arc<str> {
+    pub(crate) fn tenant(&self) -> Arc<str> {
         tenant_of(self.identity.name())
     }
 
-    pub(super) fn has_tag(&self, tag: &str) -> bool {
+    pub(crate) fn has_tag(&self, tag: &str) -> bool {
         self.tags.iter().any(|own| **own == *tag)
     }
 
     /// Returns whether the caller has the tag `administrator`.
-    pub(super) fn is_administrator(&self) -> bool {
+    pub(crate) fn is_administrator(&self) -> bool {
         self.has_tag("administrator")
     }
 
     /// Returns whether the caller may see the node and all connections.
-    pub(super) fn is_monitor(&self) -> bool {
+    pub(crate) fn is_monitor(&self) -> bool {
         self.has_tag("monitoring") || self.is_administrator()
     }
 
     /// Returns whether the caller may see the objects of a virtual host. This takes a permission or the tag
     /// `administrator`.
-    pub(super) fn sees(&self, topology: &Topology, vhost: &str) -> bool {
+    pub(crate) fn sees(&self, topology: &Topology, vhost: &str) -> bool {
         self.is_administrator() || topology.may_access_vhost(&self.identity, vhost)
     }
 }
@@ -208,6 +207,46 @@ fn tenant_of(user: &Arc<str>) -> Arc<str> {
     match user.rsplit_once(':') {
         Some((namespace, _)) if user.starts_with("system:serviceaccount:") => namespace.into(),
         _ => Arc::clone(user),
+    }
+}
+
+/// The user tag that a route requires, as in RabbitMQ.
+///
+/// A path with `{vhost}` also requires that the caller may see the virtual host. To others the response is 404.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// Any authenticated user.
+    Login,
+    /// One of the tags `management`, `policymaker`, `monitoring` and `administrator`.
+    Management,
+    /// The tag `policymaker` or `administrator`.
+    Policymaker,
+    /// The tag `monitoring` or `administrator`.
+    Monitoring,
+    /// The tag `administrator`.
+    Administrator,
+}
+
+impl Access {
+    /// Returns the tags of which a user needs one. [`Self::Login`] needs none.
+    pub(crate) const fn tags(self) -> &'static [&'static str] {
+        match self {
+            Self::Login => &[],
+            Self::Management => &["management", "policymaker", "monitoring", "administrator"],
+            Self::Policymaker => &["policymaker", "administrator"],
+            Self::Monitoring => &["monitoring", "administrator"],
+            Self::Administrator => &["administrator"],
+        }
+    }
+
+    /// Returns RabbitMQ's text for a user without these tags.
+    pub(crate) const fn refusal(self) -> &'static str {
+        match self {
+            Self::Login | Self::Management => "Not management user",
+            Self::Policymaker => "User not authorised to access object",
+            Self::Monitoring => "Not monitor user",
+            Self::Administrator => "Not administrator user",
+        }
     }
 }
 

@@ -25,12 +25,12 @@ const LOOP_MS: u64 = 10_000;
 const SLOW_ACK_MS: u64 = 30_000;
 
 /// Number of statistics intervals that [`MeanRates`] cover: one minute.
-pub(super) const MEAN_INTERVALS: usize = 12;
+pub(crate) const MEAN_INTERVALS: usize = 12;
 
 /// Urgency of a verdict. Lists show the highest first, and `warren doctor` fails from `Warning` on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Severity {
+pub(crate) enum Severity {
     Fine,
     /// Messages are waiting, but nothing has failed.
     Notice,
@@ -43,7 +43,7 @@ pub(super) enum Severity {
 /// The verdict about a queue. If several apply, the first one wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Verdict {
+pub(crate) enum Verdict {
     UndeliverableDeadLetters,
     Replaced,
     RejectsPublishes,
@@ -59,7 +59,7 @@ pub(super) enum Verdict {
 
 /// A verdict as the management API returns it.
 #[derive(Debug, Serialize)]
-pub(super) struct Diagnosis {
+pub(crate) struct Diagnosis {
     condition: Verdict,
     severity: Severity,
     explanation: String,
@@ -69,7 +69,7 @@ pub(super) struct Diagnosis {
 
 /// Why a queue has lost messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Loss {
+pub(crate) enum Loss {
     /// The length limit has dropped or rejected them.
     Overflow,
     /// They became dead letters, and the queue has no dead-letter exchange.
@@ -80,50 +80,50 @@ pub(super) enum Loss {
 
 /// Messages per second, over the last minute.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct MeanRates {
+pub(crate) struct MeanRates {
     published: f64,
     settled: f64,
 }
 
 /// The facts about a queue that its verdict depends on. Durations are in milliseconds.
 #[derive(Debug, Clone, Default)]
-pub(super) struct QueueFacts {
-    pub(super) settings: QueueSettings,
-    pub(super) messages: Contents,
+pub(crate) struct QueueFacts {
+    pub(crate) settings: QueueSettings,
+    pub(crate) messages: Contents,
     /// Number of messages that count towards the length limits.
-    pub(super) length: u64,
+    pub(crate) length: u64,
     /// True if a length limit leaves no room for a message of the average size.
-    pub(super) is_full: bool,
-    pub(super) has_undeliverable_dead_letters: bool,
+    pub(crate) is_full: bool,
+    pub(crate) has_undeliverable_dead_letters: bool,
     /// A loss within [`RECENT_MS`].
-    pub(super) loss: Option<Loss>,
+    pub(crate) loss: Option<Loss>,
     /// The redeliveries of the oldest redelivered message, if the last one was within [`RECENT_MS`].
-    pub(super) redeliveries: Option<Redeliveries>,
-    pub(super) consumers: u64,
-    pub(super) has_only_drained_consumers: bool,
+    pub(crate) redeliveries: Option<Redeliveries>,
+    pub(crate) consumers: u64,
+    pub(crate) has_only_drained_consumers: bool,
     /// Consumers behind sidecars that are reconnecting.
-    pub(super) resuming_consumers: u64,
+    pub(crate) resuming_consumers: u64,
     /// True if a consumer has received a message since this node began to lead.
-    pub(super) had_consumers: bool,
+    pub(crate) had_consumers: bool,
     /// True if a message has expired since then.
-    pub(super) has_expired_messages: bool,
+    pub(crate) has_expired_messages: bool,
     /// True if a client has used the queue within [`RECENT_MS`].
-    pub(super) is_active: bool,
+    pub(crate) is_active: bool,
     /// How long clients have held messages without settling one.
-    pub(super) unsettled_ms: u64,
+    pub(crate) unsettled_ms: u64,
     /// Age of the oldest ready or unacknowledged message.
-    pub(super) oldest_age_ms: u64,
-    pub(super) rates: MeanRates,
+    pub(crate) oldest_age_ms: u64,
+    pub(crate) rates: MeanRates,
     /// The keys that hold up messages, in an ordered queue.
-    pub(super) keys: Option<KeyStatistics>,
+    pub(crate) keys: Option<KeyStatistics>,
     /// True if the dead letters of other queues are routed to this one.
-    pub(super) collects_dead_letters: bool,
+    pub(crate) collects_dead_letters: bool,
     /// True if `warren move` has given the name of this queue to a new one.
-    pub(super) is_replaced: bool,
+    pub(crate) is_replaced: bool,
 }
 
 impl MeanRates {
-    pub(super) fn new(points: &[QueuePoint]) -> Self {
+    pub(crate) fn new(points: &[QueuePoint]) -> Self {
         let mean = |rate: fn(&QueuePoint) -> f32| {
             let sum: f64 = points.iter().map(|point| f64::from(rate(point))).sum();
             sum / points.len().max(1) as f64
@@ -136,7 +136,7 @@ impl MeanRates {
 }
 
 impl Verdict {
-    pub(super) fn severity(self) -> Severity {
+    pub(crate) fn severity(self) -> Severity {
         match self {
             Self::Healthy => Severity::Fine,
             Self::Backlog | Self::Parked | Self::DeadLetters => Severity::Notice,
@@ -151,7 +151,7 @@ impl Verdict {
 
 impl QueueFacts {
     /// Collects the facts in a report from the time `now_ms`, in milliseconds since the Unix epoch.
-    pub(super) fn new(
+    pub(crate) fn new(
         report: &QueueReport,
         settings: QueueSettings,
         rates: MeanRates,
@@ -187,7 +187,7 @@ impl QueueFacts {
         }
     }
 
-    pub(super) fn verdict(&self) -> Verdict {
+    pub(crate) fn verdict(&self) -> Verdict {
         let has_ready = self.messages.ready > 0 && !self.needs_no_consumers();
         let is_unattended = has_ready && self.consumers + self.resuming_consumers == 0;
         let is_stopped = self.settings.paused || self.has_only_drained_consumers;
@@ -243,7 +243,7 @@ impl QueueFacts {
         })
     }
 
-    pub(super) fn diagnosis(&self) -> Diagnosis {
+    pub(crate) fn diagnosis(&self) -> Diagnosis {
         let verdict = self.verdict();
         let mut sentences = vec![self.explain(verdict)];
         // A more urgent verdict must not hide a loss.

@@ -11,6 +11,7 @@ use axum::response::{IntoResponse, Response};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use warren_config::ManagementConfig;
+use warren_json::size::parsed_bytes;
 use warren_node::network::http::server::ClientAddress;
 use warren_node::observability::audit_log;
 use warren_node::throttling::permits::KeyedPermits;
@@ -18,24 +19,24 @@ use warren_node::throttling::rate_limiter::{KeyedRateLimiter, Rate};
 use warren_platform::blocking;
 use warren_platform::sync::Mutex;
 
-use super::ApiHandles;
-use super::caller::Caller;
-use super::listing::Columns;
-use super::memory::RequestMemory;
-use super::request::{ApiRequest, Query};
-use super::request_body::RequestBodies;
-use super::response::{
-    ApiError, ApiResponse, ApiResult, NOT_AUTHORISED, acquire_permit, hold_permit,
-};
-use super::route_types::{Access, Handler, Method, ResponseSize, Route};
-use crate::json::size::parsed_bytes;
+use crate::caller::Caller;
+use crate::handles::ApiHandles;
 use crate::limits::{
     ANSWERS_AT_ONCE, BODY_BYTES, INTERNAL_CLIENTS, OBJECTS_AT_ONCE, REQUEST_RATES,
     RESPONSE_OWN_BYTES, STATISTICS_AT_ONCE,
 };
+use crate::listing::Columns;
+use crate::memory::RequestMemory;
+use crate::query::Query;
+use crate::request::ApiRequest;
+use crate::request_body::RequestBodies;
+use crate::response::{
+    ApiError, ApiResponse, ApiResult, NOT_AUTHORISED, acquire_permit, hold_permit,
+};
+use crate::route_types::{Access, Handler, Method, ResponseSize, Route};
 
 /// Serves requests within the limits that all of them share.
-pub(super) struct Dispatcher {
+pub(crate) struct Dispatcher {
     handles: Arc<ApiHandles>,
     config: ManagementConfig,
     request_rates: Option<RequestRates>,
@@ -92,7 +93,7 @@ struct ReceivedRequest {
 }
 
 impl Dispatcher {
-    pub(super) fn new(handles: Arc<ApiHandles>, config: &ManagementConfig) -> Self {
+    pub(crate) fn new(handles: Arc<ApiHandles>, config: &ManagementConfig) -> Self {
         Self {
             handles,
             config: config.clone(),
@@ -107,7 +108,7 @@ impl Dispatcher {
     }
 
     /// Responds to a request.
-    pub(super) async fn serve(&self, route: &'static Route, request: Request<Body>) -> Response {
+    pub(crate) async fn serve(&self, route: &'static Route, request: Request<Body>) -> Response {
         match self.authenticate(request).await {
             Ok(request) => self.authorize(route, request).await,
             Err(error) => error.into_response(),
@@ -353,7 +354,7 @@ fn check_vhost(route: &Route, request: &ApiRequest) -> Result<(), ApiError> {
 }
 
 /// Runs the handler, and reduces its response to the columns that the request names.
-pub(super) async fn run_handler(route: &'static Route, request: ApiRequest) -> ApiResult {
+pub(crate) async fn run_handler(route: &'static Route, request: ApiRequest) -> ApiResult {
     let columns = request.columns.clone();
     let response = match route.handler {
         Handler::Async(handle) => handle(request).await,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::response::ApiError;
+use crate::response::ApiError;
 
 /// The name of the field with the file, as in RabbitMQ.
 const FIELD: &str = "file";
@@ -11,7 +11,7 @@ const FIELD: &str = "file";
 ///
 /// # Errors
 /// The form has no field `file`, or its end is missing.
-pub(super) fn uploaded_file(content_type: &str, body: &Bytes) -> Result<Bytes, ApiError> {
+pub(crate) fn uploaded_file(content_type: &str, body: &Bytes) -> Result<Bytes, ApiError> {
     let Some(boundary) = boundary(content_type) else {
         return Ok(body.clone());
     };

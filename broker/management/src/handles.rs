@@ -7,6 +7,8 @@ use warren_backup::Backup;
 use warren_backup::parameters::Parameters;
 use warren_core::QueueId;
 use warren_core::topology::Topology;
+use warren_definitions::Importer;
+use warren_migration::Migration;
 use warren_node::alarms::Alarms;
 use warren_node::amqp_server::AmqpServer;
 use warren_node::authentication::Authenticator;
@@ -23,13 +25,11 @@ use warren_node::shard::drains::Drains;
 use warren_node::statistics::Statistics;
 use warren_node::throttling::permits::KeyedPermits;
 use warren_platform::sync::Mutex;
+use warren_transfer::shovel::Shovels;
 
-use super::queue_restore_report::Report;
-use super::scaling_report::ScalingReport;
-use super::sessions::Sessions;
-use crate::definitions::Importer;
-use crate::migration::Migration;
-use crate::shovel::Shovels;
+use crate::queue_restore_report::Report;
+use crate::scaling_report::ScalingReport;
+use crate::sessions::Sessions;
 
 /// The parts of the broker that the API shows or changes. No feature imports the API, so none reaches another one through it.
 pub(crate) struct ApiHandles {

@@ -1,109 +1,58 @@
-//! The management HTTP API under `/api`, with RabbitMQ's paths, fields and status codes, and the management UI that uses it.
+//! The management HTTP API and the web UI. Paths, fields and status codes under `/api` match RabbitMQ's.
 //!
-//! `routes` has the routes with their handlers, and the other files serve several of them. `Dispatcher` authenticates
-//! a request and checks its limits. Handlers read from a snapshot of the topology, or ask the metadata task for a change in
-//! the caller's name, so AMQP and HTTP have the same access rules.
+//! Handlers read from a topology snapshot, ask the metadata task to make changes on the caller's behalf, and move messages over
+//! in-process AMQP connections. HTTP clients are therefore subject to the same access rules as AMQP clients, and nothing here is on
+//! the message path.
+//!
+//! # Order of calls
+//!
+//! 1. [`Admin::new`] takes the handles of a running node.
+//! 2. [`Admin::create_configured`] applies the configured definitions.
+//! 3. The node serves [`Admin::router`].
+//! 4. [`Admin::start_moves`] starts the shovels and the migration, which run until the node stops.
+//!
+//! # Modules
+//!
+//! A module imports only from the rows below its own.
+//!
+//! | modules | contain |
+//! | --- | --- |
+//! | `startup` | wiring the API, shovels and migration to a node |
+//! | `router` | the HTTP router |
+//! | `dispatch`, `set_aside`, `ui` | authentication and limits for each request; export of quarantined messages; the UI's files |
+//! | `request_body`, `routes` | reading bodies; the handlers, one file per resource |
+//! | `route_types` | the description of a route |
+//! | `request` | what a handler receives |
+//! | `caller`, `form`, `listing`, `memory`, `vhost_warnings` | access checks; uploads; pagination; memory budgets; quota warnings |
+//! | `handles`, `query` | the parts of the node that handlers use; query strings |
+//! | `diagnosis`, `queue_restore_report`, `response`, `scaling_report`, `sessions`, `statistics_json` | state and response formats |
+//! | `limits` | size limits and timeouts |
 
 mod caller;
 mod diagnosis;
 mod dispatch;
 mod form;
 mod handles;
+mod limits;
 mod listing;
 mod memory;
+mod query;
 mod queue_restore_report;
 mod request;
 mod request_body;
 mod response;
 mod route_types;
+mod router;
 mod routes;
-pub(crate) mod scaling_report;
-pub(crate) mod sessions;
+mod scaling_report;
+mod sessions;
 mod set_aside;
+mod startup;
 mod statistics_json;
 #[cfg(test)]
 mod tests;
 mod ui;
 mod vhost_warnings;
 
-use std::sync::Arc;
-
-use axum::Router;
-use axum::body::Body;
-use axum::http::{Request, Uri};
-use axum::response::{IntoResponse, Redirect};
-use axum::routing::on;
-use tower::Service;
-use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, CorsLayer};
-use warren_config::ManagementConfig;
-
-use dispatch::Dispatcher;
-use response::ApiError;
-
-pub(crate) use handles::ApiHandles;
 pub use set_aside::export_set_aside;
-
-/// Returns the router of the API and the management UI.
-pub(crate) fn router(handles: Arc<ApiHandles>, config: &ManagementConfig) -> Router {
-    let page = ui::router(&handles);
-    let dispatcher = Arc::new(Dispatcher::new(handles, config));
-    let mut api = router_by_path(&dispatcher);
-    if !config.cors_origins.is_empty() {
-        api = api.layer(cors(config.clone()));
-    }
-    let routes = api.merge(page);
-    let prefix: Arc<str> = config.normalized_prefix().into();
-    Router::new().fallback(async move |mut request: Request<Body>| {
-        // The page has relative links, which need the slash.
-        if request.uri().path() == &*prefix && !prefix.is_empty() {
-            return Ok(Redirect::temporary(&format!("{prefix}/")).into_response());
-        }
-        normalize_path(request.uri_mut(), &prefix);
-        routes.clone().call(request).await
-    })
-}
-
-/// Answers preflight requests, and lets the pages of the allowed origins read responses.
-fn cors(config: ManagementConfig) -> CorsLayer {
-    // With `*`, a page has to know the password. It can't read with the one that the browser remembers.
-    let is_public = config.allows_all_origins();
-    CorsLayer::new()
-        .allow_origin(AllowOrigin::predicate(move |origin, _| {
-            config.allows_origin(origin.as_bytes())
-        }))
-        .allow_methods(AllowMethods::mirror_request())
-        .allow_headers(AllowHeaders::mirror_request())
-        .allow_credentials(!is_public)
-}
-
-fn router_by_path(dispatcher: &Arc<Dispatcher>) -> Router {
-    let mut router = Router::new();
-    for route in routes::all() {
-        let dispatcher = Arc::clone(dispatcher);
-        let serve = async move |request| dispatcher.serve(route, request).await;
-        router = router.route(route.path, on(route.method.filter(), serve));
-    }
-    router.fallback(async || ApiError::not_found())
-}
-
-/// Removes `prefix` from the path, and slashes at its end, which some clients add.
-///
-/// Paths without the prefix work too, because the broker's own commands and the operator use them.
-fn normalize_path(uri: &mut Uri, prefix: &str) {
-    let below = uri.path().strip_prefix(prefix);
-    let path = below.filter(|path| path.starts_with('/'));
-    let trimmed = match path.unwrap_or_else(|| uri.path()).trim_end_matches('/') {
-        "" => "/",
-        trimmed => trimmed,
-    };
-    if trimmed == uri.path() {
-        return;
-    }
-    let query = uri
-        .query()
-        .map(|query| format!("?{query}"))
-        .unwrap_or_default();
-    if let Ok(path) = format!("{trimmed}{query}").parse() {
-        *uri = path;
-    }
-}
+pub use startup::Admin;

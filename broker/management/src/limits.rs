@@ -1,18 +1,14 @@
-//! The limits of the management API, shovels and migrations, with the effect of reaching each of them.
-//! `warren_node::limits` has those of the node.
+//! Size limits and timeouts for the management API, and what happens when each is reached.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
-
-/// Size of a definitions file in bytes. With a larger one, the node does not start.
-pub(crate) const DEFINITIONS_BYTES: u64 = 64 << 20;
 
 /// Maximum time in seconds for which a replaced password stays valid, which is one day. A request
 /// for more gets status 400.
 pub(crate) const PREVIOUS_PASSWORD_SECONDS: u64 = 86_400;
 
 /// Bytes of a request body to the management API. A longer one gets status 413. Definitions may
-/// have [`DEFINITIONS_BYTES`].
+/// have [`warren_definitions::limits::DEFINITIONS_BYTES`].
 pub(crate) const BODY_BYTES: u64 = 1 << 20;
 
 /// Time in which a request body to the management API has to arrive. After that, the response has
@@ -33,62 +29,6 @@ pub(crate) const INTERNAL_CLIENTS: usize = 8;
 /// Time in which the management API has to publish or get messages. After that, the response has
 /// status 503.
 pub(crate) const INTERNAL_CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Bytes of the messages that the destination of a shovel has not confirmed. Beyond them, the shovel does not read from its
-/// source.
-pub(crate) const SHOVEL_PENDING_BYTES: usize = 4 << 20;
-
-/// Bytes of messages that each shovel may hold without a reservation. Many shovels on a small node get fewer.
-pub(crate) const SHOVEL_OWN_BYTES: u64 = 256 << 10;
-
-/// The shovels of a virtual host share the memory limit divided by this number, beyond their own bytes. The last message may
-/// exceed the share.
-pub(crate) const SHOVEL_MEMORY_SHARE: u64 = 32;
-
-/// A shovel reads messages beyond `max_message_bytes` up to the memory limit divided by this number. It waits at a larger one.
-pub(crate) const SHOVEL_MESSAGE_SHARE: u64 = 4;
-
-/// Percentage of the memory limit up to which the messages of shovels may fill the node. The hard stop begins at 85.
-pub(crate) const SHOVEL_MEMORY_CEILING_PERCENT: u64 = 80;
-
-/// Shares that the shovels of all virtual hosts may use together. Further large messages wait at their sources.
-pub(crate) const SHOVEL_SHARES: u64 = 4;
-
-/// Bytes of frames for its destination from which a shovel encodes no more. It encodes a larger body in parts of this size.
-pub(crate) const SHOVEL_WRITE_BYTES: usize = 64 << 10;
-
-/// Time for which a shovel has to wait without moving a message until its state is `blocked`.
-pub(crate) const SHOVEL_BLOCKED_TIME: Duration = Duration::from_secs(3);
-
-/// Memory of the parsed settings of a shovel. Only deeply nested arguments or headers need more, and get status 400.
-pub(crate) const SHOVEL_SETTINGS_BYTES: u64 = 128 << 10;
-
-/// Bytes of one read of a shovel.
-pub(crate) const SHOVEL_READ_BYTES: usize = 64 << 10;
-
-/// Queues of a migration that move at the same time. Each mover has one connection to the source.
-pub(crate) const MIGRATION_MOVERS: usize = 4;
-
-/// Bytes of messages that a mover publishes before it waits for their confirms. A larger message needs a reservation.
-pub(crate) const MIGRATION_BATCH_BYTES: usize = 1 << 20;
-
-/// Unacknowledged messages of a mover. After a lost connection, up to twice as many may arrive again.
-pub(crate) const MIGRATION_WINDOW: u16 = 2_048;
-
-/// Bytes of these messages, estimated from earlier ones.
-pub(crate) const MIGRATION_WINDOW_BYTES: u64 = 16 << 20;
-
-/// Time in which a broker has to answer a mover. After that, the mover connects again.
-pub(crate) const MIGRATION_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// Warnings or blockers in the plan and the status of a migration. Further ones are only counted.
-pub(crate) const MIGRATION_NOTES: usize = 100;
-
-/// A response of a migration's source may have the memory limit divided by this number, up to [`DEFINITIONS_BYTES`].
-pub(crate) const MIGRATION_RESPONSE_SHARE: u64 = 16;
-
-/// A list of a migration's source may have one entry for this many bytes of the memory limit.
-pub(crate) const MIGRATION_ENTRY_BYTES: u64 = 4 << 10;
 
 /// Messages that one request to the management API may get. A request for more gets status 400.
 pub(crate) const GET_MESSAGES: usize = 1_000;
@@ -124,9 +64,6 @@ pub(crate) const SMALL_BODY_BYTES: u64 = 16 << 10;
 /// Definitions larger than [`BODY_BYTES`] that are in memory at once. Their import needs several
 /// times their size.
 pub(crate) const DEFINITIONS_AT_ONCE: usize = 1;
-
-/// Memory that an import of definitions needs, as a multiple of the document's size.
-pub(crate) const DEFINITIONS_MEMORY: u64 = 7;
 
 /// Responses about single objects that the management API creates at once. They contain lists, such
 /// as the consumers of a queue.
@@ -200,9 +137,3 @@ pub(crate) const HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time in which an import or export of definitions has to end.
 pub(crate) const IMPORT_TIMEOUT: Duration = Duration::from_secs(300);
-
-/// Time after which a shovel that cannot run is a problem of the node. A restart of the other broker takes less.
-pub(crate) const SHOVEL_FAILURE_TIME: Duration = Duration::from_secs(20);
-
-/// Time for which a shovel has to run to end its failure. It can connect, and then fail at its first message.
-pub(crate) const SHOVEL_RECOVERY_TIME: Duration = Duration::from_secs(5);

@@ -6,16 +6,16 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value as Json};
 use warren_core::topology::Pattern;
 
-use super::request::Query;
-use super::response::ApiError;
 use crate::limits::{COLUMNS, PAGE_ITEMS};
+use crate::query::Query;
+use crate::response::ApiError;
 
 /// The default number of items on a page.
 const PAGE_SIZE: usize = 100;
 
 /// The list that a query asks for.
 #[derive(Debug)]
-pub(super) struct Listing<'q> {
+pub(crate) struct Listing<'q> {
     /// The field to sort by. Dots separate the names of nested fields.
     sort: Option<&'q str>,
     reverse: bool,
@@ -24,7 +24,7 @@ pub(super) struct Listing<'q> {
 
 /// A page of a list and the names on it.
 #[derive(Debug)]
-pub(super) struct Page {
+pub(crate) struct Page {
     /// The page number, from 1.
     number: usize,
     size: usize,
@@ -43,7 +43,7 @@ enum Filter {
 
 impl<'q> Listing<'q> {
     /// Reads `sort` and `sort_reverse`.
-    pub(super) fn whole(query: &'q Query) -> Self {
+    pub(crate) fn whole(query: &'q Query) -> Self {
         Self {
             sort: query.get("sort").filter(|key| !key.is_empty()),
             reverse: query.flag("sort_reverse"),
@@ -52,7 +52,7 @@ impl<'q> Listing<'q> {
     }
 
     /// Reads `sort`, `sort_reverse`, `page`, `page_size`, `name` and `use_regex`.
-    pub(super) fn of(query: &'q Query) -> Result<Self, ApiError> {
+    pub(crate) fn of(query: &'q Query) -> Result<Self, ApiError> {
         let page = query
             .get("page")
             .map(|number| Page::of(number, query))
@@ -64,12 +64,12 @@ impl<'q> Listing<'q> {
     }
 
     /// Returns the field to sort by, unless that is the name.
-    pub(super) fn sorts_by(&self) -> Option<&'q str> {
+    pub(crate) fn sorts_by(&self) -> Option<&'q str> {
         self.sort.filter(|key| *key != "name")
     }
 
     /// Sorts the items and returns the list or one page of it. The items come sorted by name.
-    pub(super) fn apply(&self, mut items: Vec<Json>) -> Result<Json, ApiError> {
+    pub(crate) fn apply(&self, mut items: Vec<Json>) -> Result<Json, ApiError> {
         let total = items.len();
         if let Some(page) = &self.page {
             items.retain(|item| {
@@ -97,7 +97,7 @@ impl<'q> Listing<'q> {
 
 impl Page {
     /// Reads `page_size`, `name`, `name_fields` and `use_regex`. `number`: the page number, from 1.
-    pub(super) fn of(number: &str, query: &Query) -> Result<Self, ApiError> {
+    pub(crate) fn of(number: &str, query: &Query) -> Result<Self, ApiError> {
         let size = query.get("page_size").unwrap_or_default();
         let integers = (
             number.parse(),
@@ -143,18 +143,18 @@ impl Page {
     }
 
     /// Returns whether the pages include this name.
-    pub(super) fn takes(&self, name: &str) -> bool {
+    pub(crate) fn takes(&self, name: &str) -> bool {
         self.filter.takes(name)
     }
 
     /// Returns the number of items on this page and those before it.
-    pub(super) fn end(&self) -> usize {
+    pub(crate) fn end(&self) -> usize {
         self.number.saturating_mul(self.size)
     }
 
     /// Returns the items of this page, and an object with the numbers of items and pages.
     /// `total`: the number of items before the selection by name.
-    pub(super) fn cut<T>(
+    pub(crate) fn cut<T>(
         &self,
         items: Vec<T>,
         total: usize,
@@ -200,7 +200,7 @@ impl Filter {
 }
 
 /// Returns a field. Dots separate the names of nested fields.
-pub(super) fn field<'j>(item: &'j Json, key: &str) -> Option<&'j Json> {
+pub(crate) fn field<'j>(item: &'j Json, key: &str) -> Option<&'j Json> {
     match item.get(key) {
         Some(value) => Some(value),
         None => key
@@ -234,7 +234,7 @@ fn rank(value: Option<&Json>) -> u8 {
 
 /// The fields that the parameter `columns` names.
 #[derive(Debug)]
-pub(super) struct Columns(Vec<Column>);
+pub(crate) struct Columns(Vec<Column>);
 
 #[derive(Debug)]
 struct Column {
@@ -248,7 +248,7 @@ impl Columns {
     ///
     /// # Errors
     /// 400 for more than [`COLUMNS`] names.
-    pub(super) fn parse(text: &str) -> Result<Self, ApiError> {
+    pub(crate) fn parse(text: &str) -> Result<Self, ApiError> {
         let names: BTreeSet<_> = text.split(',').map(str::trim).collect();
         if names.len() > COLUMNS {
             return Err(ApiError::bad_request(format!(
@@ -260,12 +260,12 @@ impl Columns {
     }
 
     /// Returns the columns with these names.
-    pub(super) fn of_names(names: &[&str]) -> Self {
+    pub(crate) fn of_names(names: &[&str]) -> Self {
         Self(names.iter().map(|name| Column::new(name)).collect())
     }
 
     /// Reduces a response to these fields: an object, each object of a list, or each item of a page.
-    pub(super) fn of_answer(&self, answer: Json) -> Json {
+    pub(crate) fn of_answer(&self, answer: Json) -> Json {
         match answer {
             Json::Array(items) => items.iter().map(|item| self.of(item)).collect(),
             Json::Object(mut page)
@@ -282,7 +282,7 @@ impl Columns {
     }
 
     /// Reduces an object to these fields.
-    pub(super) fn of(&self, item: &Json) -> Json {
+    pub(crate) fn of(&self, item: &Json) -> Json {
         let mut out = Map::new();
         for Column { name, path } in &self.0 {
             if let Some(value) = item.get(name) {

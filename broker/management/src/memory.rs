@@ -8,23 +8,23 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use serde_json::Value as Json;
 use tokio::time::{Instant, sleep};
+use warren_json::size::rendered_bytes;
 use warren_node::alarms::Alarms;
 use warren_node::alarms::memory_shares::MemoryReservation;
 use warren_node::limits::MEMORY_INTERVAL;
 use warren_platform::sync::Mutex;
 
-use super::response::ApiError;
-use crate::json::size::rendered_bytes;
 use crate::limits::{
     REQUEST_MEMORY_SHARE, REQUEST_OWN_BYTES, REQUEST_QUEUE_TIMEOUT, RESPONSE_MEMORY_INTERVAL,
 };
+use crate::response::ApiError;
 
 /// Reservations are multiples of this number of bytes, so that a list needs few of them.
 const STEP_BYTES: u64 = 128 << 10;
 
 /// The memory of one request. Dropping the value releases it.
 #[derive(Debug)]
-pub(super) struct RequestMemory {
+pub(crate) struct RequestMemory {
     alarms: Arc<Alarms>,
     account: Mutex<Account>,
 }
@@ -38,7 +38,7 @@ struct Account {
 }
 
 impl RequestMemory {
-    pub(super) fn new(alarms: &Arc<Alarms>) -> Self {
+    pub(crate) fn new(alarms: &Arc<Alarms>) -> Self {
         Self {
             alarms: Arc::clone(alarms),
             account: Mutex::new(Account {
@@ -50,17 +50,17 @@ impl RequestMemory {
     }
 
     /// Allows `bytes` more without a reservation. Only for requests whose number a permit limits.
-    pub(super) fn allow(&self, bytes: u64) {
+    pub(crate) fn allow(&self, bytes: u64) {
         self.account.lock().covered += bytes;
     }
 
     /// Returns the bytes that are charged.
-    pub(super) fn charged(&self) -> u64 {
+    pub(crate) fn charged(&self) -> u64 {
         self.account.lock().charged
     }
 
     /// Takes back the charges since [`Self::charged`] has returned `bytes`. Later charges use their reservations.
-    pub(super) fn refund_to(&self, bytes: u64) {
+    pub(crate) fn refund_to(&self, bytes: u64) {
         self.account.lock().charged = bytes;
     }
 
@@ -68,7 +68,7 @@ impl RequestMemory {
     ///
     /// # Errors
     /// 503: the node has no memory for them.
-    pub(super) fn try_charge(&self, bytes: u64) -> Result<(), ApiError> {
+    pub(crate) fn try_charge(&self, bytes: u64) -> Result<(), ApiError> {
         let mut account = self.account.lock();
         let charged = account.charged + bytes;
         if charged > account.covered {
@@ -88,7 +88,7 @@ impl RequestMemory {
     ///
     /// # Errors
     /// 503: the node has no memory for them.
-    pub(super) async fn charge(&self, bytes: u64) -> Result<(), ApiError> {
+    pub(crate) async fn charge(&self, bytes: u64) -> Result<(), ApiError> {
         let end = Instant::now() + REQUEST_QUEUE_TIMEOUT;
         loop {
             let result = self.try_charge(bytes);
@@ -104,7 +104,7 @@ impl RequestMemory {
     ///
     /// # Errors
     /// 503: it does not.
-    pub(super) fn check_share(&self, bytes: u64) -> Result<(), ApiError> {
+    pub(crate) fn check_share(&self, bytes: u64) -> Result<(), ApiError> {
         let share = self.alarms.memory().limit / REQUEST_MEMORY_SHARE;
         let charged = self.charged() + bytes;
         // The limit is 0 before the first measurement.
@@ -118,7 +118,7 @@ impl RequestMemory {
     ///
     /// # Errors
     /// 503: the node has no memory for the list.
-    pub(super) fn collect(
+    pub(crate) fn collect(
         &self,
         objects: impl Iterator<Item = Json>,
     ) -> Result<Vec<Json>, ApiError> {
@@ -131,7 +131,7 @@ impl RequestMemory {
     }
 
     /// Keeps the reservations until a measurement of the node's memory includes the response.
-    pub(super) fn release_after_measurement(self: Arc<Self>) {
+    pub(crate) fn release_after_measurement(self: Arc<Self>) {
         tokio::spawn(async move {
             sleep(MEMORY_INTERVAL).await;
             drop(self);

@@ -5,24 +5,24 @@ use serde::{Deserialize, Serialize};
 /// The body of the request for a restore.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Selection {
-    pub(super) vhost: String,
-    pub(super) queue: Option<String>,
+pub(crate) struct Selection {
+    pub(crate) vhost: String,
+    pub(crate) queue: Option<String>,
     /// In RFC 3339.
-    pub(super) time: String,
+    pub(crate) time: String,
     /// True to add the messages to queues that are not empty.
     #[serde(default)]
-    pub(super) append: bool,
+    pub(crate) append: bool,
     /// Number of messages that an interrupted restore has handled.
     #[serde(default)]
-    pub(super) skip: u64,
+    pub(crate) skip: u64,
     /// Number of messages that the moment had for that restore.
-    pub(super) total: Option<u64>,
+    pub(crate) total: Option<u64>,
     /// True to give messages their whole time to live instead of the rest.
     #[serde(default)]
-    pub(super) renew_ttl: bool,
+    pub(crate) renew_ttl: bool,
     #[serde(default)]
-    pub(super) accept_loss: bool,
+    pub(crate) accept_loss: bool,
 }
 
 /// The progress, as the API returns it.
@@ -33,26 +33,26 @@ pub(crate) struct Report {
     vhost: String,
     /// With `handled` as `skip` and with `total`, this request continues a failed restore.
     request: Selection,
-    pub(super) state: State,
+    pub(crate) state: State,
     /// The reason of a failure.
-    pub(super) reason: Option<String>,
+    pub(crate) reason: Option<String>,
     /// The restored moment, in RFC 3339.
-    pub(super) time: Option<String>,
+    pub(crate) time: Option<String>,
     /// Number of messages that a repeated restore can skip.
-    pub(super) handled: u64,
+    pub(crate) handled: u64,
     /// Number of messages that the selected queues had at the moment.
-    pub(super) total: Option<u64>,
+    pub(crate) total: Option<u64>,
     /// The queues that had messages.
-    pub(super) queues: Vec<RestoredQueue>,
+    pub(crate) queues: Vec<RestoredQueue>,
     /// The damaged objects that are omitted.
-    pub(super) lost: Vec<String>,
+    pub(crate) lost: Vec<String>,
     /// The first bindings of the moment that stay missing, because both of their ends exist.
-    pub(super) omitted_bindings: Vec<serde_json::Value>,
+    pub(crate) omitted_bindings: Vec<serde_json::Value>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum State {
+pub(crate) enum State {
     Running,
     Done,
     Failed,
@@ -60,7 +60,7 @@ pub(super) enum State {
 
 /// The numbers of messages of one queue.
 #[derive(Debug, Serialize)]
-pub(super) struct RestoredQueue {
+pub(crate) struct RestoredQueue {
     name: String,
     /// The queue has confirmed them.
     restored: u64,
@@ -69,7 +69,7 @@ pub(super) struct RestoredQueue {
 }
 
 impl Report {
-    pub(super) fn new(id: String, request: &Selection) -> Self {
+    pub(crate) fn new(id: String, request: &Selection) -> Self {
         Self {
             id,
             vhost: request.vhost.clone(),
@@ -86,7 +86,7 @@ impl Report {
     }
 
     /// Adds messages of the last queue.
-    pub(super) fn count(&mut self, restored: u64, damaged: u64) {
+    pub(crate) fn count(&mut self, restored: u64, damaged: u64) {
         self.handled += restored + damaged;
         if let Some(queue) = self.queues.last_mut() {
             queue.restored += restored;
@@ -96,7 +96,7 @@ impl Report {
 }
 
 impl RestoredQueue {
-    pub(super) fn new(name: &str) -> Self {
+    pub(crate) fn new(name: &str) -> Self {
         Self {
             name: name.to_owned(),
             restored: 0,

@@ -7,21 +7,21 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use tokio::time::timeout;
+use warren_definitions::limits::{DEFINITIONS_BYTES, DEFINITIONS_MEMORY};
 use warren_node::alarms::Alarms;
 use warren_node::throttling::permits::{KeyedPermit, KeyedPermits};
 
-use super::response::{ApiError, acquire_permit};
-use super::route_types::{Method, Route};
 use crate::limits::{
-    BODIES_AT_ONCE, BODY_BYTES, BODY_TIMEOUT, DEFINITIONS_AT_ONCE, DEFINITIONS_BYTES,
-    DEFINITIONS_MEMORY, SMALL_BODY_BYTES,
+    BODIES_AT_ONCE, BODY_BYTES, BODY_TIMEOUT, DEFINITIONS_AT_ONCE, SMALL_BODY_BYTES,
 };
+use crate::response::{ApiError, acquire_permit};
+use crate::route_types::{Method, Route};
 
 /// Limits the request bodies that are in memory at once.
 ///
 /// A client can announce a body and never finish it, so a permit is needed before the first byte is
 /// read. Small bodies need none.
-pub(super) struct RequestBodies {
+pub(crate) struct RequestBodies {
     /// Bodies of up to [`BODY_BYTES`].
     usual: KeyedPermits<Arc<str>>,
     /// Larger ones, which only definitions may have.
@@ -29,7 +29,7 @@ pub(super) struct RequestBodies {
 }
 
 impl RequestBodies {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             usual: KeyedPermits::new(BODIES_AT_ONCE, BODIES_AT_ONCE / 2),
             definitions: KeyedPermits::new(DEFINITIONS_AT_ONCE, DEFINITIONS_AT_ONCE),
@@ -43,7 +43,7 @@ impl RequestBodies {
     /// - 503: too many other bodies are in memory
     /// - 408: the body did not arrive in time
     /// - 413: it is larger than the route allows
-    pub(super) async fn read(
+    pub(crate) async fn read(
         &self,
         route: &Route,
         user: &Arc<str>,

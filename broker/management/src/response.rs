@@ -15,22 +15,22 @@ use serde_json::{Value as Json, json};
 use tokio::time::timeout;
 use warren_amqp::ReplyCode;
 use warren_core::Exception;
+use warren_definitions::DefinitionsError;
 use warren_node::network::http::server::EndlessResponse;
 use warren_node::throttling::permits::{KeyedPermit, KeyedPermits};
+use warren_transfer::amqp_client::ClientError;
 
-use crate::amqp_client::ClientError;
-use crate::definitions::DefinitionsError;
 use crate::limits::REQUEST_QUEUE_TIMEOUT;
 
 /// RabbitMQ's error for a missing permission.
-pub(super) const NOT_AUTHORISED: &str = "not_authorised";
+pub(crate) const NOT_AUTHORISED: &str = "not_authorised";
 
 /// The result of a handler.
-pub(super) type ApiResult = Result<ApiResponse, ApiError>;
+pub(crate) type ApiResult = Result<ApiResponse, ApiError>;
 
 /// A successful response.
 #[derive(Debug)]
-pub(super) enum ApiResponse {
+pub(crate) enum ApiResponse {
     /// 200 with a JSON body.
     Json(Json),
     /// 200 with a JSON body that is created while the client reads.
@@ -51,7 +51,7 @@ pub(super) enum ApiResponse {
 
 impl ApiResponse {
     /// 201 for a new object, otherwise 204.
-    pub(super) fn put(is_new: bool) -> Self {
+    pub(crate) fn put(is_new: bool) -> Self {
         if is_new { Self::Created } else { Self::Done }
     }
 }
@@ -59,14 +59,14 @@ impl ApiResponse {
 /// An error response with its status and RabbitMQ's name for the error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{status} {error}: {reason}")]
-pub(super) struct ApiError {
-    pub(super) status: StatusCode,
-    pub(super) error: &'static str,
-    pub(super) reason: String,
+pub(crate) struct ApiError {
+    pub(crate) status: StatusCode,
+    pub(crate) error: &'static str,
+    pub(crate) reason: String,
 }
 
 impl ApiError {
-    pub(super) fn new(status: StatusCode, error: &'static str, reason: impl Into<String>) -> Self {
+    pub(crate) fn new(status: StatusCode, error: &'static str, reason: impl Into<String>) -> Self {
         Self {
             status,
             error,
@@ -75,32 +75,32 @@ impl ApiError {
     }
 
     /// 400
-    pub(super) fn bad_request(reason: impl Into<String>) -> Self {
+    pub(crate) fn bad_request(reason: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "bad_request", reason)
     }
 
     /// 404 for the object in the path.
-    pub(super) fn not_found() -> Self {
+    pub(crate) fn not_found() -> Self {
         Self::new(StatusCode::NOT_FOUND, "Object Not Found", "Not Found")
     }
 
     /// 404 for another object that the request needs.
-    pub(super) fn missing(reason: impl Into<String>) -> Self {
+    pub(crate) fn missing(reason: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, "not_found", reason)
     }
 
     /// 401 for a user without permission.
-    pub(super) fn not_authorised(reason: impl Into<String>) -> Self {
+    pub(crate) fn not_authorised(reason: impl Into<String>) -> Self {
         Self::new(StatusCode::UNAUTHORIZED, NOT_AUTHORISED, reason)
     }
 
     /// 401 for missing or wrong credentials.
-    pub(super) fn not_authenticated() -> Self {
+    pub(crate) fn not_authenticated() -> Self {
         Self::new(StatusCode::UNAUTHORIZED, "not_authorized", "Not_Authorized")
     }
 
     /// 500 for a defect of the broker.
-    pub(super) fn defect() -> Self {
+    pub(crate) fn defect() -> Self {
         Self::new(
             StatusCode::INTERNAL_SERVER_ERROR,
             "internal_error",
@@ -109,12 +109,12 @@ impl ApiError {
     }
 
     /// 503 for a timeout.
-    pub(super) fn timeout(reason: &str) -> Self {
+    pub(crate) fn timeout(reason: &str) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "timeout", reason)
     }
 
     /// 503 while the node stops.
-    pub(super) fn stopping() -> Self {
+    pub(crate) fn stopping() -> Self {
         Self::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "unavailable",
@@ -219,7 +219,7 @@ impl IntoResponse for ApiError {
 
 /// Waits for a permit to keep a large response or request in memory. Refuses the request with 503
 /// after [`REQUEST_QUEUE_TIMEOUT`]. `what`: the plural for the error, such as `responses`.
-pub(super) async fn acquire_permit(
+pub(crate) async fn acquire_permit(
     permits: &KeyedPermits<Arc<str>>,
     user: &Arc<str>,
     what: &str,
@@ -233,7 +233,7 @@ pub(super) async fn acquire_permit(
 }
 
 /// Holds the permit of a large response until the client has read it. Short responses need no permit.
-pub(super) fn hold_permit(response: Response, permit: Option<Arc<KeyedPermit>>) -> Response {
+pub(crate) fn hold_permit(response: Response, permit: Option<Arc<KeyedPermit>>) -> Response {
     let size = response.body().size_hint().exact();
     let is_long = size.is_none_or(|bytes| bytes > RESPONSE_CHUNK as u64);
     if !is_long {

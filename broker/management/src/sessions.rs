@@ -30,7 +30,7 @@ pub(crate) struct Sessions(Mutex<HashMap<SessionId, Session>>);
 
 /// The random name of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct SessionId([u8; 16]);
+pub(crate) struct SessionId([u8; 16]);
 
 struct Session {
     tenant: Arc<str>,
@@ -45,7 +45,7 @@ impl Sessions {
     /// Opens a session for the value of a header `Authorization`, and returns its token.
     ///
     /// At a limit, the least recently used session ends.
-    pub(super) fn open(&self, tenant: Arc<str>, authorization: &Secret, now: Instant) -> String {
+    pub(crate) fn open(&self, tenant: Arc<str>, authorization: &Secret, now: Instant) -> String {
         let id = SessionId(random().to_le_bytes());
         let key = random_key();
         let token = [&id.0[..], &encrypt(&key, authorization.expose())].concat();
@@ -67,7 +67,7 @@ impl Sessions {
     }
 
     /// Returns the session of a token with its header `Authorization`. `None`: the token is invalid, or the session has ended.
-    pub(super) fn resume(&self, token: &[u8], now: Instant) -> Option<(SessionId, Secret)> {
+    pub(crate) fn resume(&self, token: &[u8], now: Instant) -> Option<(SessionId, Secret)> {
         let mut token = BASE64_URL_SAFE_NO_PAD.decode(token).ok()?;
         let (id, encrypted) = token.split_first_chunk_mut()?;
         let id = SessionId(*id);
@@ -88,7 +88,7 @@ impl Sessions {
     }
 
     /// Records the id of a request. Returns false if the session has sent this id before, or has ended.
-    pub(super) fn record_request(&self, id: SessionId, request: u64) -> bool {
+    pub(crate) fn record_request(&self, id: SessionId, request: u64) -> bool {
         let mut sessions = self.0.lock();
         let Some(Session { requests, .. }) = sessions.get_mut(&id) else {
             return false;
@@ -104,7 +104,7 @@ impl Sessions {
     }
 
     /// Ends a session.
-    pub(super) fn close(&self, id: SessionId) {
+    pub(crate) fn close(&self, id: SessionId) {
         self.0.lock().remove(&id);
     }
 }

@@ -8,9 +8,9 @@ use warren_core::command::{Command, EntryError, EntryHeader, decode_command, dec
 use warren_core::{Message, Place, ShardId};
 use warren_node::node_log::log::location;
 use warren_storage::{Files, Kind, OpenError, Recovered, Tag, read_set_aside};
+use warren_transfer::amqp_client::FetchedMessage;
 
-use super::routes::messages::to_json as message_json;
-use crate::amqp_client::FetchedMessage;
+use crate::routes::messages::to_json as message_json;
 
 /// Calls `visit` with each message in the records of this `name`, in the JSON of the management API. Returns the number of
 /// records whose messages are unreadable.

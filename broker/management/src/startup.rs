@@ -1,27 +1,23 @@
 //! Gives each feature its handles, and starts it.
 
-mod configured_content;
-mod definitions_file;
-
 use std::sync::Arc;
 
 use axum::Router;
 use warren_backup::Backup;
 use warren_backup::parameters::Parameters;
 use warren_config::{Config, ManagementConfig};
+use warren_definitions::{Definitions, Importer};
+use warren_migration::{Migration, MigrationHandles};
 use warren_node::lifecycle::{Handles, Node};
 use warren_node::throttling::permits::KeyedPermits;
 use warren_platform::sync::Mutex;
+use warren_transfer::shovel::{ShovelHandles, Shovels};
 
-use crate::definitions::{Definitions, Importer};
+use crate::handles::ApiHandles;
 use crate::limits::INTERNAL_CLIENTS;
-use crate::management::scaling_report::ScalingReport;
-use crate::management::sessions::Sessions;
-use crate::management::{self, ApiHandles};
-use crate::migration::{Migration, MigrationHandles};
-use crate::shovel::{ShovelHandles, Shovels};
-
-pub use definitions_file::{check_definitions, read_definitions};
+use crate::router::router;
+use crate::scaling_report::ScalingReport;
+use crate::sessions::Sessions;
 
 /// The management API, the shovels and the migration of a node.
 pub struct Admin {
@@ -89,7 +85,7 @@ impl Admin {
 
     /// Creates the virtual host of `config`, and applies `definitions`. Entries that cannot be applied are logged and skipped.
     pub async fn create_configured(&self, definitions: Definitions, config: &Config) {
-        configured_content::create(
+        warren_definitions::create_configured(
             definitions,
             config,
             &self.api.importer,
@@ -107,6 +103,6 @@ impl Admin {
 
     /// Returns the routes of the management API and UI.
     pub fn router(&self, config: &ManagementConfig) -> Router {
-        management::router(Arc::clone(&self.api), config)
+        router(Arc::clone(&self.api), config)
     }
 }

@@ -5,6 +5,7 @@ use warren_amqp::Table;
 use warren_contract::node;
 use warren_core::queue::{Contents, QueueCounters, QueueSample};
 use warren_core::session::{ChannelCounters, SessionStatistics};
+use warren_json::tables::{of_table, of_value};
 use warren_node::connections::info::{ConnectionInfo, MeterReading};
 use warren_node::statistics::exchange::ExchangeCounters;
 use warren_node::statistics::{
@@ -12,13 +13,11 @@ use warren_node::statistics::{
 };
 use warren_platform::wall_clock;
 
-use crate::json::tables::{of_table, of_value};
-
 /// The fields of a JSON object.
-pub(super) type Fields = Map<String, Json>;
+pub(crate) type Fields = Map<String, Json>;
 
 /// Adds a count and its rate.
-pub(super) fn rated(out: &mut Fields, name: &str, count: u64, grown: i128, rates: &Rates) {
+pub(crate) fn rated(out: &mut Fields, name: &str, count: u64, grown: i128, rates: &Rates) {
     out.insert(name.to_owned(), count.into());
     out.insert(
         format!("{name}_details"),
@@ -28,17 +27,17 @@ pub(super) fn rated(out: &mut Fields, name: &str, count: u64, grown: i128, rates
 
 /// A counter: its total, and its growth in the last interval.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Count {
-    pub(super) total: u64,
-    pub(super) recent: u64,
+pub(crate) struct Count {
+    pub(crate) total: u64,
+    pub(crate) recent: u64,
 }
 
 /// Counters by RabbitMQ's names.
 #[derive(Debug, Default)]
-pub(super) struct MessageStats(Vec<(&'static str, Count)>);
+pub(crate) struct MessageStats(Vec<(&'static str, Count)>);
 
 impl MessageStats {
-    pub(super) fn of_queue(all: &QueueCounters, more: &QueueCounters) -> Self {
+    pub(crate) fn of_queue(all: &QueueCounters, more: &QueueCounters) -> Self {
         let count = |count: fn(&QueueCounters) -> u64| Count {
             total: count(all),
             recent: count(more),
@@ -56,7 +55,7 @@ impl MessageStats {
         .and("publish", count(|of| of.published))
     }
 
-    pub(super) fn of_channel(all: &ChannelCounters, more: &ChannelCounters) -> Self {
+    pub(crate) fn of_channel(all: &ChannelCounters, more: &ChannelCounters) -> Self {
         let count = |count: fn(&ChannelCounters) -> u64| Count {
             total: count(all),
             recent: count(more),
@@ -77,7 +76,7 @@ impl MessageStats {
         .and("drop_unroutable", count(|of| of.dropped))
     }
 
-    pub(super) fn of_exchange(ExchangeReport { counters, sample }: &ExchangeReport) -> Self {
+    pub(crate) fn of_exchange(ExchangeReport { counters, sample }: &ExchangeReport) -> Self {
         let count = |count: fn(&ExchangeCounters) -> u64| Count {
             total: count(counters),
             recent: count(sample),
@@ -95,14 +94,14 @@ impl MessageStats {
     }
 
     /// Adds a counter, or replaces the one with the same name.
-    pub(super) fn and(mut self, name: &'static str, count: Count) -> Self {
+    pub(crate) fn and(mut self, name: &'static str, count: Count) -> Self {
         self.0.retain(|(known, _)| *known != name);
         self.0.push((name, count));
         self
     }
 
     /// Adds the object `message_stats`. RabbitMQ leaves it out while all counters are 0.
-    pub(super) fn put_into(self, out: &mut Fields, rates: &Rates) {
+    pub(crate) fn put_into(self, out: &mut Fields, rates: &Rates) {
         if self.0.iter().all(|(_, count)| count.total == 0) {
             return;
         }
@@ -124,14 +123,14 @@ fn sent_on(counters: &ChannelCounters) -> u64 {
 
 /// The change of the numbers of messages in the last interval, of one queue or several.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Growth {
+pub(crate) struct Growth {
     total: i128,
     ready: i128,
     unacked: i128,
 }
 
 impl Growth {
-    pub(super) fn add(&mut self, sample: &QueueSample) {
+    pub(crate) fn add(&mut self, sample: &QueueSample) {
         self.total += i128::from(sample.total);
         self.ready += i128::from(sample.ready);
         self.unacked += i128::from(sample.unacked);
@@ -139,7 +138,7 @@ impl Growth {
 }
 
 /// Adds the numbers of messages by state, with rates.
-pub(super) fn put_depth(out: &mut Fields, messages: Contents, growth: Growth, rates: &Rates) {
+pub(crate) fn put_depth(out: &mut Fields, messages: Contents, growth: Growth, rates: &Rates) {
     rated(out, "messages", messages.total(), growth.total, rates);
     rated(out, "messages_ready", messages.ready, growth.ready, rates);
     let name = "messages_unacknowledged";
@@ -147,7 +146,7 @@ pub(super) fn put_depth(out: &mut Fields, messages: Contents, growth: Growth, ra
 }
 
 /// Adds the statistics of a queue.
-pub(super) fn put_queue(out: &mut Fields, report: &QueueReport, rates: &Rates) {
+pub(crate) fn put_queue(out: &mut Fields, report: &QueueReport, rates: &Rates) {
     let QueueReport {
         record,
         statistics: of,
@@ -219,7 +218,7 @@ pub(super) fn put_queue(out: &mut Fields, report: &QueueReport, rates: &Rates) {
 }
 
 /// Converts a connection to JSON. Before the login, only its socket is known.
-pub(super) fn connection(report: &ConnectionReport, rates: &Rates) -> Fields {
+pub(crate) fn connection(report: &ConnectionReport, rates: &Rates) -> Fields {
     let ConnectionReport {
         facts,
         metered,
@@ -287,7 +286,7 @@ fn network(facts: &ConnectionInfo) -> Fields {
 }
 
 /// Adds the traffic of sockets.
-pub(super) fn put_octets(out: &mut Fields, all: &MeterReading, more: &MeterReading, rates: &Rates) {
+pub(crate) fn put_octets(out: &mut Fields, all: &MeterReading, more: &MeterReading, rates: &Rates) {
     rated(
         out,
         "recv_oct",
@@ -308,7 +307,7 @@ pub(super) fn put_octets(out: &mut Fields, all: &MeterReading, more: &MeterReadi
 }
 
 /// Returns the name of a channel: the name of its connection and its number.
-pub(super) fn channel_name(facts: &ConnectionInfo, number: u16) -> String {
+pub(crate) fn channel_name(facts: &ConnectionInfo, number: u16) -> String {
     format!("{} ({number})", facts.name())
 }
 
@@ -317,7 +316,7 @@ fn connection_details(facts: &ConnectionInfo) -> Json {
 }
 
 /// Converts a channel to JSON.
-pub(super) fn channel(report: &ChannelReport, rates: &Rates) -> Fields {
+pub(crate) fn channel(report: &ChannelReport, rates: &Rates) -> Fields {
     let ChannelReport {
         connection,
         session,
@@ -352,7 +351,7 @@ pub(super) fn channel(report: &ChannelReport, rates: &Rates) -> Fields {
 }
 
 /// Converts a consumer to JSON.
-pub(super) fn consumer(report: &ConsumerReport) -> Json {
+pub(crate) fn consumer(report: &ConsumerReport) -> Json {
     let ConsumerReport {
         queue,
         connection,
@@ -390,6 +389,6 @@ pub(super) fn consumer(report: &ConsumerReport) -> Json {
 }
 
 /// Formats milliseconds since the Unix epoch as RabbitMQ does: `2026-11-23T14:14:08.067+00:00`.
-pub(super) fn date_time(unix_ms: u64) -> String {
+pub(crate) fn date_time(unix_ms: u64) -> String {
     format!("{}+00:00", wall_clock::date_time(unix_ms))
 }

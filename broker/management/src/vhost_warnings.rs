@@ -6,14 +6,14 @@ use warren_core::topology::Vhost;
 use warren_node::overload::dropped_messages::RECENT_DROP_MINUTES;
 use warren_node::statistics::QueueNames;
 
-use super::ApiHandles;
+use crate::handles::ApiHandles;
 
 /// Maximum number of warnings about undeliverable dead letters in one virtual host.
 const UNDELIVERABLE_WARNINGS_MAX: usize = 32;
 
 /// An entry of `warnings` in the management API.
 #[derive(Debug, Serialize)]
-pub(super) struct VhostWarning {
+pub(crate) struct VhostWarning {
     #[serde(flatten)]
     kind: WarningKind,
     /// The cause and the remedy. The operator copies it to statuses, so it has no number that changes by itself.
@@ -33,7 +33,7 @@ enum WarningKind {
 }
 
 /// Returns the warnings of a virtual host, the most severe one first. `undeliverable`: the queues with such dead letters.
-pub(super) fn warnings(
+pub(crate) fn warnings(
     vhost: &Vhost,
     handles: &ApiHandles,
     undeliverable: &QueueNames,

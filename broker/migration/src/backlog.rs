@@ -12,16 +12,16 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
 use warren_platform::sync::Mutex;
 
-use super::movers::{
+use crate::limits::{MIGRATION_MOVERS, MIGRATION_TIMEOUT};
+use crate::movers::{
     Brokers, Job, LengthLimit, Link, Mover, Outcome, Side, StreamCopy, UNDO_EXCHANGE_PREFIX, count,
     last_message,
 };
-use super::run::Run;
-use super::snapshot::Snapshot;
-use super::source::SourceQueue;
-use super::state::{Phase, State};
-use super::status::{QueueState, QueueStatus};
-use crate::limits::{MIGRATION_MOVERS, MIGRATION_TIMEOUT};
+use crate::run::Run;
+use crate::snapshot::Snapshot;
+use crate::source::SourceQueue;
+use crate::state::{Phase, State};
+use crate::status::{QueueState, QueueStatus};
 
 /// Time after which the movers of a pass begin no further round.
 const MOVE_TIME: Duration = Duration::from_secs(4);
@@ -44,13 +44,13 @@ const WAITING: &str = "the queue counts messages that it does not deliver: unack
 
 /// The queues with messages for the other broker.
 #[derive(Default)]
-pub(super) struct Backlog {
-    pub(super) entries: Vec<Entry>,
+pub(crate) struct Backlog {
+    pub(crate) entries: Vec<Entry>,
 }
 
 /// A queue of a [`Backlog`].
-pub(super) struct Entry {
-    pub(super) job: Job,
+pub(crate) struct Entry {
+    pub(crate) job: Job,
     /// The type of the queue.
     kind: String,
     /// The source drops a message that returns more often.
@@ -61,18 +61,18 @@ pub(super) struct Entry {
     listed: u64,
     /// Those among them that clients hold.
     unacked: u64,
-    pub(super) consumers: u32,
+    pub(crate) consumers: u32,
     /// The queue had ready messages when it was counted.
-    pub(super) had_messages: bool,
+    pub(crate) had_messages: bool,
     /// The reason why the messages do not move.
-    pub(super) failure: Option<String>,
+    pub(crate) failure: Option<String>,
 }
 
 /// The queues whose last attempt has failed, by broker, virtual host and name.
-pub(super) type Retries = BTreeMap<(Side, String, String), Retry>;
+pub(crate) type Retries = BTreeMap<(Side, String, String), Retry>;
 
 /// The next attempt at a queue.
-pub(super) struct Retry {
+pub(crate) struct Retry {
     /// `None`: after the next request of an administrator.
     at: Option<Instant>,
     /// Attempts in a row that have taken messages, and moved none.
@@ -81,7 +81,7 @@ pub(super) struct Retry {
 }
 
 impl Entry {
-    pub(super) fn new(queue: SourceQueue, from: Side, to: Side, state: &State) -> Self {
+    pub(crate) fn new(queue: SourceQueue, from: Side, to: Side, state: &State) -> Self {
         let is_stream = queue.kind == "stream";
         let prefix = state.set_aside_prefix();
         let destination = queue
@@ -125,12 +125,12 @@ impl Entry {
     }
 
     /// Returns whether the queue has messages that a mover can take now.
-    pub(super) fn is_due(&self) -> bool {
+    pub(crate) fn is_due(&self) -> bool {
         self.failure.is_none() && !self.job.is_done()
     }
 
     /// Returns whether the queue may have messages that clients wait for.
-    pub(super) fn is_incomplete(&self) -> bool {
+    pub(crate) fn is_incomplete(&self) -> bool {
         !self.job.is_set_aside() && (self.failure.is_some() || !self.job.is_done())
     }
 
@@ -239,7 +239,7 @@ impl Entry {
 
 impl Backlog {
     /// Returns whether the pass has found no message that clients wait for. `has_own_consumers`: the source's shovels stay connected.
-    pub(super) fn was_quiet(&self, has_own_consumers: bool) -> bool {
+    pub(crate) fn was_quiet(&self, has_own_consumers: bool) -> bool {
         self.entries.iter().all(|entry| {
             // A consumer whose connection is closing still returns its messages. Warren keeps those of a lost sidecar
             // unacknowledged until the claim timeout.
@@ -248,14 +248,14 @@ impl Backlog {
         })
     }
 
-    pub(super) fn are_streams_copied(&self) -> bool {
+    pub(crate) fn are_streams_copied(&self) -> bool {
         !self
             .entries
             .iter()
             .any(|it| it.job.stream.is_some() && it.is_incomplete())
     }
 
-    pub(super) fn statuses(&self) -> Vec<QueueStatus> {
+    pub(crate) fn statuses(&self) -> Vec<QueueStatus> {
         self.entries.iter().map(Entry::status).collect()
     }
 }
@@ -265,7 +265,7 @@ impl Run<'_> {
     ///
     /// # Errors
     /// A virtual host cannot be opened.
-    pub(super) async fn count_backlog(&mut self, mut entries: Vec<Entry>) -> Result<Backlog> {
+    pub(crate) async fn count_backlog(&mut self, mut entries: Vec<Entry>) -> Result<Backlog> {
         let brokers = self.brokers()?;
         entries.sort_by_cached_key(Entry::key);
         let mut parts = Vec::new();
@@ -329,7 +329,7 @@ impl Run<'_> {
     }
 
     /// Moves messages for [`MOVE_TIME`]. Short queues come first, so that a long one delays no other.
-    pub(super) async fn move_backlog(
+    pub(crate) async fn move_backlog(
         &mut self,
         backlog: &mut Backlog,
         source: &Snapshot,
@@ -448,7 +448,7 @@ impl Run<'_> {
     }
 
     /// Adds a warning for the queues whose backlog is no longer ahead of new messages.
-    pub(super) fn give_up_order(&mut self) {
+    pub(crate) fn give_up_order(&mut self) {
         let is_late = |queue: &&QueueStatus| {
             queue.state == QueueState::Failed
                 || queue.state == QueueState::Moving && queue.messages > Some(0)

@@ -6,18 +6,18 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 use warren_core::queue::DeleteConditions;
 use warren_core::topology::{Action, Administration, Topology, VhostLimits};
+use warren_definitions::Definitions;
 
-use super::MIGRATION_USER;
-use super::difference::{Binding, Difference};
-use super::run::Run;
-use super::snapshot::Snapshot;
-use super::users::user_of;
-use crate::definitions::{self, Definitions};
+use crate::MIGRATION_USER;
+use crate::difference::{Binding, Difference};
+use crate::run::Run;
+use crate::snapshot::Snapshot;
+use crate::users::user_of;
 
 impl Run<'_> {
     /// Copies the virtual hosts with their limits, policies, exchanges, queues and bindings. Deletes the objects that the source lacks,
     /// if the snapshot is complete.
-    pub(super) async fn copy_objects(&self, snapshot: &Snapshot) -> Result<()> {
+    pub(crate) async fn copy_objects(&self, snapshot: &Snapshot) -> Result<()> {
         let mut definitions = snapshot.definitions(&self.source).await?;
         definitions
             .list
@@ -38,7 +38,7 @@ impl Run<'_> {
 
     /// Deletes the virtual hosts that the migration has created, and that `snapshot` lacks. An empty one would accept the messages
     /// of clients that still have the address of this broker.
-    pub(super) async fn delete_former_vhosts(&mut self, snapshot: &Snapshot) -> Result<()> {
+    pub(crate) async fn delete_former_vhosts(&mut self, snapshot: &Snapshot) -> Result<()> {
         for vhost in self.state.created_vhosts.difference(&snapshot.vhosts) {
             if self.topology().vhost(vhost).is_some() {
                 // The copy has the protection of the source.
@@ -55,7 +55,7 @@ impl Run<'_> {
     }
 
     /// Declares these queues of the source with their bindings. Each one is a virtual host and a name.
-    pub(super) async fn copy_queues(
+    pub(crate) async fn copy_queues(
         &self,
         snapshot: &Snapshot,
         queues: &BTreeSet<(String, String)>,
@@ -119,21 +119,22 @@ impl Run<'_> {
             .await
     }
 
-    pub(super) async fn import(&self, definitions: Definitions) -> Result<()> {
+    pub(crate) async fn import(&self, definitions: Definitions) -> Result<()> {
         let user = Arc::from(MIGRATION_USER);
-        let mut skipped = definitions::apply(definitions, &user, &self.handles.importer).await?;
+        let mut skipped =
+            warren_definitions::apply(definitions, &user, &self.handles.importer).await?;
         skipped.retain(|it| it.is_error);
         ensure!(
             skipped.is_empty(),
             "this broker refuses definitions of the source: {}",
-            definitions::report(&skipped).join("; ")
+            warren_definitions::report(&skipped).join("; ")
         );
         Ok(())
     }
 }
 
 /// Returns the limits of a copied virtual host. RabbitMQ has no limits for bytes, so their absence removes none.
-pub(super) fn copied_limits(ours: VhostLimits, theirs: VhostLimits) -> VhostLimits {
+pub(crate) fn copied_limits(ours: VhostLimits, theirs: VhostLimits) -> VhostLimits {
     VhostLimits {
         max_stored_bytes: theirs.max_stored_bytes.or(ours.max_stored_bytes),
         max_published_bytes_per_second: theirs

@@ -11,17 +11,17 @@ use serde_json::{Map, Value as Json, json};
 use tokio::time::sleep;
 use warren_amqp::{Table, ToServer, exchange, queue};
 use warren_core::topology::{ApplyTo, ExchangeRecord, Policy, QueueRecord, Topology};
+use warren_definitions::GENERATED_PREFIX;
+use warren_json::tables::of_table;
+use warren_transfer::amqp_client::{CHANNEL, ClientError, durable_queue};
 
-use super::difference::{Binding, Difference};
-use super::movers::{Side, UNDO_EXCHANGE_PREFIX, in_time};
-use super::policies::PolicyConflicts;
-use super::run::Run;
-use super::snapshot::Snapshot;
-use super::source::{has_status, path};
-use super::status::names;
-use crate::amqp_client::{CHANNEL, ClientError, durable_queue};
-use crate::definitions::GENERATED_PREFIX;
-use crate::json::tables::of_table;
+use crate::difference::{Binding, Difference};
+use crate::movers::{Side, UNDO_EXCHANGE_PREFIX, in_time};
+use crate::policies::PolicyConflicts;
+use crate::run::Run;
+use crate::snapshot::Snapshot;
+use crate::source::{has_status, path};
+use crate::status::names;
 
 /// Time after which the statistics of RabbitMQ show a new operator policy.
 const STATISTICS_TIME: Duration = Duration::from_secs(6);
@@ -34,7 +34,7 @@ impl Run<'_> {
     ///
     /// # Errors
     /// The source refuses one of them, or applies other policies. It would then drop messages that this broker keeps.
-    pub(super) async fn try_copy_back(&mut self, snapshot: &Snapshot) -> Result<()> {
+    pub(crate) async fn try_copy_back(&mut self, snapshot: &Snapshot) -> Result<()> {
         let topology = self.topology();
         check_none_is_redeclared(&topology, snapshot)?;
         let mut refusals = Vec::new();
@@ -82,7 +82,7 @@ impl Run<'_> {
     }
 
     /// Applies all changes to the source, whose definitions are `snapshot`. A change that it refuses becomes a warning.
-    pub(super) async fn copy_back(&mut self, snapshot: &Snapshot) -> Result<()> {
+    pub(crate) async fn copy_back(&mut self, snapshot: &Snapshot) -> Result<()> {
         let topology = self.topology();
         for vhost in self.vhosts_here() {
             let added = Difference::of(&topology, &snapshot.topology, &vhost);
@@ -118,7 +118,7 @@ impl Run<'_> {
     }
 
     /// Declares a queue at the source, without its bindings.
-    pub(super) async fn copy_queue_back(&mut self, queue: &QueueRecord) -> Result<()> {
+    pub(crate) async fn copy_queue_back(&mut self, queue: &QueueRecord) -> Result<()> {
         self.send_to_source(&queue.vhost, vec![declare_queue(queue)])
             .await
     }
@@ -179,7 +179,7 @@ impl Run<'_> {
     }
 
     /// Sends methods in order. A refused one becomes a warning.
-    pub(super) async fn send_to_source(
+    pub(crate) async fn send_to_source(
         &mut self,
         vhost: &str,
         methods: Vec<ToServer<'_>>,
@@ -223,7 +223,7 @@ impl Run<'_> {
 }
 
 /// Checks that no queue or exchange of this broker has other settings at the source, where a declaration cannot change them.
-pub(super) fn check_none_is_redeclared(ours: &Topology, source: &Snapshot) -> Result<()> {
+pub(crate) fn check_none_is_redeclared(ours: &Topology, source: &Snapshot) -> Result<()> {
     let mut objects = Vec::new();
     for vhost in &source.vhosts {
         let Some(theirs) = source.topology.vhost(vhost) else {

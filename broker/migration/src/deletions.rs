@@ -9,16 +9,16 @@ use anyhow::{Result, bail};
 use serde::Deserialize;
 use warren_core::topology::QueueRecord;
 
-use super::backlog::{Backlog, Entry};
-use super::movers::Side;
-use super::run::Run;
-use super::snapshot::Snapshot;
-use super::source::SourceQueue;
-use super::state::StreamOffsets;
-use super::status::names;
+use crate::backlog::{Backlog, Entry};
+use crate::movers::Side;
+use crate::run::Run;
+use crate::snapshot::Snapshot;
+use crate::source::SourceQueue;
+use crate::state::StreamOffsets;
+use crate::status::names;
 
 /// Explains why the messages of a virtual host cannot return.
-pub(super) fn deleted_vhost(vhost: &str) -> String {
+pub(crate) fn deleted_vhost(vhost: &str) -> String {
     format!(
         "the source has deleted virtual host '{vhost}'; create it there again with its permissions and policies, or give up its \
          messages by deleting it in this broker"
@@ -27,7 +27,7 @@ pub(super) fn deleted_vhost(vhost: &str) -> String {
 
 impl Run<'_> {
     /// Returns the virtual hosts of the migration that the source still has.
-    pub(super) async fn vhosts_at_source(&self) -> Result<BTreeSet<String>> {
+    pub(crate) async fn vhosts_at_source(&self) -> Result<BTreeSet<String>> {
         /// RabbitMQ lists a virtual host without its name while it deletes it.
         #[derive(Deserialize)]
         struct Vhost {
@@ -45,7 +45,7 @@ impl Run<'_> {
     }
 
     /// Returns the virtual hosts of the migration that this broker still has. An undo changes no others at the source.
-    pub(super) fn vhosts_here(&self) -> BTreeSet<String> {
+    pub(crate) fn vhosts_here(&self) -> BTreeSet<String> {
         let topology = self.topology();
         let mut vhosts = self.state.vhosts.clone();
         vhosts.retain(|it| topology.vhost(it).is_some());
@@ -53,7 +53,7 @@ impl Run<'_> {
     }
 
     /// Warns of the virtual hosts that one of the brokers has deleted. `remaining`: those of the source.
-    pub(super) fn report_deleted_vhosts(&mut self, remaining: &BTreeSet<String>) {
+    pub(crate) fn report_deleted_vhosts(&mut self, remaining: &BTreeSet<String>) {
         let here = self.vhosts_here();
         for vhost in &self.state.vhosts - &here {
             self.state.warn(format!(
@@ -68,7 +68,7 @@ impl Run<'_> {
     }
 
     /// Reports the queues that the source has deleted with their messages. `exists` gets a virtual host and a name.
-    pub(super) fn report_vanished_queues(&mut self, exists: impl Fn(&str, &str) -> bool) {
+    pub(crate) fn report_vanished_queues(&mut self, exists: impl Fn(&str, &str) -> bool) {
         let unmoved = &mut self.state.switch.unmoved;
         let vanished: Vec<_> = unmoved
             .extract_if(.., |(vhost, name)| !exists(vhost, name))
@@ -100,7 +100,7 @@ impl Run<'_> {
     }
 
     /// Reports the streams that now end before the offset at which their copy had stopped.
-    pub(super) fn report_emptied_streams(&mut self, backlog: &Backlog) {
+    pub(crate) fn report_emptied_streams(&mut self, backlog: &Backlog) {
         for Entry { job, failure, .. } in &backlog.entries {
             if failure.is_none()
                 && job.stream.is_some_and(|it| it.has_shrunk())
@@ -119,7 +119,7 @@ impl Run<'_> {
     }
 
     /// Lets the undo return the whole history of the streams that the source lacks.
-    pub(super) fn rewind_deleted_streams(&mut self, source: &Snapshot) {
+    pub(crate) fn rewind_deleted_streams(&mut self, source: &Snapshot) {
         let topology = self.topology();
         for queue in self.own_queues(&topology) {
             if queue.queue_type() == "stream"
@@ -134,7 +134,7 @@ impl Run<'_> {
     ///
     /// # Errors
     /// The end of a stream is unknown. Its history could not precede the messages that return meanwhile.
-    pub(super) async fn rewind_emptied_streams(&mut self, source: &Snapshot) -> Result<()> {
+    pub(crate) async fn rewind_emptied_streams(&mut self, source: &Snapshot) -> Result<()> {
         let topology = self.topology();
         let messages = self.message_counts(&topology).await;
         let mut entries = Vec::new();
@@ -187,7 +187,7 @@ impl Run<'_> {
     }
 
     /// Names the streams whose history returns to the source.
-    pub(super) fn warn_about_rewound_streams(&mut self) {
+    pub(crate) fn warn_about_rewound_streams(&mut self) {
         let topology = self.topology();
         for queue in self.own_queues(&topology) {
             let offsets = self.state.switch.stream(&queue.vhost, &queue.name);

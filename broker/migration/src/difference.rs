@@ -9,27 +9,26 @@ use serde_json::Value as Json;
 use warren_core::topology::{
     Bind, Destination, ExchangeRecord, Policy, QueueRecord, SET_ASIDE_PREFIX, Topology, Vhost,
 };
-
-use crate::json::tables::of_table;
+use warren_json::tables::of_table;
 
 /// The objects of a virtual host that another topology lacks, or has with other settings.
 #[derive(Default)]
-pub(super) struct Difference {
-    pub(super) policies: Vec<Arc<Policy>>,
-    pub(super) exchanges: Vec<Arc<ExchangeRecord>>,
-    pub(super) queues: Vec<Arc<QueueRecord>>,
-    pub(super) bindings: Vec<Binding>,
+pub(crate) struct Difference {
+    pub(crate) policies: Vec<Arc<Policy>>,
+    pub(crate) exchanges: Vec<Arc<ExchangeRecord>>,
+    pub(crate) queues: Vec<Arc<QueueRecord>>,
+    pub(crate) bindings: Vec<Binding>,
 }
 
 /// A binding with the name of its destination.
-pub(super) struct Binding {
-    pub(super) to_queue: bool,
-    pub(super) bind: Bind,
+pub(crate) struct Binding {
+    pub(crate) to_queue: bool,
+    pub(crate) bind: Bind,
 }
 
 impl Difference {
     /// Returns the objects that only `one` has.
-    pub(super) fn of(one: &Topology, other: &Topology, vhost: &str) -> Self {
+    pub(crate) fn of(one: &Topology, other: &Topology, vhost: &str) -> Self {
         let Some(ours) = one.vhost(vhost) else {
             return Self::default();
         };
@@ -65,7 +64,7 @@ impl Difference {
     }
 
     /// Describes each object.
-    pub(super) fn names(&self) -> Vec<String> {
+    pub(crate) fn names(&self) -> Vec<String> {
         let policies = self.policies.iter().map(|it| format!("policy {}", it.name));
         let exchanges = self
             .exchanges
@@ -85,12 +84,12 @@ impl Difference {
 }
 
 /// Returns false for the exchanges that each virtual host has.
-pub(super) fn is_declared(exchange: &ExchangeRecord) -> bool {
+pub(crate) fn is_declared(exchange: &ExchangeRecord) -> bool {
     !exchange.name.is_empty() && !exchange.name.starts_with("amq.")
 }
 
 /// Returns false for queues that belong to a connection, to an exchange or to the migration.
-pub(super) fn is_copied(queue: &QueueRecord) -> bool {
+pub(crate) fn is_copied(queue: &QueueRecord) -> bool {
     queue.exclusive_owner.is_none()
         && queue.delayed_exchange().is_none()
         && !queue.name.starts_with(SET_ASIDE_PREFIX)
@@ -140,7 +139,7 @@ fn is_same_exchange(one: &ExchangeRecord, other: &ExchangeRecord) -> bool {
         && of_table(&one.arguments) == of_table(&other.arguments)
 }
 
-pub(super) fn is_same_queue(one: &QueueRecord, other: &QueueRecord) -> bool {
+pub(crate) fn is_same_queue(one: &QueueRecord, other: &QueueRecord) -> bool {
     one.durable == other.durable
         && one.auto_delete == other.auto_delete
         && typed_arguments(one) == typed_arguments(other)

@@ -7,12 +7,12 @@ use anyhow::{Result, bail, ensure};
 use tokio::time::{Instant, sleep};
 use warren_core::topology::Administration;
 
-use super::links::SEE_GUIDE;
-use super::run::{CHECKS, Run};
-use super::settings::Settings;
-use super::snapshot::Snapshot;
-use super::state::{Phase, State, Step};
-use super::status::{Report, names};
+use crate::links::SEE_GUIDE;
+use crate::run::{CHECKS, Run};
+use crate::settings::Settings;
+use crate::snapshot::Snapshot;
+use crate::state::{Phase, State, Step};
+use crate::status::{Report, names};
 
 /// Time for the counts of RabbitMQ to reach 0 after the last message has moved.
 const COUNT_TIME: Duration = Duration::from_secs(12);
@@ -22,7 +22,7 @@ const CHECK_PAUSE: Duration = Duration::from_millis(250);
 
 impl Run<'_> {
     /// `user`: the user who has requested the step.
-    pub(super) async fn finish(&mut self, user: &str) -> Result<()> {
+    pub(crate) async fn finish(&mut self, user: &str) -> Result<()> {
         match self.state.phase {
             Phase::Prepared => {
                 bail!("the source still serves; switch first, or undo to abandon the migration")
@@ -79,7 +79,7 @@ impl Run<'_> {
     }
 
     /// Opens the virtual hosts of this broker as they are, whatever the source has.
-    pub(super) async fn finish_by_force(&mut self) -> Result<()> {
+    pub(crate) async fn finish_by_force(&mut self) -> Result<()> {
         let mut warning = format!(
             "the migration was finished by force; at the last check, {}",
             self.left_at_source()

@@ -8,17 +8,17 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 use tokio::time::{Instant, timeout_at};
 
-use super::movers::{Job, Outcome, Side, count};
-use super::run::Run;
-use super::snapshot::Snapshot;
-use super::status::names;
 use crate::limits::MIGRATION_TIMEOUT;
+use crate::movers::{Job, Outcome, Side, count};
+use crate::run::Run;
+use crate::snapshot::Snapshot;
+use crate::status::names;
 
 /// The messages that the queues of the source should have.
 ///
 /// It is not stored, because a stored number would include messages that moved just before a crash.
 #[derive(Default)]
-pub(super) struct Ledger {
+pub(crate) struct Ledger {
     /// The queues by virtual host and name.
     balances: BTreeMap<(String, String), Balance>,
     /// The source may have restarted since the last comparison.
@@ -38,7 +38,7 @@ struct Balance {
 
 impl Ledger {
     /// Records the ready messages of a job's queue.
-    pub(super) fn record_count(&mut self, job: &Job, source: &Snapshot) {
+    pub(crate) fn record_count(&mut self, job: &Job, source: &Snapshot) {
         if self.has_failed && can_count_lag(source, &job.vhost, &job.queue) {
             return;
         }
@@ -49,7 +49,7 @@ impl Ledger {
     }
 
     /// Records the messages that a mover has taken from the source, or returned to it.
-    pub(super) fn record_move(&mut self, job: &Job, outcome: &Outcome) {
+    pub(crate) fn record_move(&mut self, job: &Job, outcome: &Outcome) {
         if job.stream.is_some() {
             return;
         }
@@ -67,7 +67,7 @@ impl Ledger {
     }
 
     /// Records an outage, or the failure of a pass or a mover. The source may have restarted during any timeout.
-    pub(super) fn record_failure(&mut self) {
+    pub(crate) fn record_failure(&mut self) {
         self.has_failed = true;
         for balance in self.balances.values_mut() {
             balance.has_failed |= balance.messages > 0;
@@ -75,14 +75,14 @@ impl Ledger {
     }
 
     /// Records that clients have passed the lockout.
-    pub(super) fn record_clients(&mut self) {
+    pub(crate) fn record_clients(&mut self) {
         for balance in self.balances.values_mut() {
             balance.had_clients |= balance.messages > 0;
         }
     }
 
     /// Forgets a queue whose messages have left it for a known reason.
-    pub(super) fn forget(&mut self, vhost: &str, queue: &str) {
+    pub(crate) fn forget(&mut self, vhost: &str, queue: &str) {
         self.balances.remove(&(vhost.to_owned(), queue.to_owned()));
     }
 
@@ -95,7 +95,7 @@ impl Ledger {
 
 impl Run<'_> {
     /// Reports the messages that have not arrived. Call it when all queues of the source are empty.
-    pub(super) async fn check_ledger_of_switch(&mut self) -> Result<()> {
+    pub(crate) async fn check_ledger_of_switch(&mut self) -> Result<()> {
         let source = self.snapshot().await?;
         for ((vhost, queue), missing) in std::mem::take(&mut self.memory.ledger).balances {
             self.report_missing(&source, &vhost, &queue, &missing);
@@ -104,7 +104,7 @@ impl Run<'_> {
     }
 
     /// Reports the messages that the source lacks. Call it before the source admits its clients.
-    pub(super) async fn check_ledger_of_undo(&mut self) -> Result<()> {
+    pub(crate) async fn check_ledger_of_undo(&mut self) -> Result<()> {
         let source = self.snapshot().await?;
         let brokers = self.brokers()?;
         let mut link = brokers.link(Side::Source, "");

@@ -22,6 +22,7 @@ mod deletions;
 mod difference;
 mod finish;
 mod ledger;
+mod limits;
 mod links;
 mod lockout;
 mod movers;
@@ -51,6 +52,7 @@ use tokio::time::{Instant, timeout};
 use tracing::info;
 use warren_backup::parameters::Parameters;
 use warren_core::topology::Topology;
+use warren_definitions::Importer;
 use warren_node::alarms::Alarms;
 use warren_node::amqp_server::AmqpServer;
 use warren_node::connections::Connections;
@@ -60,9 +62,8 @@ use warren_node::overload::vhost_quotas::VhostQuotas;
 use warren_node::statistics::Statistics;
 use warren_platform::random::random;
 use warren_platform::sync::Mutex;
+use warren_transfer::limits::SHOVEL_FAILURE_TIME;
 
-use crate::definitions::Importer;
-use crate::limits::SHOVEL_FAILURE_TIME;
 use plan::Plan;
 use run::{Memory, Run};
 use snapshot::Snapshot;
@@ -70,8 +71,8 @@ use source::Source;
 use state::{Phase, State, Step};
 use status::{QueueState, Report, Status};
 
-pub(crate) use settings::Settings;
-pub(crate) use teams::Role;
+pub use settings::Settings;
+pub use teams::Role;
 
 /// Pause between two passes while messages move or clients wait.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
@@ -89,23 +90,31 @@ const STOPPED: &str =
     "a restore or a demotion has stopped the migration; see `warren backup --help`";
 
 /// The parts of the node that a migration uses.
-pub(crate) struct MigrationHandles {
-    pub(crate) topology: Arc<ArcSwap<Topology>>,
-    pub(crate) importer: Importer,
-    pub(crate) amqp: Arc<AmqpServer>,
-    pub(crate) connections: Arc<Connections>,
-    pub(crate) quotas: Arc<VhostQuotas>,
-    pub(crate) problems: Problems,
-    pub(crate) statistics: Arc<Statistics>,
-    pub(crate) alarms: Arc<Alarms>,
+pub struct MigrationHandles {
+    /// The current topology.
+    pub topology: Arc<ArcSwap<Topology>>,
+    /// Applies the copied definitions.
+    pub importer: Importer,
+    /// Serves in-process AMQP connections.
+    pub amqp: Arc<AmqpServer>,
+    /// The open client connections.
+    pub connections: Arc<Connections>,
+    /// Per-vhost quotas.
+    pub quotas: Arc<VhostQuotas>,
+    /// Where a failing migration is reported.
+    pub problems: Problems,
+    /// Queue depths on this broker.
+    pub statistics: Arc<Statistics>,
+    /// Memory and disk alarms.
+    pub alarms: Arc<Alarms>,
     /// A restore or a demotion stops the migration.
-    pub(crate) parameters: Arc<Parameters>,
+    pub parameters: Arc<Parameters>,
 }
 
 /// The request for a step.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct StepRequest {
+pub struct StepRequest {
     step: Step,
     /// Required for the first step. Later, it can replace the address or the login.
     source: Option<Settings>,
@@ -120,10 +129,10 @@ pub(crate) struct StepRequest {
 }
 
 /// The migration of this node.
-pub(crate) struct Migration {
+pub struct Migration {
     handles: MigrationHandles,
     /// A random number, by which this process recognises its own requests.
-    pub(crate) instance: u128,
+    pub instance: u128,
     /// Passes and requests hold this lock, so that they take turns.
     memory: tokio::sync::Mutex<Memory>,
     report: Mutex<Report>,
@@ -132,7 +141,8 @@ pub(crate) struct Migration {
 }
 
 impl Migration {
-    pub(crate) fn new(handles: MigrationHandles) -> Self {
+    /// Creates the migration. Nothing happens until [`Self::run`] is called.
+    pub fn new(handles: MigrationHandles) -> Self {
         Self {
             handles,
             instance: random(),
@@ -143,7 +153,7 @@ impl Migration {
     }
 
     /// Returns the status. `None`: there is no migration.
-    pub(crate) fn status(&self) -> Option<Status> {
+    pub fn status(&self) -> Option<Status> {
         Some(Status::new(self.state()?, self.report.lock().clone()))
     }
 
@@ -151,7 +161,7 @@ impl Migration {
     ///
     /// # Errors
     /// The source cannot be read.
-    pub(crate) async fn plan(&self, settings: Settings) -> Result<Plan> {
+    pub async fn plan(&self, settings: Settings) -> Result<Plan> {
         let mut memory = self.memory.lock().await;
         let state = match self.state() {
             Some(state) if state.phase.is_source_unchanged() => State { settings, ..state },
@@ -176,7 +186,7 @@ impl Migration {
     ///
     /// # Errors
     /// The step is not possible now.
-    pub(crate) async fn request(&self, request: StepRequest, user: &str) -> Result<()> {
+    pub async fn request(&self, request: StepRequest, user: &str) -> Result<()> {
         if self
             .state()
             .is_some_and(|state| request.is_repetition(&state))
@@ -227,7 +237,7 @@ impl Migration {
     ///
     /// # Errors
     /// The node cannot store the change.
-    pub(crate) async fn record_deleted_user(&self, name: &str) -> Result<()> {
+    pub async fn record_deleted_user(&self, name: &str) -> Result<()> {
         if !self.state().is_some_and(|state| state.knows_user(name)) {
             return Ok(());
         }
@@ -240,7 +250,7 @@ impl Migration {
     }
 
     /// Repeats passes until the node stops.
-    pub(crate) async fn run(self: Arc<Self>, stopping: Stopping) {
+    pub async fn run(self: Arc<Self>, stopping: Stopping) {
         let mut stopping = stopping.subscribe();
         tokio::select! {
             () = self.repeat_passes() => {}

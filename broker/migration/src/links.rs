@@ -8,15 +8,15 @@ use std::collections::BTreeSet;
 
 use serde_json::Value as Json;
 use warren_core::topology::{ApplyTo, Vhost};
+use warren_transfer::shovel::BrokerUri;
 
-use super::plan::Plan;
-use super::snapshot::{Parameter, Snapshot, text};
-use super::source::SourceConnection;
-use super::status::names;
-use crate::shovel::BrokerUri;
+use crate::plan::Plan;
+use crate::snapshot::{Parameter, Snapshot, text};
+use crate::source::SourceConnection;
+use crate::status::names;
 
 /// Points to the replacement for each kind of link. A shovel in the place of a federated queue can lose messages.
-pub(super) const SEE_GUIDE: &str =
+pub(crate) const SEE_GUIDE: &str =
     "as 'Shovels and federation' in the guide 'Migrating from RabbitMQ' describes";
 
 /// The remedy for the link of a federated exchange. Its steps need more room than a warning has.
@@ -26,7 +26,7 @@ const REPLACE_LINKS: &str = "Replace each link with a queue and a shovel, as 'Re
 
 /// The links that use the virtual hosts of a migration, each as `NAME in VHOST`.
 #[derive(Debug, Default)]
-pub(super) struct Links {
+pub(crate) struct Links {
     /// The shovels that publish inside the source.
     inbound: Vec<String>,
     /// The shovels with the protocol `local` of RabbitMQ 4.2, which ignores the host of a URI, and has no connection.
@@ -37,7 +37,7 @@ pub(super) struct Links {
 
 impl Links {
     /// `parameters`: those of all virtual hosts, in RabbitMQ's export format.
-    pub(super) fn find<'a>(
+    pub(crate) fn find<'a>(
         parameters: impl Iterator<Item = &'a Json>,
         vhosts: &BTreeSet<String>,
     ) -> Self {
@@ -83,7 +83,7 @@ fn parsed(uris: &[&str]) -> impl Iterator<Item = BrokerUri> {
 }
 
 impl Plan {
-    pub(super) fn check_links(&mut self, snapshot: &Snapshot, connections: &[SourceConnection]) {
+    pub(crate) fn check_links(&mut self, snapshot: &Snapshot, connections: &[SourceConnection]) {
         let Links {
             inbound,
             local,

@@ -13,11 +13,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::run::Run;
-use super::snapshot::Snapshot;
-use super::source::{Source, SourceConnection, has_status, path};
-use super::state::MOVER_PREFIX;
-use super::status::names;
+use crate::run::Run;
+use crate::snapshot::Snapshot;
+use crate::source::{Source, SourceConnection, has_status, path};
+use crate::state::MOVER_PREFIX;
+use crate::status::names;
 
 const CONNECTION_LIMIT: &str = "max-connections";
 
@@ -35,7 +35,7 @@ const ATTEMPTS: usize = 10;
 
 /// The settings of the source before the lockout.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Lockout {
+pub(crate) struct Lockout {
     /// The connection limits by user. `None`: the user had none.
     limits: BTreeMap<String, Option<i64>>,
     /// The removed permissions.
@@ -44,9 +44,9 @@ pub(super) struct Lockout {
 
 /// The permissions of a user in a virtual host.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct Permissions {
-    pub(super) user: String,
-    pub(super) vhost: String,
+pub(crate) struct Permissions {
+    pub(crate) user: String,
+    pub(crate) vhost: String,
     configure: String,
     write: String,
     read: String,
@@ -59,7 +59,7 @@ impl Permissions {
 }
 
 impl Lockout {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.limits.is_empty() && self.permissions.is_empty()
     }
 
@@ -75,15 +75,15 @@ impl Lockout {
 
 /// The connections to the virtual hosts of the source at one check.
 #[derive(Debug, Default)]
-pub(super) struct Clients {
+pub(crate) struct Clients {
     /// The users whose connections the check has closed.
-    pub(super) closed: BTreeSet<String>,
+    pub(crate) closed: BTreeSet<String>,
     /// The virtual hosts in which shovels or federation links of the source run.
-    pub(super) internal: BTreeSet<String>,
+    pub(crate) internal: BTreeSet<String>,
 }
 
 /// Returns the users with permissions outside of `vhosts`.
-pub(super) fn users_of_other_vhosts<'a>(
+pub(crate) fn users_of_other_vhosts<'a>(
     all: &'a [Permissions],
     vhosts: &BTreeSet<String>,
 ) -> BTreeSet<&'a str> {
@@ -94,7 +94,7 @@ pub(super) fn users_of_other_vhosts<'a>(
 }
 
 /// Returns the connection limits of the users that have one.
-pub(super) async fn connection_limits(source: &Source) -> Result<BTreeMap<String, i64>> {
+pub(crate) async fn connection_limits(source: &Source) -> Result<BTreeMap<String, i64>> {
     #[derive(Deserialize)]
     struct UserLimits {
         user: String,
@@ -109,7 +109,7 @@ pub(super) async fn connection_limits(source: &Source) -> Result<BTreeMap<String
 
 impl Run<'_> {
     /// Creates the user of the movers, unless it exists, and the policy for messages that they set aside.
-    pub(super) async fn admit_movers(&self) -> Result<()> {
+    pub(crate) async fn admit_movers(&self) -> Result<()> {
         let mover = self.state.mover();
         let missing = &self.vhosts_without_movers().await? & &self.vhosts_at_source().await?;
         if missing.is_empty() {
@@ -136,7 +136,7 @@ impl Run<'_> {
     ///
     /// # Errors
     /// An administrator has deleted the user to give the teams back to the source, or one of the brokers was restored.
-    pub(super) async fn readmit_movers(&mut self) -> Result<()> {
+    pub(crate) async fn readmit_movers(&mut self) -> Result<()> {
         self.report.lockout_ended = self.has_lockout_ended().await?;
         if self.state.settings.message_queue.is_none() {
             ensure!(
@@ -156,7 +156,7 @@ impl Run<'_> {
     }
 
     /// Describes a lockout by this migration, if the source has one before the switch. `all`: the permissions of all its users.
-    pub(super) fn forgotten_lockout(&self, all: &[Permissions]) -> Option<String> {
+    pub(crate) fn forgotten_lockout(&self, all: &[Permissions]) -> Option<String> {
         let mover = self.state.mover();
         if self.state.is_trying_movers || all.iter().all(|it| it.user != mover) {
             return None;
@@ -171,7 +171,7 @@ impl Run<'_> {
     /// Returns whether the source has lost the movers' user for good, and may serve again.
     ///
     /// RabbitMQ can also lose that user in a restart, so this counts only for teams, and directly after a restore of this broker.
-    pub(super) async fn has_lockout_ended(&mut self) -> Result<bool> {
+    pub(crate) async fn has_lockout_ended(&mut self) -> Result<bool> {
         if self.state.settings.message_queue.is_some() {
             return Ok(!self.vhosts_without_movers().await?.is_empty());
         }
@@ -192,7 +192,7 @@ impl Run<'_> {
         Ok(missing)
     }
 
-    pub(super) async fn remove_movers(&self) -> Result<()> {
+    pub(crate) async fn remove_movers(&self) -> Result<()> {
         self.remove_mover_user().await?;
         for vhost in &self.state.vhosts {
             self.source
@@ -202,7 +202,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    pub(super) async fn remove_mover_user(&self) -> Result<()> {
+    pub(crate) async fn remove_mover_user(&self) -> Result<()> {
         self.source
             .delete(&path("users", &[&self.state.mover()]))
             .await
@@ -211,7 +211,7 @@ impl Run<'_> {
 
     /// Refuses new connections of applications. Each pass repeats this, because a restart of the source can load its
     /// definitions again.
-    pub(super) async fn lock_out(&mut self) -> Result<()> {
+    pub(crate) async fn lock_out(&mut self) -> Result<()> {
         let all: Vec<Permissions> = self.source.list("/api/permissions").await?;
         let limits = connection_limits(&self.source).await?;
         let shared = users_of_other_vhosts(&all, &self.state.vhosts);
@@ -256,7 +256,7 @@ impl Run<'_> {
     }
 
     /// Names the copied users whom the source will refuse after the lockout, for example in a virtual host that was created again.
-    pub(super) fn warn_about_missing_permissions(&mut self, source: &Snapshot) {
+    pub(crate) fn warn_about_missing_permissions(&mut self, source: &Snapshot) {
         let removed = self.state.switch.lockout.permissions.iter();
         let permitted: BTreeSet<(&str, &str)> = source
             .topology
@@ -283,7 +283,7 @@ impl Run<'_> {
     }
 
     /// Gives the users of the source their earlier limits and permissions.
-    pub(super) async fn end_lockout(&mut self) -> Result<()> {
+    pub(crate) async fn end_lockout(&mut self) -> Result<()> {
         let before = &self.state.switch.lockout;
         self.restore_connection_limits(before).await?;
         for permissions in &before.permissions {
@@ -297,7 +297,7 @@ impl Run<'_> {
         self.store().await
     }
 
-    pub(super) async fn restore_connection_limits(&self, before: &Lockout) -> Result<()> {
+    pub(crate) async fn restore_connection_limits(&self, before: &Lockout) -> Result<()> {
         let current = connection_limits(&self.source).await?;
         for (user, limit) in &before.limits {
             // RabbitMQ 3 responds with status 500 for a deleted user, which would keep all further users locked out.
@@ -318,7 +318,7 @@ impl Run<'_> {
 
     /// Refuses all connections to the virtual hosts of the source, including those of users from LDAP or OAuth.
     /// The users get their earlier limits, which they need if they get other virtual hosts.
-    pub(super) async fn close_source_for_good(&self, lockout: &Lockout) -> Result<()> {
+    pub(crate) async fn close_source_for_good(&self, lockout: &Lockout) -> Result<()> {
         for vhost in &self.vhosts_at_source().await? {
             let path = path("vhost-limits", &[vhost, CONNECTION_LIMIT]);
             self.source.put(&path, &json!({"value": 0})).await?;
@@ -327,7 +327,7 @@ impl Run<'_> {
     }
 
     /// Closes the connections of applications until a check finds no new one. Their unacknowledged messages return to the queues.
-    pub(super) async fn close_all_clients(&mut self) -> Result<()> {
+    pub(crate) async fn close_all_clients(&mut self) -> Result<()> {
         let users = self.state.switch.lockout.users();
         let mut clients = self.close_clients(&users).await?;
         for _ in 0..ATTEMPTS {
@@ -343,7 +343,7 @@ impl Run<'_> {
     /// Closes the connections of applications, and those that earlier movers have left behind.
     ///
     /// RabbitMQ 4 adds a connection to its list after up to five seconds. The connections of `users` are found at once.
-    pub(super) async fn close_clients(&mut self, users: &BTreeSet<String>) -> Result<Clients> {
+    pub(crate) async fn close_clients(&mut self, users: &BTreeSet<String>) -> Result<Clients> {
         let mover = self.state.mover();
         let all = "/api/connections?disable_stats=true&columns=name,vhost,user";
         let mut connections: Vec<SourceConnection> = self.source.list(all).await?;
@@ -391,7 +391,7 @@ impl Run<'_> {
 
 impl Clients {
     /// Describes clients that the lockout does not stop.
-    pub(super) fn complaint(&self) -> String {
+    pub(crate) fn complaint(&self) -> String {
         format!(
             "clients still connect to the source, with the users {}; stop them, or give them the address of this broker",
             names(&self.closed)

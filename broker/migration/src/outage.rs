@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use serde::Deserialize;
 
-use super::run::Run;
-use super::source::Source;
+use crate::run::Run;
+use crate::source::Source;
 
 /// The reason why the lists of the source may be incomplete.
 #[derive(Debug, Clone, thiserror::Error)]
-pub(super) enum Outage {
+pub(crate) enum Outage {
     #[error(
         "node {node} of the source is down or cut off, so its queues, bindings and clients are unknown; start it, or remove it with \
          `rabbitmqctl forget_cluster_node`"
@@ -43,7 +43,7 @@ struct Vhost {
 
 impl Outage {
     /// Checks the nodes of the source and its `selected` virtual hosts, or all if there is none.
-    pub(super) async fn find(source: &Source, selected: &BTreeSet<String>) -> Result<Option<Self>> {
+    pub(crate) async fn find(source: &Source, selected: &BTreeSet<String>) -> Result<Option<Self>> {
         // The leader of a Warren has all objects.
         if source.overview().await?.is_warren() {
             return Ok(None);
@@ -77,7 +77,7 @@ impl Outage {
 
 impl Run<'_> {
     /// Checks the source during a switch or an undo. An outage leaves a lasting warning.
-    pub(super) async fn find_outage(&mut self) -> Result<Option<Outage>> {
+    pub(crate) async fn find_outage(&mut self) -> Result<Option<Outage>> {
         let outage = Outage::find(&self.source, &self.state.vhosts).await?;
         if outage.is_some() {
             self.memory.ledger.record_failure();

@@ -8,20 +8,20 @@ use serde::{Deserialize, Serialize};
 use warren_amqp::{ReplyCode, Table, Value};
 use warren_core::queue::QueueKind;
 use warren_core::topology::{ExchangeKind, QueueRecord, Vhost, VhostLimits, VhostRecord};
+use warren_transfer::amqp_client::ClientError;
+use warren_transfer::shovel::open_remote;
 
-use super::copy::copied_limits;
-use super::difference::{Difference, is_copied, is_declared};
-use super::lockout::{Permissions, connection_limits, users_of_other_vhosts};
-use super::movers::{CONNECTION_NAME, LengthLimit, in_time};
-use super::policies::PolicyConflicts;
-use super::run::Run;
-use super::snapshot::Snapshot;
-use super::source::{Overview, SourceConnection, SourceQueue, has_status};
-use super::state::MOVER_PREFIX;
-use super::status::names;
-use crate::amqp_client::ClientError;
+use crate::copy::copied_limits;
+use crate::difference::{Difference, is_copied, is_declared};
 use crate::limits::{MIGRATION_MOVERS, MIGRATION_NOTES};
-use crate::shovel::open_remote;
+use crate::lockout::{Permissions, connection_limits, users_of_other_vhosts};
+use crate::movers::{CONNECTION_NAME, LengthLimit, in_time};
+use crate::policies::PolicyConflicts;
+use crate::run::Run;
+use crate::snapshot::Snapshot;
+use crate::source::{Overview, SourceConnection, SourceQueue, has_status};
+use crate::state::MOVER_PREFIX;
+use crate::status::names;
 
 /// The rate for the estimate, in messages of 1 KiB per second. A classic queue of RabbitMQ is the slowest source.
 const MESSAGES_PER_SECOND: u64 = 20_000;
@@ -31,7 +31,7 @@ const LOW_DELIVERY_LIMIT: u32 = 5;
 
 /// The plan in the management API.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct Plan {
+pub struct Plan {
     /// Name and version of the source.
     product: String,
     vhosts: Vec<VhostPlan>,
@@ -40,12 +40,12 @@ pub(crate) struct Plan {
     /// Estimated time for the backlog.
     seconds: u64,
     /// The reasons for which `prepare` and `switch` are refused.
-    pub(super) blockers: Vec<String>,
-    pub(super) warnings: Vec<String>,
+    pub(crate) blockers: Vec<String>,
+    pub(crate) warnings: Vec<String>,
     #[serde(skip)]
-    pub(super) queues: Vec<SourceQueue>,
+    pub(crate) queues: Vec<SourceQueue>,
     #[serde(skip)]
-    pub(super) amqp_uri: String,
+    pub(crate) amqp_uri: String,
 }
 
 /// The numbers of objects in a virtual host of the source.
@@ -69,7 +69,7 @@ struct UserPlan {
 
 impl Run<'_> {
     /// Returns the plan for the source, whose definitions are `snapshot`.
-    pub(super) async fn plan(&self, snapshot: &Snapshot, tries_amqp: bool) -> Result<Plan> {
+    pub(crate) async fn plan(&self, snapshot: &Snapshot, tries_amqp: bool) -> Result<Plan> {
         snapshot.check_has(&self.state.settings.vhosts)?;
         let overview = self.source.overview().await?;
         let mut queues = self.source.queues().await?;
@@ -148,7 +148,7 @@ impl Run<'_> {
         Ok(plan)
     }
 
-    pub(super) fn find_amqp_uri(&self, overview: &Overview) -> Result<String> {
+    pub(crate) fn find_amqp_uri(&self, overview: &Overview) -> Result<String> {
         match &self.state.settings.amqp_uri {
             Some(uri) => Ok(uri.clone()),
             None => self.source.amqp_uri(overview),

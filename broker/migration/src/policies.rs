@@ -11,8 +11,8 @@ use serde::{Deserialize, Deserializer};
 use warren_amqp::Value;
 use warren_core::topology::{EffectivePolicy, Policy, Topology, Vhost, policy_key_applies};
 
-use super::snapshot::Snapshot;
-use super::source::Source;
+use crate::snapshot::Snapshot;
+use crate::source::Source;
 
 /// The keys that decide whether a queue keeps a message, and where the message goes otherwise.
 const QUEUE_KEYS: [&str; 10] = [
@@ -32,9 +32,9 @@ const EXCHANGE_KEYS: [&str; 1] = ["alternate-exchange"];
 
 /// The descriptions of all conflicts.
 #[derive(Default)]
-pub(super) struct PolicyConflicts {
+pub(crate) struct PolicyConflicts {
     /// By virtual host and name.
-    pub(super) queues: BTreeMap<(String, String), String>,
+    pub(crate) queues: BTreeMap<(String, String), String>,
     exchanges: Vec<String>,
 }
 
@@ -52,7 +52,7 @@ struct Listed {
 
 impl PolicyConflicts {
     /// Compares the policies that this broker selects in `ours` with those that the source reports.
-    pub(super) async fn find(ours: &Topology, source: &Source, theirs: &Snapshot) -> Result<Self> {
+    pub(crate) async fn find(ours: &Topology, source: &Source, theirs: &Snapshot) -> Result<Self> {
         let mut conflicts = Self::default();
         let has_policies = |it: &Topology| it.vhosts().flat_map(Vhost::policies).next().is_some();
         if theirs.is_of_warren || !has_policies(ours) && !has_policies(&theirs.topology) {
@@ -87,7 +87,7 @@ impl PolicyConflicts {
         Ok(conflicts)
     }
 
-    pub(super) fn into_texts(self) -> impl Iterator<Item = String> {
+    pub(crate) fn into_texts(self) -> impl Iterator<Item = String> {
         self.queues.into_values().chain(self.exchanges)
     }
 }

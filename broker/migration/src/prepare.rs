@@ -3,14 +3,14 @@
 use anyhow::{Result, ensure};
 use warren_core::queue::DeleteConditions;
 
-use super::ledger::Ledger;
-use super::run::Run;
-use super::snapshot::Snapshot;
-use super::state::{Phase, Step, SwitchState};
-use super::status::{QueueState, QueueStatus};
+use crate::ledger::Ledger;
+use crate::run::Run;
+use crate::snapshot::Snapshot;
+use crate::state::{Phase, Step, SwitchState};
+use crate::status::{QueueState, QueueStatus};
 
 impl Run<'_> {
-    pub(super) async fn prepare(&mut self) -> Result<()> {
+    pub(crate) async fn prepare(&mut self) -> Result<()> {
         ensure!(
             self.state.phase.is_source_unchanged(),
             "the switch has begun; finish the migration, or undo it and wait until that is complete"
@@ -23,7 +23,7 @@ impl Run<'_> {
     }
 
     /// Copies the current definitions of the source, unless the plan has a blocker.
-    pub(super) async fn follow_definitions(&mut self, tries_amqp: bool) -> Result<()> {
+    pub(crate) async fn follow_definitions(&mut self, tries_amqp: bool) -> Result<()> {
         self.source.check_is_other_broker(self.instance).await?;
         let snapshot = Snapshot::read(&self.source, &self.state.settings.vhosts).await?;
         let plan = self.plan(&snapshot, tries_amqp).await?;
@@ -71,7 +71,7 @@ impl Run<'_> {
     }
 
     /// Deletes the streams of this broker after an undo. The source has all their messages, and the next switch copies them again.
-    pub(super) async fn delete_returned_streams(&self) -> Result<()> {
+    pub(crate) async fn delete_returned_streams(&self) -> Result<()> {
         let is_after_undo = match self.state.phase {
             // A restore turns `Undone` into this phase.
             Phase::Prepared => self.state.switch != SwitchState::default(),

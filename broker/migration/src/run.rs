@@ -11,45 +11,45 @@ use warren_core::session::MetadataRequest;
 use warren_core::topology::{Action, Administration, Identity, QueueRecord, Request, Topology};
 use warren_core::{ConnectionId, Exception, QueueId};
 
-use super::backlog::Retries;
-use super::ledger::Ledger;
-use super::movers::{Brokers, Side};
-use super::settings::Settings;
-use super::snapshot::Snapshot;
-use super::source::{Source, path};
-use super::state::{Phase, State};
-use super::status::Report;
-use super::{MIGRATION_USER, MigrationHandles};
+use crate::backlog::Retries;
+use crate::ledger::Ledger;
+use crate::movers::{Brokers, Side};
+use crate::settings::Settings;
+use crate::snapshot::Snapshot;
+use crate::source::{Source, path};
+use crate::state::{Phase, State};
+use crate::status::Report;
+use crate::{MIGRATION_USER, MigrationHandles};
 
 /// Passes in a row that must find no message. A dead letter can move to a queue that a pass has counted already.
-pub(super) const CHECKS: u32 = 2;
+pub(crate) const CHECKS: u32 = 2;
 
 /// The knowledge of earlier passes. A restart forgets it.
 #[derive(Default)]
-pub(super) struct Memory {
+pub(crate) struct Memory {
     /// The last definitions of the source.
-    pub(super) snapshot: Option<Arc<Snapshot>>,
+    pub(crate) snapshot: Option<Arc<Snapshot>>,
     /// The names of closed connections that the source may still list, with the time of their closing.
-    pub(super) closing: BTreeMap<String, Instant>,
-    pub(super) retries: Retries,
-    pub(super) ledger: Ledger,
+    pub(crate) closing: BTreeMap<String, Instant>,
+    pub(crate) retries: Retries,
+    pub(crate) ledger: Ledger,
     /// The queues for messages that are set aside that should have some, by broker, virtual host and name.
-    pub(super) filled_set_aside: BTreeSet<(Side, String, String)>,
+    pub(crate) filled_set_aside: BTreeSet<(Side, String, String)>,
     /// Passes without a message that clients wait for.
-    pub(super) quiet: Streak,
+    pub(crate) quiet: Streak,
     /// Passes without any message in the wrong broker.
-    pub(super) empty: Streak,
+    pub(crate) empty: Streak,
 }
 
 impl Memory {
     /// Lets the next pass read the definitions again, and try each queue.
-    pub(super) fn retry_at_once(&mut self) {
+    pub(crate) fn retry_at_once(&mut self) {
         self.snapshot = None;
         self.retries.clear();
     }
 
     /// Lets only the next passes count as proof that no message remains.
-    pub(super) fn forget_checks(&mut self) {
+    pub(crate) fn forget_checks(&mut self) {
         self.quiet = Streak::default();
         self.empty = Streak::default();
     }
@@ -57,31 +57,31 @@ impl Memory {
 
 /// The number of passes in a row for which a condition has held.
 #[derive(Default)]
-pub(super) struct Streak(u32);
+pub(crate) struct Streak(u32);
 
 impl Streak {
     /// Records a pass, and returns whether the condition is certain.
-    pub(super) fn record(&mut self, holds: bool) -> bool {
+    pub(crate) fn record(&mut self, holds: bool) -> bool {
         self.0 = if holds { self.0.saturating_add(1) } else { 0 };
         self.0 >= CHECKS
     }
 }
 
 /// The work on a migration. Only one exists at a time.
-pub(super) struct Run<'a> {
-    pub(super) handles: &'a MigrationHandles,
+pub(crate) struct Run<'a> {
+    pub(crate) handles: &'a MigrationHandles,
     /// Identifies this process, see [`Source::check_is_other_broker`].
-    pub(super) instance: u128,
-    pub(super) source: Source,
+    pub(crate) instance: u128,
+    pub(crate) source: Source,
     /// Changes take effect with [`Self::store`].
-    pub(super) state: State,
-    pub(super) memory: &'a mut Memory,
-    pub(super) report: Report,
+    pub(crate) state: State,
+    pub(crate) memory: &'a mut Memory,
+    pub(crate) report: Report,
 }
 
 impl<'a> Run<'a> {
     /// Advances the migration as far as a few seconds allow, and updates the report.
-    pub(super) async fn pass(&mut self) {
+    pub(crate) async fn pass(&mut self) {
         self.report.completed = None;
         self.report.problem = None;
         let result = match self.state.phase {
@@ -100,7 +100,7 @@ impl<'a> Run<'a> {
 
     /// Checks that new settings lead to the same source as those `before`, and finds its AMQP port again. The lockout must not
     /// reach another broker.
-    pub(super) async fn change_source(&mut self, before: &Settings) -> Result<()> {
+    pub(crate) async fn change_source(&mut self, before: &Settings) -> Result<()> {
         if !before.names_same_message_queue(&self.state.settings) {
             let mover = self.state.mover();
             self.source
@@ -117,11 +117,11 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    pub(super) fn topology(&self) -> Arc<Topology> {
+    pub(crate) fn topology(&self) -> Arc<Topology> {
         self.handles.topology.load_full()
     }
 
-    pub(super) fn brokers(&self) -> Result<Brokers<'a>> {
+    pub(crate) fn brokers(&self) -> Result<Brokers<'a>> {
         let state = &self.state;
         Ok(Brokers {
             here: self.handles,
@@ -134,14 +134,14 @@ impl<'a> Run<'a> {
     }
 
     /// Reads the definitions of the migration's virtual hosts at the source.
-    pub(super) async fn read_snapshot(&mut self) -> Result<Arc<Snapshot>> {
+    pub(crate) async fn read_snapshot(&mut self) -> Result<Arc<Snapshot>> {
         self.memory.snapshot = None;
         let snapshot = Arc::new(Snapshot::read(&self.source, &self.state.vhosts).await?);
         Ok(Arc::clone(self.memory.snapshot.insert(snapshot)))
     }
 
     /// Returns the last definitions of the source.
-    pub(super) async fn snapshot(&mut self) -> Result<Arc<Snapshot>> {
+    pub(crate) async fn snapshot(&mut self) -> Result<Arc<Snapshot>> {
         match &self.memory.snapshot {
             Some(snapshot) => Ok(Arc::clone(snapshot)),
             None => self.read_snapshot().await,
@@ -149,7 +149,7 @@ impl<'a> Run<'a> {
     }
 
     /// Makes the state durable, and applies its phase to the virtual hosts of this broker.
-    pub(super) async fn store(&self) -> Result<()> {
+    pub(crate) async fn store(&self) -> Result<()> {
         let before = State::load(&self.topology()).map(|it| it.phase);
         let record = Arc::new(self.state.to_record()?);
         self.administer("/", Administration::SetMigration(Some(record)))
@@ -161,7 +161,7 @@ impl<'a> Run<'a> {
     }
 
     /// Returns the numbers of messages in those queues of this broker that have some.
-    pub(super) async fn message_counts(&self, topology: &Topology) -> BTreeMap<QueueId, Contents> {
+    pub(crate) async fn message_counts(&self, topology: &Topology) -> BTreeMap<QueueId, Contents> {
         let filter = QueueFilter {
             in_use: true,
             ..QueueFilter::default()
@@ -174,11 +174,11 @@ impl<'a> Run<'a> {
             .collect()
     }
 
-    pub(super) async fn administer(&self, vhost: &str, asked: Administration) -> Result<()> {
+    pub(crate) async fn administer(&self, vhost: &str, asked: Administration) -> Result<()> {
         self.change(vhost, Action::Administer(asked)).await
     }
 
-    pub(super) async fn change(&self, vhost: &str, action: Action) -> Result<()> {
+    pub(crate) async fn change(&self, vhost: &str, action: Action) -> Result<()> {
         self.request(MetadataRequest::Topology(Request {
             connection: ConnectionId::NODE,
             identity: Identity::Node(Arc::from(MIGRATION_USER)),
@@ -188,7 +188,7 @@ impl<'a> Run<'a> {
         .await
     }
 
-    pub(super) async fn delete_queue(
+    pub(crate) async fn delete_queue(
         &self,
         queue: &QueueRecord,
         conditions: DeleteConditions,

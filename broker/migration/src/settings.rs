@@ -5,37 +5,36 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, anyhow, ensure};
 use serde::{Deserialize, Serialize};
 use warren_platform::https_client::Authorities;
-
-use crate::amqp_client::Mechanism;
-use crate::shovel::{BrokerUri, Server};
+use warren_transfer::amqp_client::Mechanism;
+use warren_transfer::shovel::{BrokerUri, Server};
 
 /// The source, as an administrator has named it.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Settings {
+pub struct Settings {
     /// The management API, such as `http://old-rabbitmq:15672`.
-    pub(super) management_uri: String,
+    pub(crate) management_uri: String,
     /// The AMQP port, such as `amqp://old-rabbitmq:5672`. `None`: from the management API.
-    pub(super) amqp_uri: Option<String>,
-    pub(super) username: String,
-    pub(super) password: String,
+    pub(crate) amqp_uri: Option<String>,
+    pub(crate) username: String,
+    pub(crate) password: String,
     /// The CAs that may have signed the source's certificates, in PEM. `None`: those of the operating system.
-    pub(super) ca_certificates: Option<String>,
+    pub(crate) ca_certificates: Option<String>,
     /// The virtual hosts that move. Empty: all.
     #[serde(default)]
-    pub(super) vhosts: BTreeSet<String>,
+    pub(crate) vhosts: BTreeSet<String>,
     /// The name of the source's MessageQueue, if the operator moves [teams](super::teams).
-    pub(super) message_queue: Option<String>,
+    pub(crate) message_queue: Option<String>,
 }
 
 impl Settings {
     /// Returns whether both name the same virtual hosts of the same source.
-    pub(super) fn names_same_vhosts(&self, other: &Self) -> bool {
+    pub(crate) fn names_same_vhosts(&self, other: &Self) -> bool {
         self.source_name() == other.source_name() && self.vhosts == other.vhosts
     }
 
     /// Returns whether both move teams from the same MessageQueue, whatever its leader and its password are.
-    pub(super) fn names_same_message_queue(&self, other: &Self) -> bool {
+    pub(crate) fn names_same_message_queue(&self, other: &Self) -> bool {
         self.message_queue.is_some() && self.message_queue == other.message_queue
     }
 
@@ -44,7 +43,7 @@ impl Settings {
         self.message_queue.as_ref().unwrap_or(&self.management_uri)
     }
 
-    pub(super) fn authorities(&self) -> Authorities {
+    pub(crate) fn authorities(&self) -> Authorities {
         match &self.ca_certificates {
             Some(text) => Authorities::Text(text.as_str().into()),
             None => Authorities::System,
@@ -55,7 +54,7 @@ impl Settings {
     ///
     /// # Errors
     /// The URI is invalid or names no host.
-    pub(super) fn amqp_server(&self, uri: &str, user: &str, password: &str) -> Result<Server> {
+    pub(crate) fn amqp_server(&self, uri: &str, user: &str, password: &str) -> Result<Server> {
         let uri =
             BrokerUri::parse(uri).map_err(|reason| anyhow!("the AMQP URI is invalid: {reason}"))?;
         let mut server = uri

@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use anyhow::{Result, bail};
 use serde_json::{Value as Json, json};
 use warren_core::topology::{SET_ASIDE_PREFIX, SOURCE_VHOST, SUBSCRIBERS, Topology};
+use warren_definitions::check::trial_topology;
+use warren_definitions::{Definitions, GENERATED_PREFIX, Skipped};
+use warren_json::size::parsed_bytes;
 use warren_platform::blocking;
+use warren_transfer::amqp_client::PRODUCT;
 
-use super::links::Links;
-use super::outage::Outage;
-use super::source::{DELAYED_PREFIX, Source, parse};
-use super::state::MOVER_PREFIX;
-use crate::amqp_client::PRODUCT;
-use crate::definitions::check::trial_topology;
-use crate::definitions::{self, Definitions, GENERATED_PREFIX, Skipped};
-use crate::json::size::parsed_bytes;
+use crate::links::Links;
+use crate::outage::Outage;
+use crate::source::{DELAYED_PREFIX, Source, parse};
+use crate::state::MOVER_PREFIX;
 
 const EXPORT: &str = "/api/definitions";
 const EXCHANGES: &str = "/api/exchanges?disable_stats=true&columns=vhost,name,type,durable,auto_delete,internal,arguments";
@@ -36,36 +36,36 @@ const COPIED_COMPONENTS: [&str; 3] = ["vhost-limits", "policy", "operator_policy
 
 /// The definitions of the source.
 pub(crate) struct Snapshot {
-    pub(super) vhosts: BTreeSet<String>,
+    pub(crate) vhosts: BTreeSet<String>,
     /// The entries that this broker copies, in RabbitMQ's export format.
     document: Vec<u8>,
     /// The topology of an empty broker after their import.
-    pub(super) topology: Topology,
+    pub(crate) topology: Topology,
     /// The entries that `topology` lacks.
-    pub(super) skipped: Vec<Skipped>,
+    pub(crate) skipped: Vec<Skipped>,
     /// The parameters of plugins, such as shovels. They stay at the source.
-    pub(super) parameters: Vec<Parameter>,
-    pub(super) links: Links,
+    pub(crate) parameters: Vec<Parameter>,
+    pub(crate) links: Links,
     /// The virtual hosts and names of exchanges that are bound to other exchanges.
-    pub(super) forwarding_exchanges: BTreeSet<(String, String)>,
+    pub(crate) forwarding_exchanges: BTreeSet<(String, String)>,
     /// The virtual hosts of a publisher and its subscriber, if only one of them is in `vhosts`.
-    pub(super) separated_subscriptions: BTreeSet<(String, String)>,
+    pub(crate) separated_subscriptions: BTreeSet<(String, String)>,
     /// The source is a Warren.
-    pub(super) is_of_warren: bool,
+    pub(crate) is_of_warren: bool,
     /// The reason why objects may be missing.
-    pub(super) outage: Option<Outage>,
+    pub(crate) outage: Option<Outage>,
 }
 
 /// A runtime parameter without its value.
-pub(super) struct Parameter {
-    pub(super) vhost: String,
-    pub(super) component: String,
-    pub(super) name: String,
+pub(crate) struct Parameter {
+    pub(crate) vhost: String,
+    pub(crate) component: String,
+    pub(crate) name: String,
 }
 
 impl Snapshot {
     /// Reads the definitions of those `selected` virtual hosts that exist, or of all if none is selected.
-    pub(super) async fn read(source: &Source, selected: &BTreeSet<String>) -> Result<Self> {
+    pub(crate) async fn read(source: &Source, selected: &BTreeSet<String>) -> Result<Self> {
         // A node can return or fail while the lists are read.
         let earlier_outage = Outage::find(source, selected).await?;
         let export = source.get(EXPORT).await?;
@@ -89,12 +89,12 @@ impl Snapshot {
     }
 
     /// Returns the definitions of a source without objects.
-    pub(super) fn empty() -> Result<Self> {
+    pub(crate) fn empty() -> Result<Self> {
         Self::of_export(json!({}), &BTreeSet::new())
     }
 
     /// `export` must be an object.
-    pub(super) fn of_export(mut export: Json, selected: &BTreeSet<String>) -> Result<Self> {
+    pub(crate) fn of_export(mut export: Json, selected: &BTreeSet<String>) -> Result<Self> {
         if !selected.is_empty() {
             retain(&mut export, "vhosts", |it| {
                 selected.contains(text(it, "name"))
@@ -126,7 +126,7 @@ impl Snapshot {
         let document = serde_json::to_vec(&export)?;
         drop(export);
         let (topology, skipped) =
-            trial_topology(definitions::read_with_generated_names(&document)?);
+            trial_topology(warren_definitions::read_with_generated_names(&document)?);
         Ok(Self {
             vhosts,
             document,
@@ -142,7 +142,7 @@ impl Snapshot {
     }
 
     /// Checks that the source has all these virtual hosts.
-    pub(super) fn check_has(&self, vhosts: &BTreeSet<String>) -> Result<()> {
+    pub(crate) fn check_has(&self, vhosts: &BTreeSet<String>) -> Result<()> {
         match vhosts.difference(&self.vhosts).next() {
             Some(name) => bail!("the source has no virtual host '{name}'"),
             None => Ok(()),
@@ -150,17 +150,17 @@ impl Snapshot {
     }
 
     /// Returns whether the source deletes this queue when it is unused.
-    pub(super) fn expires(&self, vhost: &str, name: &str) -> bool {
+    pub(crate) fn expires(&self, vhost: &str, name: &str) -> bool {
         self.topology
             .queue(vhost, name)
             .is_some_and(|it| self.topology.settings(it).expires.is_some())
     }
 
     /// Returns the requests that create all objects.
-    pub(super) async fn definitions(&self, source: &Source) -> Result<Definitions> {
+    pub(crate) async fn definitions(&self, source: &Source) -> Result<Definitions> {
         let memory = source.reserve(parsed_bytes(&self.document))?;
         let document = self.document.clone();
-        let read = move || definitions::read_with_generated_names(&document);
+        let read = move || warren_definitions::read_with_generated_names(&document);
         Ok(blocking::run_with_permit(memory, read).await??)
     }
 }
@@ -213,7 +213,7 @@ fn restore_void_arguments(export: &mut Json) {
 
 /// Returns the virtual hosts of each publisher and its subscriber, if only one of them is in `moving`. Both must have agreed,
 /// so that no team can hold back another.
-pub(super) fn separated_subscriptions(
+pub(crate) fn separated_subscriptions(
     export: &Json,
     moving: &BTreeSet<String>,
 ) -> BTreeSet<(String, String)> {
@@ -271,7 +271,7 @@ fn retain(export: &mut Json, list: &str, keeps: impl FnMut(&Json) -> bool) {
     }
 }
 
-pub(super) fn text<'a>(entry: &'a Json, field: &str) -> &'a str {
+pub(crate) fn text<'a>(entry: &'a Json, field: &str) -> &'a str {
     entry[field].as_str().unwrap_or_default()
 }
 
@@ -286,7 +286,7 @@ fn key(entry: &Json, field: &str) -> (String, String) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::json::tables::of_table;
+    use warren_json::tables::of_table;
 
     #[test]
     fn binding_on_the_presence_of_a_header_keeps_its_void_value() {

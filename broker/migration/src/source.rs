@@ -16,13 +16,14 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value as Json;
 use warren_core::topology::QueueRecord;
+use warren_definitions::limits::DEFINITIONS_BYTES;
 use warren_node::alarms::memory_shares::MemoryReservation;
 use warren_node::alarms::{Alarms, MemoryLevel};
 use warren_platform::https_client::{HttpsClient, HttpsError, PlainHttp};
+use warren_transfer::amqp_client::PRODUCT;
 
-use super::settings::Settings;
-use crate::amqp_client::PRODUCT;
-use crate::limits::{DEFINITIONS_BYTES, MIGRATION_ENTRY_BYTES, MIGRATION_RESPONSE_SHARE};
+use crate::limits::{MIGRATION_ENTRY_BYTES, MIGRATION_RESPONSE_SHARE};
+use crate::settings::Settings;
 
 /// Time for one request. RabbitMQ needs long for the list of many queues.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -37,7 +38,7 @@ const CHANGE_RESPONSE_BYTES: u64 = 64 << 10;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The start of the name of the queue in which Warren keeps the messages of a delayed exchange.
-pub(super) const DELAYED_PREFIX: &str = "amq.delayed.";
+pub(crate) const DELAYED_PREFIX: &str = "amq.delayed.";
 
 /// RabbitMQ's states of a queue that does not work.
 const FAILED_STATES: [&str; 7] = [
@@ -51,10 +52,10 @@ const FAILED_STATES: [&str; 7] = [
 ];
 
 /// The reason that clients receive when a migration closes their connections.
-pub(super) const CLOSE_REASON: &str = "the virtual host moves to another broker";
+pub(crate) const CLOSE_REASON: &str = "the virtual host moves to another broker";
 
 /// The management API of the source.
-pub(super) struct Source {
+pub(crate) struct Source {
     client: HttpsClient,
     alarms: Arc<Alarms>,
     address: String,
@@ -73,23 +74,23 @@ struct Refusal {
 /// A queue of the source.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct SourceQueue {
-    pub(super) vhost: String,
-    pub(super) name: String,
+pub(crate) struct SourceQueue {
+    pub(crate) vhost: String,
+    pub(crate) name: String,
     #[serde(rename = "type")]
-    pub(super) kind: String,
+    pub(crate) kind: String,
     /// All messages, including unacknowledged ones. It can be five seconds old. `None`: the source has not counted them yet.
-    pub(super) messages: Option<u64>,
-    pub(super) messages_unacknowledged: Option<u64>,
-    pub(super) auto_delete: bool,
-    pub(super) exclusive: Option<bool>,
+    pub(crate) messages: Option<u64>,
+    pub(crate) messages_unacknowledged: Option<u64>,
+    pub(crate) auto_delete: bool,
+    pub(crate) exclusive: Option<bool>,
     /// Such as `running` or `down`. `None`: the source does not report it.
-    pub(super) state: Option<String>,
+    pub(crate) state: Option<String>,
 }
 
 impl SourceQueue {
     /// Describes a queue without its messages.
-    pub(super) fn of(queue: &QueueRecord) -> Self {
+    pub(crate) fn of(queue: &QueueRecord) -> Self {
         Self {
             vhost: queue.vhost.to_string(),
             name: queue.name.to_string(),
@@ -100,7 +101,7 @@ impl SourceQueue {
     }
 
     /// Returns the state if the queue cannot be counted. Over AMQP, RabbitMQ reports 0 messages for such a queue, or does not answer.
-    pub(super) fn failed_state(&self) -> Option<&str> {
+    pub(crate) fn failed_state(&self) -> Option<&str> {
         self.state
             .as_deref()
             .filter(|state| FAILED_STATES.contains(state))
@@ -110,19 +111,19 @@ impl SourceQueue {
 /// A connection to the source.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct SourceConnection {
-    pub(super) name: String,
-    pub(super) vhost: String,
-    pub(super) user: String,
+pub(crate) struct SourceConnection {
+    pub(crate) name: String,
+    pub(crate) vhost: String,
+    pub(crate) user: String,
     /// Such as `AMQP 0-9-1`. Empty if the source does not report it.
-    pub(super) protocol: String,
+    pub(crate) protocol: String,
     /// Whether the connection has TLS. `None`: the source does not report it.
-    pub(super) ssl: Option<bool>,
+    pub(crate) ssl: Option<bool>,
 }
 
 impl SourceConnection {
     /// Returns whether the source has opened the connection itself, for a shovel or a federation link.
-    pub(super) fn is_internal(&self) -> bool {
+    pub(crate) fn is_internal(&self) -> bool {
         self.name.starts_with('<') || self.name.contains("-> internal-")
     }
 }
@@ -130,17 +131,17 @@ impl SourceConnection {
 /// The product and the ports of the source.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Overview {
-    pub(super) product_name: String,
-    pub(super) product_version: String,
-    pub(super) rabbitmq_version: String,
+pub(crate) struct Overview {
+    pub(crate) product_name: String,
+    pub(crate) product_version: String,
+    pub(crate) rabbitmq_version: String,
     /// The node that has answered.
     node: String,
     listeners: Vec<Listener>,
 }
 
 impl Overview {
-    pub(super) fn is_warren(&self) -> bool {
+    pub(crate) fn is_warren(&self) -> bool {
         self.product_name == PRODUCT
     }
 }
@@ -154,7 +155,7 @@ struct Listener {
 }
 
 impl Source {
-    pub(super) fn new(settings: &Settings, alarms: &Arc<Alarms>) -> Self {
+    pub(crate) fn new(settings: &Settings, alarms: &Arc<Alarms>) -> Self {
         let login = format!("{}:{}", settings.username, settings.password);
         Self {
             client: HttpsClient {
@@ -171,7 +172,7 @@ impl Source {
     }
 
     /// Checks that the address does not lead to this broker, whose process has the number `instance`.
-    pub(super) async fn check_is_other_broker(&self, instance: u128) -> Result<()> {
+    pub(crate) async fn check_is_other_broker(&self, instance: u128) -> Result<()> {
         let path = format!("/api/warren/migration?caller={instance:x}");
         match self.get(&path).await {
             Err(error) if has_status(&error, StatusCode::CONFLICT) => bail!(
@@ -185,7 +186,7 @@ impl Source {
     }
 
     /// Returns whether the source has a memory or disk alarm.
-    pub(super) async fn has_alarm(&self) -> Result<bool> {
+    pub(crate) async fn has_alarm(&self) -> Result<bool> {
         match self.get("/api/health/checks/alarms").await {
             Ok(_) => Ok(false),
             Err(error) if has_status(&error, StatusCode::SERVICE_UNAVAILABLE) => Ok(true),
@@ -195,7 +196,7 @@ impl Source {
         }
     }
 
-    pub(super) async fn overview(&self) -> Result<Overview> {
+    pub(crate) async fn overview(&self) -> Result<Overview> {
         self.object("/api/overview").await
     }
 
@@ -203,7 +204,7 @@ impl Source {
     ///
     /// The count wakes each classic queue, and RabbitMQ 4 stores the dead letters in a queue only when it is idle. A crash would
     /// lose them, so do not repeat this call each second while they cannot move.
-    pub(super) async fn queues(&self) -> Result<Vec<SourceQueue>> {
+    pub(crate) async fn queues(&self) -> Result<Vec<SourceQueue>> {
         let path = "/api/queues?disable_stats=true&enable_queue_totals=true&columns=vhost,name,type,state,messages,messages_unacknowledged,exclusive,auto_delete";
         let mut queues: Vec<SourceQueue> = self.list(path).await?;
         // RabbitMQ omits the queues that do not answer the count, for example while their node starts.
@@ -220,14 +221,14 @@ impl Source {
     }
 
     /// Returns whether the name of a queue begins with `prefix`. It wakes no queue.
-    pub(super) async fn has_queue_with_prefix(&self, prefix: &str) -> Result<bool> {
+    pub(crate) async fn has_queue_with_prefix(&self, prefix: &str) -> Result<bool> {
         let path = "/api/queues?disable_stats=true&columns=name";
         let queues: Vec<SourceQueue> = self.list(path).await?;
         Ok(queues.iter().any(|it| it.name.starts_with(prefix)))
     }
 
     /// Returns the address of the source's AMQP port. It has TLS exactly if the management API has.
-    pub(super) fn amqp_uri(&self, overview: &Overview) -> Result<String> {
+    pub(crate) fn amqp_uri(&self, overview: &Overview) -> Result<String> {
         let uri: Uri = self.address.parse()?;
         let host = uri.host().unwrap_or_default();
         let (protocol, scheme) = match uri.scheme_str() {
@@ -247,7 +248,7 @@ impl Source {
     }
 
     /// Reserves memory for a response.
-    pub(super) fn reserve(&self, bytes: u64) -> Result<MemoryReservation> {
+    pub(crate) fn reserve(&self, bytes: u64) -> Result<MemoryReservation> {
         self.alarms.try_reserve_response(bytes).with_context(|| {
             format!(
                 "this broker has no {bytes} bytes of memory for a response of the source; consume messages, or increase the memory limit"
@@ -259,18 +260,18 @@ impl Source {
         parse(path, &self.get(path).await?)
     }
 
-    pub(super) async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>> {
+    pub(crate) async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>> {
         let body = self.get(path).await?;
         parse_list(path, &body, self.alarms.memory().limit)
     }
 
-    pub(super) async fn get(&self, path: &str) -> Result<Bytes> {
+    pub(crate) async fn get(&self, path: &str) -> Result<Bytes> {
         let limit = response_limit(self.alarms.memory());
         let _memory = self.reserve(limit * RESPONSE_COPIES)?;
         self.request(Method::GET, path, Bytes::new(), limit).await
     }
 
-    pub(super) async fn put(&self, path: &str, body: &Json) -> Result<()> {
+    pub(crate) async fn put(&self, path: &str, body: &Json) -> Result<()> {
         let body = body.to_string().into();
         self.request(Method::PUT, path, body, CHANGE_RESPONSE_BYTES)
             .await
@@ -278,7 +279,7 @@ impl Source {
     }
 
     /// Deletes an object, and returns whether it existed.
-    pub(super) async fn delete(&self, path: &str) -> Result<bool> {
+    pub(crate) async fn delete(&self, path: &str) -> Result<bool> {
         match self
             .request(Method::DELETE, path, Bytes::new(), CHANGE_RESPONSE_BYTES)
             .await
@@ -360,14 +361,14 @@ fn refusal_reason(status: StatusCode, body: &[u8]) -> String {
 }
 
 /// Returns whether the source has refused a request with this status.
-pub(super) fn has_status(error: &anyhow::Error, status: StatusCode) -> bool {
+pub(crate) fn has_status(error: &anyhow::Error, status: StatusCode) -> bool {
     error
         .downcast_ref::<Refusal>()
         .is_some_and(|refusal| refusal.status == status)
 }
 
 /// Returns the path of an object, such as `/api/permissions/%2F/guest`.
-pub(super) fn path(list: &str, names: &[&str]) -> String {
+pub(crate) fn path(list: &str, names: &[&str]) -> String {
     let mut path = format!("/api/{list}");
     for name in names {
         path.push('/');
@@ -383,7 +384,7 @@ fn response_limit(level: MemoryLevel) -> u64 {
         .min(level.room() / 2 / RESPONSE_COPIES)
 }
 
-pub(super) fn parse<T: DeserializeOwned>(path: &str, body: &[u8]) -> Result<T> {
+pub(crate) fn parse<T: DeserializeOwned>(path: &str, body: &[u8]) -> Result<T> {
     serde_json::from_slice(body)
         .map_err(|error| anyhow!("the response to {path} is not RabbitMQ's: {error}"))
 }

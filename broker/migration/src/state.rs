@@ -22,13 +22,13 @@ use warren_core::topology::{
 use warren_platform::random::random;
 use warren_platform::wall_clock::wall_clock_ms;
 
-use super::lockout::Lockout;
-use super::settings::Settings;
-use super::status::names;
 use crate::limits::MIGRATION_NOTES;
+use crate::lockout::Lockout;
+use crate::settings::Settings;
+use crate::status::names;
 
 /// The start of the name of the movers' user at the source.
-pub(super) const MOVER_PREFIX: &str = "warren-migration-";
+pub(crate) const MOVER_PREFIX: &str = "warren-migration-";
 
 /// Default for [`State::max_pause_seconds`].
 const MAX_PAUSE_SECONDS: u32 = 60;
@@ -46,7 +46,7 @@ pub(crate) enum Step {
 /// The progress of a step.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Phase {
+pub(crate) enum Phase {
     /// The source serves. This broker follows its definitions.
     #[default]
     Prepared,
@@ -70,7 +70,7 @@ pub(super) enum Phase {
 
 impl Phase {
     /// Returns the step that leads to this phase.
-    pub(super) fn step(self) -> Step {
+    pub(crate) fn step(self) -> Step {
         match self {
             Self::Prepared => Step::Prepare,
             Self::Closing | Self::Moving | Self::Draining | Self::Switched => Step::Switch,
@@ -79,7 +79,7 @@ impl Phase {
         }
     }
 
-    pub(super) fn stage(self) -> MigrationStage {
+    pub(crate) fn stage(self) -> MigrationStage {
         match self {
             Self::Draining => MigrationStage::Filling,
             Self::Switched | Self::Finished => MigrationStage::Open,
@@ -88,7 +88,7 @@ impl Phase {
     }
 
     /// Returns whether the source has all clients and messages, and no changes by the migration.
-    pub(super) fn is_source_unchanged(self) -> bool {
+    pub(crate) fn is_source_unchanged(self) -> bool {
         matches!(self, Self::Prepared | Self::Undone)
     }
 }
@@ -96,79 +96,79 @@ impl Phase {
 /// A migration, as the topology stores it.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct State {
+pub(crate) struct State {
     /// A random number for the names that belong to this migration.
-    pub(super) id: u32,
+    pub(crate) id: u32,
     /// The cluster of this broker at the last pass or request.
-    pub(super) cluster: Option<String>,
-    pub(super) settings: Settings,
+    pub(crate) cluster: Option<String>,
+    pub(crate) settings: Settings,
     /// The application that requests the steps. `None`: a person does.
-    pub(super) managed_by: Option<String>,
+    pub(crate) managed_by: Option<String>,
     /// The AMQP port of the source, from `settings` or from its management API.
-    pub(super) amqp_uri: String,
-    pub(super) mover_password: String,
+    pub(crate) amqp_uri: String,
+    pub(crate) mover_password: String,
     /// A switch may have created the movers' user, and has not yet locked out any client.
-    pub(super) is_trying_movers: bool,
-    pub(super) vhosts: BTreeSet<String>,
-    pub(super) phase: Phase,
+    pub(crate) is_trying_movers: bool,
+    pub(crate) vhosts: BTreeSet<String>,
+    pub(crate) phase: Phase,
     /// Time for which clients wait for the backlog. After it, new messages may overtake old ones.
-    pub(super) max_pause_seconds: u32,
+    pub(crate) max_pause_seconds: u32,
     /// Start of this wait, in milliseconds since the Unix epoch.
-    pub(super) paused_at_ms: u64,
+    pub(crate) paused_at_ms: u64,
     /// The users that the migration has created in this broker. It changes no others.
-    pub(super) copied_users: BTreeSet<String>,
+    pub(crate) copied_users: BTreeSet<String>,
     /// Digests of the password hashes that these users had at the source when they were last copied.
-    pub(super) copied_passwords: BTreeMap<String, u64>,
+    pub(crate) copied_passwords: BTreeMap<String, u64>,
     /// The other users of this broker that have got a virtual host from the migration, each with this virtual host.
-    pub(super) granted_access: BTreeSet<(String, String)>,
+    pub(crate) granted_access: BTreeSet<(String, String)>,
     /// The virtual hosts that the migration has created in this broker. It deletes no others.
-    pub(super) created_vhosts: BTreeSet<String>,
-    pub(super) warnings: Vec<String>,
+    pub(crate) created_vhosts: BTreeSet<String>,
+    pub(crate) warnings: Vec<String>,
     /// The losses of switches that were undone. The status lists them as warnings, so that the next switch can succeed.
-    pub(super) earlier_losses: Vec<String>,
-    pub(super) switch: SwitchState,
+    pub(crate) earlier_losses: Vec<String>,
+    pub(crate) switch: SwitchState,
 }
 
 /// The state of one switch and its undo.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct SwitchState {
-    pub(super) lockout: Lockout,
+pub(crate) struct SwitchState {
+    pub(crate) lockout: Lockout,
     /// This state comes from a backup, and the source may have seen later steps. A pass that finds the lockout clears it.
-    pub(super) is_restored: bool,
+    pub(crate) is_restored: bool,
     /// The streams by virtual host and name.
     streams: BTreeMap<String, BTreeMap<String, StreamOffsets>>,
-    pub(super) are_streams_copied: bool,
+    pub(crate) are_streams_copied: bool,
     /// The virtual hosts and names of the queues that had messages at the source at their last count, or have had no count.
     /// An undo adds those to which it returns messages.
-    pub(super) unmoved: BTreeSet<(String, String)>,
+    pub(crate) unmoved: BTreeSet<(String, String)>,
     /// A pass has set `unmoved` since the source lost its clients.
-    pub(super) is_counted: bool,
+    pub(crate) is_counted: bool,
     /// Clients could connect to this broker.
-    pub(super) has_served: bool,
+    pub(crate) has_served: bool,
     /// Descriptions of messages that have disappeared with their queue, or after a failure.
-    pub(super) losses: Vec<String>,
+    pub(crate) losses: Vec<String>,
 }
 
 /// The progress of a stream.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct StreamOffsets {
+pub(crate) struct StreamOffsets {
     /// The offset at the source at which the switch continues.
-    pub(super) at_source: i64,
+    pub(crate) at_source: i64,
     /// The offset in this broker at which an undo continues.
-    pub(super) here: i64,
+    pub(crate) here: i64,
     /// The offset in this broker from which the messages are those of its clients.
-    pub(super) copied_until: i64,
+    pub(crate) copied_until: i64,
     /// The source lacks the messages that have come from there, so an undo returns them, too.
-    pub(super) returns_history: bool,
+    pub(crate) returns_history: bool,
     /// The stream of this broker that the offsets refer to.
-    pub(super) queue_id: u32,
+    pub(crate) queue_id: u32,
 }
 
 impl StreamOffsets {
     /// Returns the progress for the stream with this id. If a client has declared it again, it has only new messages.
-    pub(super) fn of_queue(self, id: QueueId) -> Self {
+    pub(crate) fn of_queue(self, id: QueueId) -> Self {
         if self.queue_id == id.0 {
             return self;
         }
@@ -182,7 +182,7 @@ impl StreamOffsets {
 
 impl SwitchState {
     /// Lists the first queues of [`Self::unmoved`].
-    pub(super) fn unmoved_names(&self) -> String {
+    pub(crate) fn unmoved_names(&self) -> String {
         names(
             self.unmoved
                 .iter()
@@ -190,7 +190,7 @@ impl SwitchState {
         )
     }
 
-    pub(super) fn stream(&self, vhost: &str, name: &str) -> StreamOffsets {
+    pub(crate) fn stream(&self, vhost: &str, name: &str) -> StreamOffsets {
         self.streams
             .get(vhost)
             .and_then(|it| it.get(name))
@@ -198,7 +198,7 @@ impl SwitchState {
             .unwrap_or_default()
     }
 
-    pub(super) fn stream_mut(&mut self, vhost: &str, name: &str) -> &mut StreamOffsets {
+    pub(crate) fn stream_mut(&mut self, vhost: &str, name: &str) -> &mut StreamOffsets {
         self.streams
             .entry(vhost.to_owned())
             .or_default()
@@ -210,7 +210,7 @@ impl SwitchState {
 impl State {
     /// Returns a text that changes with the step, the source, the virtual hosts and the losses, but not with the progress.
     /// It also changes at the end of an undo, after which a switch copies the users again.
-    pub(super) fn revision(&self) -> String {
+    pub(crate) fn revision(&self) -> String {
         let mut hasher = DefaultHasher::new();
         self.phase.step().hash(&mut hasher);
         self.phase.is_source_unchanged().hash(&mut hasher);
@@ -220,7 +220,7 @@ impl State {
         format!("{:016x}", hasher.finish())
     }
 
-    pub(super) fn new(settings: Settings) -> Self {
+    pub(crate) fn new(settings: Settings) -> Self {
         Self {
             id: random() as u32,
             settings,
@@ -232,11 +232,11 @@ impl State {
     }
 
     /// Returns the migration of a topology. `None`: it has none.
-    pub(super) fn load(topology: &Topology) -> Option<Self> {
+    pub(crate) fn load(topology: &Topology) -> Option<Self> {
         serde_json::from_str(&topology.migration()?.state.0).ok()
     }
 
-    pub(super) fn to_record(&self) -> Result<MigrationRecord> {
+    pub(crate) fn to_record(&self) -> Result<MigrationRecord> {
         let mut vhosts = BTreeSet::new();
         if self.phase != Phase::Finished {
             vhosts.extend(self.vhosts.iter().map(|name| Arc::from(name.as_str())));
@@ -249,18 +249,18 @@ impl State {
     }
 
     /// Returns the name of the movers' user at the source.
-    pub(super) fn mover(&self) -> String {
+    pub(crate) fn mover(&self) -> String {
         format!("{MOVER_PREFIX}{:08x}", self.id)
     }
 
     /// Returns the start of the names of queues with messages that are set aside. An application cannot guess it, and so cannot
     /// have the movers publish for it.
-    pub(super) fn set_aside_prefix(&self) -> String {
+    pub(crate) fn set_aside_prefix(&self) -> String {
         format!("{SET_ASIDE_PREFIX}{:08x}.", self.id)
     }
 
     /// Returns whether the source admits all its clients.
-    pub(super) fn does_source_serve(&self) -> bool {
+    pub(crate) fn does_source_serve(&self) -> bool {
         match self.phase {
             Phase::Closing | Phase::Reopening => self.switch.lockout.is_empty(),
             phase => phase.is_source_unchanged(),
@@ -268,12 +268,12 @@ impl State {
     }
 
     /// Returns whether the migration has created this user, or has given it a virtual host.
-    pub(super) fn knows_user(&self, name: &str) -> bool {
+    pub(crate) fn knows_user(&self, name: &str) -> bool {
         self.copied_users.contains(name) || self.granted_access.iter().any(|(user, _)| user == name)
     }
 
     /// Forgets the users that this broker no longer has. A new user with the same name must not get their rights.
-    pub(super) fn forget_deleted_users(&mut self, topology: &Topology) {
+    pub(crate) fn forget_deleted_users(&mut self, topology: &Topology) {
         let exists = |name: &str| topology.user(name).is_some();
         self.copied_users.retain(|name| exists(name));
         self.copied_passwords.retain(|name, _| exists(name));
@@ -281,7 +281,7 @@ impl State {
     }
 
     /// Records that this state comes from a backup, which may lack later steps.
-    pub(super) fn record_restore(&mut self) {
+    pub(crate) fn record_restore(&mut self) {
         if self.phase.is_source_unchanged() {
             // The passes of this phase find the lockout of a later switch.
             self.phase = Phase::Prepared;
@@ -294,24 +294,24 @@ impl State {
     }
 
     /// Enters a phase in which no broker serves.
-    pub(super) fn begin_pause(&mut self, phase: Phase) {
+    pub(crate) fn begin_pause(&mut self, phase: Phase) {
         self.phase = phase;
         self.paused_at_ms = wall_clock_ms();
     }
 
     /// Returns whether clients have waited for [`Self::max_pause_seconds`].
-    pub(super) fn is_pause_over(&self) -> bool {
+    pub(crate) fn is_pause_over(&self) -> bool {
         wall_clock_ms().saturating_sub(self.paused_at_ms)
             >= u64::from(self.max_pause_seconds) * 1_000
     }
 
     /// Adds a warning to those of the plan.
-    pub(super) fn warn(&mut self, warning: String) {
+    pub(crate) fn warn(&mut self, warning: String) {
         add_note(&mut self.warnings, warning);
     }
 
     /// Forgets a switch that was undone, except for its losses.
-    pub(super) fn forget_switch(&mut self) {
+    pub(crate) fn forget_switch(&mut self) {
         for loss in std::mem::take(&mut self.switch).losses {
             add_note(
                 &mut self.earlier_losses,
@@ -321,7 +321,7 @@ impl State {
     }
 
     /// Records lost messages. The commands then fail until the finish or the next preparation, so that a script does not continue.
-    pub(super) fn report_loss(&mut self, loss: String) {
+    pub(crate) fn report_loss(&mut self, loss: String) {
         add_note(&mut self.switch.losses, loss);
     }
 }

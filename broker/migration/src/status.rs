@@ -5,40 +5,40 @@ use std::fmt::Display;
 
 use serde::Serialize;
 
-use super::state::{Phase, State, Step};
+use crate::state::{Phase, State, Step};
 
 /// Names in one warning.
 const LISTED_NAMES: usize = 10;
 
 /// The results of the last pass. A restart forgets them.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Report {
+pub(crate) struct Report {
     /// The step that the pass has found complete.
-    pub(super) completed: Option<Step>,
+    pub(crate) completed: Option<Step>,
     /// The reason why the step does not advance.
-    pub(super) problem: Option<String>,
+    pub(crate) problem: Option<String>,
     /// See [`Status::lockout_ended`].
-    pub(super) lockout_ended: bool,
+    pub(crate) lockout_ended: bool,
     /// See [`Status::undo_blocker`].
-    pub(super) undo_blocker: Option<String>,
-    pub(super) queues: Vec<QueueStatus>,
+    pub(crate) undo_blocker: Option<String>,
+    pub(crate) queues: Vec<QueueStatus>,
 }
 
 /// The progress of one queue.
 #[derive(Debug, Clone, Serialize)]
-pub(super) struct QueueStatus {
-    pub(super) vhost: String,
-    pub(super) name: String,
-    pub(super) state: QueueState,
+pub(crate) struct QueueStatus {
+    pub(crate) vhost: String,
+    pub(crate) name: String,
+    pub(crate) state: QueueState,
     /// Messages that have not moved. `None`: the queue does not answer.
-    pub(super) messages: Option<u64>,
+    pub(crate) messages: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) reason: Option<String>,
+    pub(crate) reason: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum QueueState {
+pub(crate) enum QueueState {
     /// The switch has not begun, or the messages are unacknowledged or delayed.
     Waiting,
     Moving,
@@ -51,7 +51,7 @@ pub(super) enum QueueState {
 
 impl QueueStatus {
     /// Returns the status of a delayed exchange. Its messages move when they are due.
-    pub(super) fn of_delayed_exchange(vhost: &str, name: &str, messages: u64) -> Self {
+    pub(crate) fn of_delayed_exchange(vhost: &str, name: &str, messages: u64) -> Self {
         Self {
             vhost: vhost.to_owned(),
             name: name.to_owned(),
@@ -63,18 +63,18 @@ impl QueueStatus {
         }
     }
 
-    pub(super) fn label(&self) -> String {
+    pub(crate) fn label(&self) -> String {
         format!("{} in {}", self.name, self.vhost)
     }
 }
 
 impl Report {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.queues.iter().all(|it| it.state == QueueState::Moved)
     }
 
     /// Returns the problem, or the reason of the first queue that does not move.
-    pub(super) fn failure(&self) -> Option<String> {
+    pub(crate) fn failure(&self) -> Option<String> {
         if self.problem.is_some() {
             return self.problem.clone();
         }
@@ -101,7 +101,7 @@ enum Serving {
 
 /// A migration in the management API.
 #[derive(Debug, Serialize)]
-pub(crate) struct Status {
+pub struct Status {
     /// See [`State::revision`].
     revision: String,
     source: String,
@@ -129,7 +129,7 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    pub(super) fn new(state: State, report: Report) -> Self {
+    pub(crate) fn new(state: State, report: Report) -> Self {
         let step = state.phase.step();
         Self {
             revision: state.revision(),
@@ -159,7 +159,7 @@ impl Status {
 }
 
 /// Lists the first names in quotes, and counts the others.
-pub(super) fn names(all: impl IntoIterator<Item = impl Display>) -> String {
+pub(crate) fn names(all: impl IntoIterator<Item = impl Display>) -> String {
     let mut all = all.into_iter();
     let first: Vec<_> = all
         .by_ref()

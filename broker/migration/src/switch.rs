@@ -7,17 +7,17 @@ use serde::Deserialize;
 use warren_core::queue::DeleteConditions;
 use warren_core::topology::Vhost;
 
-use super::backlog::{Backlog, Entry};
-use super::links::SEE_GUIDE;
-use super::movers::{Side, count, last_message};
-use super::run::Run;
-use super::snapshot::Snapshot;
-use super::source::{DELAYED_PREFIX, SourceQueue};
-use super::state::{Phase, Step};
-use super::status::{QueueStatus, names};
+use crate::backlog::{Backlog, Entry};
+use crate::links::SEE_GUIDE;
+use crate::movers::{Side, count, last_message};
+use crate::run::Run;
+use crate::snapshot::Snapshot;
+use crate::source::{DELAYED_PREFIX, SourceQueue};
+use crate::state::{Phase, Step};
+use crate::status::{QueueStatus, names};
 
 impl Run<'_> {
-    pub(super) async fn switch(&mut self) -> Result<()> {
+    pub(crate) async fn switch(&mut self) -> Result<()> {
         self.state.switch.is_restored = false;
         match self.state.phase {
             Phase::Prepared | Phase::Undone => {
@@ -88,7 +88,7 @@ impl Run<'_> {
     }
 
     /// Checks that the movers can connect, before any client loses its broker.
-    pub(super) async fn try_movers(&self) -> Result<()> {
+    pub(crate) async fn try_movers(&self) -> Result<()> {
         self.source.check_is_other_broker(self.instance).await?;
         self.admit_movers().await?;
         for vhost in &self.vhosts_at_source().await? {
@@ -108,7 +108,7 @@ impl Run<'_> {
     }
 
     /// Locks the clients out of the source, and copies its final definitions.
-    pub(super) async fn close_source(&mut self) -> Result<()> {
+    pub(crate) async fn close_source(&mut self) -> Result<()> {
         self.source.check_is_other_broker(self.instance).await?;
         self.readmit_movers().await?;
         self.lock_out().await?;
@@ -131,7 +131,7 @@ impl Run<'_> {
         self.store().await
     }
 
-    pub(super) async fn switch_pass(&mut self) -> Result<()> {
+    pub(crate) async fn switch_pass(&mut self) -> Result<()> {
         self.report.undo_blocker = self.check_teams_can_return().err().map(|it| it.to_string());
         let result = self.move_to_this_broker().await;
         let is_quiet = self.memory.quiet.record(matches!(result, Ok(true)));

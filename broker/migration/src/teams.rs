@@ -9,20 +9,20 @@ use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use warren_core::topology::{MigrationStage, Topology, Vhost};
+use warren_json::tables::of_table;
 
-use super::copy_back::check_none_is_redeclared;
-use super::lockout::{Lockout, Permissions};
-use super::run::Run;
-use super::snapshot::{Snapshot, separated_subscriptions};
-use super::source::path;
-use super::state::MOVER_PREFIX;
-use super::status::names;
-use crate::json::tables::of_table;
+use crate::copy_back::check_none_is_redeclared;
+use crate::lockout::{Lockout, Permissions};
+use crate::run::Run;
+use crate::snapshot::{Snapshot, separated_subscriptions};
+use crate::source::path;
+use crate::state::MOVER_PREFIX;
+use crate::status::names;
 
 /// The part of a virtual host in an unfinished migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Role {
+pub enum Role {
     /// Another broker has begun its switch, and has not finished or undone it.
     Source,
     /// The virtual host is a copy that refuses clients.
@@ -33,7 +33,7 @@ pub(crate) enum Role {
 
 impl Role {
     /// `None`: the virtual host is not part of a migration, or its copy is only prepared in another broker.
-    pub(crate) fn of(topology: &Topology, vhost: &Vhost) -> Option<Self> {
+    pub fn of(topology: &Topology, vhost: &Vhost) -> Option<Self> {
         match topology.migration_stage(vhost.name()) {
             Some(MigrationStage::Closed) => Some(Self::Copy),
             Some(MigrationStage::Filling | MigrationStage::Open) => Some(Self::Destination),
@@ -48,7 +48,7 @@ impl Role {
 
 impl Run<'_> {
     /// Returns the blockers that only a Warren can have as the source. `all`: the permissions of all its users.
-    pub(super) async fn blockers_of_warren(
+    pub(crate) async fn blockers_of_warren(
         &self,
         snapshot: &Snapshot,
         all: &[Permissions],
@@ -88,7 +88,7 @@ impl Run<'_> {
 
     /// Returns whether teams move, and a user is none of their ServiceAccounts. It then comes from `spec.auth` of the source.
     /// Nothing would ever revoke its copy, or rotate its password.
-    pub(super) fn is_user_of_source_platform(&self, user: &str) -> bool {
+    pub(crate) fn is_user_of_source_platform(&self, user: &str) -> bool {
         let settings = &self.state.settings;
         let is_of_team =
             |namespace| user.starts_with(&format!("system:serviceaccount:{namespace}:"));
@@ -96,7 +96,7 @@ impl Run<'_> {
     }
 
     /// Checks the conditions for an undo that the operator has to know before pods leave this broker.
-    pub(super) fn check_teams_can_return(&mut self) -> Result<()> {
+    pub(crate) fn check_teams_can_return(&mut self) -> Result<()> {
         self.check_undo_separates_none()?;
         if self.state.settings.message_queue.is_none() {
             return Ok(());
@@ -114,7 +114,7 @@ impl Run<'_> {
     }
 
     /// Checks that an undo separates no virtual hosts of this broker that have begun to exchange messages since the switch.
-    pub(super) fn check_undo_separates_none(&self) -> Result<()> {
+    pub(crate) fn check_undo_separates_none(&self) -> Result<()> {
         let topology = self.topology();
         let moving = &self.state.vhosts;
         let mut export = json!({});
@@ -143,7 +143,7 @@ impl Run<'_> {
 
     /// Removes the limits of the source that could refuse the queues and messages of returning teams. They date from the switch,
     /// and the operator sets the current ones when the source serves again.
-    pub(super) async fn lift_limits_of_teams(&self) -> Result<()> {
+    pub(crate) async fn lift_limits_of_teams(&self) -> Result<()> {
         if self.state.settings.message_queue.is_none() {
             return Ok(());
         }
@@ -209,7 +209,7 @@ impl Run<'_> {
 
     /// Deletes the virtual hosts at the source, with their streams and the queues that applications have declared. The operator
     /// concludes from this that the teams have left.
-    pub(super) async fn delete_teams_at_source(
+    pub(crate) async fn delete_teams_at_source(
         &self,
         mover: &str,
         lockout: &Lockout,

@@ -8,21 +8,21 @@ use warren_amqp::{ToServer, queue};
 use warren_core::queue::Contents;
 use warren_core::topology::{Administration, QueueRecord, Topology, Vhost};
 use warren_node::connections::ConnectionCommand;
+use warren_transfer::shovel::{self, Definition};
 
-use super::backlog::{Backlog, Entry};
-use super::deletions::deleted_vhost;
-use super::difference::is_same_queue;
-use super::movers::{Side, renew};
-use super::policies::PolicyConflicts;
-use super::run::Run;
-use super::snapshot::Snapshot;
-use super::source::{CLOSE_REASON, SourceQueue};
-use super::state::Phase;
-use super::status::{QueueStatus, Report, names};
-use crate::shovel::{self, Definition};
+use crate::backlog::{Backlog, Entry};
+use crate::deletions::deleted_vhost;
+use crate::difference::is_same_queue;
+use crate::movers::{Side, renew};
+use crate::policies::PolicyConflicts;
+use crate::run::Run;
+use crate::snapshot::Snapshot;
+use crate::source::{CLOSE_REASON, SourceQueue};
+use crate::state::Phase;
+use crate::status::{QueueStatus, Report, names};
 
 impl Run<'_> {
-    pub(super) async fn undo(&mut self) -> Result<()> {
+    pub(crate) async fn undo(&mut self) -> Result<()> {
         let earlier_warnings = self.state.warnings.len();
         match self.state.phase {
             Phase::Prepared => {
@@ -121,7 +121,7 @@ impl Run<'_> {
     }
 
     /// Returns the shovels of this broker that belong or publish to the virtual hosts, each as `NAME in VHOST`.
-    pub(super) fn own_shovels(&self) -> Vec<String> {
+    pub(crate) fn own_shovels(&self) -> Vec<String> {
         let moves = |vhost: &str| self.state.vhosts.contains(vhost);
         self.topology()
             .vhosts()
@@ -189,7 +189,7 @@ impl Run<'_> {
         }
     }
 
-    pub(super) async fn undo_pass(&mut self) -> Result<()> {
+    pub(crate) async fn undo_pass(&mut self) -> Result<()> {
         self.close_own_clients();
         self.source.check_is_other_broker(self.instance).await?;
         if self.state.phase == Phase::Returning && self.has_lockout_ended().await? {
@@ -253,7 +253,7 @@ impl Run<'_> {
     }
 
     /// Closes the connections to the virtual hosts in this broker.
-    pub(super) fn close_own_clients(&self) {
+    pub(crate) fn close_own_clients(&self) {
         let connections = &self.handles.connections;
         for connection in connections.all() {
             if self.state.vhosts.contains(connection.vhost()) {
@@ -266,7 +266,7 @@ impl Run<'_> {
     }
 
     /// Returns the queues of the virtual hosts in this broker, without the exclusive ones.
-    pub(super) fn own_queues<'t>(&self, topology: &'t Topology) -> Vec<&'t Arc<QueueRecord>> {
+    pub(crate) fn own_queues<'t>(&self, topology: &'t Topology) -> Vec<&'t Arc<QueueRecord>> {
         self.state
             .vhosts
             .iter()
@@ -330,7 +330,7 @@ impl Run<'_> {
     }
 
     /// Returns the entry for a queue of this broker.
-    pub(super) fn own_entry(
+    pub(crate) fn own_entry(
         &self,
         queue: &QueueRecord,
         messages: Option<Contents>,

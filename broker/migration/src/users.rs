@@ -16,9 +16,9 @@ use warren_core::topology::{
 };
 use warren_node::authentication::GUEST;
 
-use super::run::Run;
-use super::snapshot::Snapshot;
-use super::status::names;
+use crate::run::Run;
+use crate::snapshot::Snapshot;
+use crate::status::names;
 
 /// The rights of a user in a virtual host.
 #[derive(PartialEq)]
@@ -29,7 +29,7 @@ struct Rights<'a> {
 
 impl Run<'_> {
     /// Returns whether the migration may create and change the user with this name.
-    pub(super) fn copies_user(&self, name: &str) -> bool {
+    pub(crate) fn copies_user(&self, name: &str) -> bool {
         if self.is_user_of_source_platform(name) {
             return false;
         }
@@ -40,7 +40,7 @@ impl Run<'_> {
     }
 
     /// Returns each copied user with each of its virtual hosts that is not part of the migration.
-    pub(super) fn access_outside_of_copy(&self) -> Vec<(Arc<str>, Arc<str>)> {
+    pub(crate) fn access_outside_of_copy(&self) -> Vec<(Arc<str>, Arc<str>)> {
         self.topology()
             .permissions()
             .filter(|it| {
@@ -52,7 +52,7 @@ impl Run<'_> {
     }
 
     /// Copies the users with their permissions. The broker's own users get only the virtual hosts that they lack.
-    pub(super) async fn copy_users(&mut self, snapshot: &Snapshot) -> Result<()> {
+    pub(crate) async fn copy_users(&mut self, snapshot: &Snapshot) -> Result<()> {
         let source = &snapshot.topology;
         let users: Vec<_> = source
             .users()
@@ -211,7 +211,7 @@ impl Run<'_> {
     }
 
     /// Returns a warning for the copied users that can still connect although the source has revoked their access.
-    pub(super) fn former_users_warning(&self, snapshot: &Snapshot) -> Option<String> {
+    pub(crate) fn former_users_warning(&self, snapshot: &Snapshot) -> Option<String> {
         let users = self.former_users_that_stay(snapshot);
         if users.is_empty() {
             return None;
@@ -224,7 +224,7 @@ impl Run<'_> {
     }
 
     /// Returns a warning for the permissions of this broker that stay although the source has other ones, or none.
-    pub(super) fn own_permissions_warning(&self, snapshot: &Snapshot) -> Option<String> {
+    pub(crate) fn own_permissions_warning(&self, snapshot: &Snapshot) -> Option<String> {
         let topology = self.topology();
         let at_source = access(&snapshot.topology);
         let mut different = Vec::new();
@@ -275,7 +275,7 @@ fn password_digest(user: &UserRecord) -> u64 {
 }
 
 /// Returns the user that an action of definitions changes.
-pub(super) fn user_of(action: &Action) -> Option<&str> {
+pub(crate) fn user_of(action: &Action) -> Option<&str> {
     match action {
         Action::Administer(
             Administration::PutUser { name: user, .. }

@@ -4,10 +4,10 @@ use warren_contract::node;
 use warren_core::topology::Topology;
 
 /// The global parameter with the cluster's name.
-pub(crate) const CLUSTER_NAME: &str = "cluster_name";
+pub const CLUSTER_NAME: &str = "cluster_name";
 
 /// Returns the cluster's name. The default is the node's name.
-pub(crate) fn cluster_name(topology: &Topology) -> String {
+pub fn cluster_name(topology: &Topology) -> String {
     let given = topology
         .global_parameters()
         .find(|(name, _)| &***name == CLUSTER_NAME);

@@ -13,7 +13,7 @@
 //! A connection waits for busy shards and does not read from its client meanwhile. This slows down
 //! publishers when a queue, the disk or a socket is full.
 //!
-//! This crate knows neither the management API nor backups. `warren-admin` and `warren-backup` import it.
+//! This crate knows neither the management API nor backups. `warren-management` and `warren-backup` import it.
 //!
 //! # Order of calls
 //!
@@ -40,7 +40,7 @@
 //! | `connections` | the registry of open connections, with their unread output |
 //! | `authentication`, `consensus` | passwords and tokens; this node's role, and the commit of records |
 //! | `mailbox`, `network` | the channels between tasks; accepted sockets, TLS and the HTTP server |
-//! | `alarms` | the memory and disk alarms |
+//! | `alarms`, `cluster_name` | the memory and disk alarms; the name that administrators give the cluster |
 //! | `observability`, `throttling`, `clock` | counters, problems, traces and the audit log; rate limiters and permits; the clocks and the lease |
 //! | `limits` | sizes and timeouts, with the effect of reaching each |
 
@@ -49,6 +49,7 @@ pub mod amqp_server;
 pub mod authentication;
 pub mod clock;
 pub mod cluster;
+pub mod cluster_name;
 pub mod connections;
 pub mod consensus;
 pub mod lifecycle;

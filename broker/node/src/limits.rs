@@ -1,6 +1,6 @@
 //! The limits of a node, with the effect of reaching each of them.
 //! `warren_core::limits` has those of the state machines, `warren_platform::limits` those of sockets, and
-//! `broker/admin/src/limits.rs` those of the management API.
+//! `broker/management/src/limits.rs` those of the management API.
 
 use std::num::NonZeroU16;
 use std::time::Duration;

@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::time::SystemTime;
 
-use warren_admin::definitions;
 use warren_config::{Config, InvalidSettings, TlsConfig};
 use warren_node::authentication::check_secret_file;
 use warren_node::network::tls;
@@ -56,7 +55,7 @@ pub(super) fn check_files(config: &Config, invalid: &mut InvalidSettings) {
 
 /// The node starts without most entries that it cannot apply. A check reports them all the same.
 fn check_definitions(path: &Path, invalid: &mut InvalidSettings) {
-    match definitions::load(path) {
+    match warren_definitions::load(path) {
         Err(error) => invalid.add("definitions", error.to_string()),
         Ok(definitions) => {
             if let Err(error) = definitions.check_restrictions() {

@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
-use warren_admin::definitions;
 use warren_cli::commands::definitions::{TransferCommand, check_has_lists, read};
 use warren_cli::error::CommandError;
 use warren_cli::stdout;
@@ -32,11 +31,11 @@ impl DefinitionsCommand {
 fn check(file: &Path) -> Result<(), CommandError> {
     let purpose = "the definitions cannot be checked";
     let skipped = if file.is_dir() {
-        definitions::check_files(file).map_err(|error| error.to_string())
+        warren_definitions::check_files(file).map_err(|error| error.to_string())
     } else {
         let document = read(purpose, file)?;
         check_has_lists(purpose, &document)?;
-        definitions::check(&document).map_err(|error| error.to_string())
+        warren_definitions::check(&document).map_err(|error| error.to_string())
     };
     let skipped = skipped.map_err(|error| {
         let hint = "correct the file, or export the definitions again";

@@ -5,11 +5,11 @@ use std::path::Path;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use warren_admin::management::export_set_aside;
 use warren_cli::data_directory::DataDirectory;
 use warren_cli::error::CommandError;
 use warren_cli::output::{Format, OutputFlags};
 use warren_cli::stdout;
+use warren_management::export_set_aside;
 use warren_storage::inspection::Tail;
 use warren_storage::segment::file_name;
 use warren_storage::{Inspection, OpenError, ReadOnlyDirectory, inspect, set_aside_names};

@@ -16,14 +16,14 @@ use sha2::{Digest, Sha256};
 use warren_core::topology::{
     Action, Bind, BindingRecord, Destination, ExchangeKind, Topology, Vhost,
 };
+use warren_json::tables::of_table;
+use warren_json::{arguments, fields};
 
 use super::{exchanges, queues};
-use crate::json::tables::of_table;
-use crate::json::{arguments, fields};
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::{Async, Sync};
-use crate::management::route_types::{Access, ResponseSize, Route, delete, get, post};
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::{Async, Sync};
+use crate::route_types::{Access, ResponseSize, Route, delete, get, post};
 
 pub(super) const ROUTES: &[Route] = &[
     get(

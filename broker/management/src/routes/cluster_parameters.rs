@@ -4,13 +4,13 @@ use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use warren_contract::node::RABBITMQ_VERSION;
 use warren_core::topology::Administration;
+use warren_definitions::DIGEST_PARAMETER;
+use warren_node::cluster_name::{CLUSTER_NAME, cluster_name};
 
-use crate::cluster_name::{CLUSTER_NAME, cluster_name};
-use crate::definitions::DIGEST_PARAMETER;
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::{Async, Sync};
-use crate::management::route_types::{Access, ResponseSize, Route, delete, get, put};
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::{Async, Sync};
+use crate::route_types::{Access, ResponseSize, Route, delete, get, put};
 
 pub(super) const ROUTES: &[Route] = &[
     get(

@@ -11,11 +11,11 @@ use warren_node::observability::audit_log;
 use warren_node::statistics::{ChannelReport, ConnectionReport};
 
 use super::queues;
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::Async;
-use crate::management::route_types::{Access, ResponseSize, Route, delete, get};
-use crate::management::statistics_json;
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::Async;
+use crate::route_types::{Access, ResponseSize, Route, delete, get};
+use crate::statistics_json;
 
 pub(super) const ROUTES: &[Route] = &[
     get(

@@ -7,21 +7,22 @@ use serde_json::{Value as Json, json};
 use tracing::{Instrument, warn};
 use warren_contract::node::RABBITMQ_VERSION;
 use warren_core::topology::{ExchangeRecord, QueueRecord, Topology, Vhost};
+use warren_definitions::limits::DEFINITIONS_BYTES;
+use warren_definitions::{Definition, Skipped};
+use warren_json::tables::of_table;
+use warren_node::cluster_name::cluster_name;
 use warren_platform::blocking;
 
 use super::{
     bindings, cluster_parameters, parameters, permissions, policies, queues, user_and_vhost_limits,
     users, vhosts,
 };
-use crate::cluster_name::cluster_name;
-use crate::definitions::{self, Definition, Skipped};
-use crate::json::tables::of_table;
-use crate::limits::{DEFINITIONS_BYTES, IMPORT_TIMEOUT};
-use crate::management::form::uploaded_file;
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::{Async, Sync};
-use crate::management::route_types::{Access, ResponseSize, Route, get, post};
+use crate::form::uploaded_file;
+use crate::limits::IMPORT_TIMEOUT;
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::{Async, Sync};
+use crate::route_types::{Access, ResponseSize, Route, get, post};
 
 pub(super) const ROUTES: &[Route] = &[
     get(
@@ -228,7 +229,7 @@ async fn apply(
     let permit = Arc::new((permit, Arc::clone(&request.memory)));
     // A large document takes a while to read.
     let definitions = blocking::run_with_permit(Arc::clone(&permit), move || {
-        let definitions = definitions::read(&document()?, vhost.as_deref())?;
+        let definitions = warren_definitions::read(&document()?, vhost.as_deref())?;
         match definitions.check_restrictions() {
             Ok(()) => Ok(definitions),
             Err(unusable) => Err(ApiError::bad_request(unusable.to_string())),
@@ -242,7 +243,7 @@ async fn apply(
     let caller = Arc::clone(request.caller.identity.name());
     let work = async move {
         let _permit = permit;
-        definitions::apply(definitions, &caller, &importer).await
+        warren_definitions::apply(definitions, &caller, &importer).await
     };
     // The task applies the whole document, even if the client disconnects.
     tokio::spawn(work.in_current_span())
@@ -254,7 +255,7 @@ async fn apply(
 /// Returns RabbitMQ's responses: 204 for a complete import, and 400 if an entry is wrong. If Warren lacks a feature that an
 /// entry needs, the status is 200.
 fn report(skipped: &[Skipped]) -> ApiResult {
-    let lines = definitions::report(skipped);
+    let lines = warren_definitions::report(skipped);
     for line in &lines {
         warn!("definitions: {line}");
     }

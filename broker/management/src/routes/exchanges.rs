@@ -8,14 +8,14 @@ use serde_json::{Map, Value as Json};
 use warren_core::topology::{
     Action, EXCHANGE_ARGUMENTS, ExchangeDeclaration, ExchangeRecord, Vhost,
 };
+use warren_json::tables::of_table;
+use warren_json::{arguments, fields};
 
-use crate::json::tables::of_table;
-use crate::json::{arguments, fields};
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::{Async, Sync};
-use crate::management::route_types::{Access, ResponseSize, Route, delete, get, put};
-use crate::management::statistics_json::MessageStats;
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::{Async, Sync};
+use crate::route_types::{Access, ResponseSize, Route, delete, get, put};
+use crate::statistics_json::MessageStats;
 
 pub(super) const ROUTES: &[Route] = &[
     get(

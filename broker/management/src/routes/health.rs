@@ -11,10 +11,10 @@ use warren_platform::wall_clock::unix_seconds;
 use x509_parser::time::ASN1Time;
 
 use super::nodes::contacted_follower;
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::Sync;
-use crate::management::route_types::{Access, ResponseSize, Route, get};
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::Sync;
+use crate::route_types::{Access, ResponseSize, Route, get};
 
 pub(super) const ROUTES: &[Route] = &[
     check(

@@ -11,22 +11,24 @@ use serde_json::{Map, Value as Json, json};
 use tokio::time::timeout;
 use warren_amqp::{BasicProperties, Header};
 use warren_core::topology::{Action, QueueDeclaration};
+use warren_json::size::{NODE_BYTES, string_bytes};
+use warren_json::tables::{cost_of_table, of_table, shown_length};
+use warren_json::{arguments, fields};
 use warren_node::amqp_server::{connect_inside, connect_mover};
 use warren_node::authentication::Authenticated;
 use warren_node::overload::vhost_quotas::VhostQuota;
 use warren_platform::blocking;
+use warren_transfer::amqp_client::{
+    AmqpClient, ClientLogin, FetchedMessage, JsonProperties, SettleMode,
+};
 
 use super::queues;
-use crate::amqp_client::{AmqpClient, ClientLogin, FetchedMessage, JsonProperties, SettleMode};
-use crate::json::size::{NODE_BYTES, string_bytes};
-use crate::json::tables::{cost_of_table, of_table, shown_length};
-use crate::json::{arguments, fields};
 use crate::limits::{GET_BYTES, GET_MESSAGES, INTERNAL_CLIENT_TIMEOUT};
-use crate::management::memory::RequestMemory;
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::Async;
-use crate::management::route_types::{Access, ResponseSize, Route, delete, get, post};
+use crate::memory::RequestMemory;
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::Async;
+use crate::route_types::{Access, ResponseSize, Route, delete, get, post};
 
 pub(super) const ROUTES: &[Route] = &[
     post(

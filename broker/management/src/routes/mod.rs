@@ -8,7 +8,7 @@ mod connections;
 mod definitions;
 mod exchanges;
 mod health;
-pub(super) mod messages;
+pub(crate) mod messages;
 mod nodes;
 mod overview;
 mod parameters;
@@ -17,14 +17,14 @@ mod policies;
 mod queues;
 mod shovels;
 mod user_and_vhost_limits;
-pub(super) mod users;
+pub(crate) mod users;
 mod vhosts;
-pub(super) mod warren;
+pub(crate) mod warren;
 
-use super::route_types::Route;
+use crate::route_types::Route;
 
 /// Returns all routes.
-pub(super) fn all() -> impl Iterator<Item = &'static Route> {
+pub(crate) fn all() -> impl Iterator<Item = &'static Route> {
     let tables: &[&'static [Route]] = &[
         cluster_parameters::ROUTES,
         warren::members::ROUTES,

@@ -11,11 +11,11 @@ use warren_node::observability::metrics::LoginProtocol;
 use warren_node::statistics::QueueReport;
 use warren_node::statistics::resources::NodeResources;
 
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::{Async, Sync};
-use crate::management::route_types::{Access, ResponseSize, Route, get, post};
-use crate::management::statistics_json::Fields;
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::{Async, Sync};
+use crate::route_types::{Access, ResponseSize, Route, get, post};
+use crate::statistics_json::Fields;
 
 pub(super) const ROUTES: &[Route] = &[
     get(

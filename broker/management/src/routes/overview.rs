@@ -7,17 +7,17 @@ use warren_contract::node::{self, RABBITMQ_VERSION};
 use warren_core::queue::{Contents, QueueCounters, QueueFilter};
 use warren_core::session::ChannelCounters;
 use warren_core::topology::Vhost;
+use warren_node::cluster_name::cluster_name;
 use warren_node::statistics::{QueueReport, Rates};
 
 use super::cluster_parameters::{PRODUCT_NAME, PRODUCT_VERSION};
 use super::connections;
 use super::nodes::{exchange_types, listeners_to_json};
-use crate::cluster_name::cluster_name;
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiResponse, ApiResult};
-use crate::management::route_types::Handler::Async;
-use crate::management::route_types::{Access, ResponseSize, Route, get};
-use crate::management::statistics_json::{Count, Fields, Growth, MessageStats, put_depth, rated};
+use crate::request::ApiRequest;
+use crate::response::{ApiResponse, ApiResult};
+use crate::route_types::Handler::Async;
+use crate::route_types::{Access, ResponseSize, Route, get};
+use crate::statistics_json::{Count, Fields, Growth, MessageStats, put_depth, rated};
 
 pub(super) const ROUTES: &[Route] = &[get(
     "/api/overview",

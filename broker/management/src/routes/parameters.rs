@@ -8,13 +8,13 @@ use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use warren_contract::names::move_shovel;
 use warren_core::topology::{Administration, Shovel, Vhost, VhostLimits};
+use warren_transfer::shovel;
 
 use super::{policies, user_and_vhost_limits};
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::{Async, Sync};
-use crate::management::route_types::{Access, ResponseSize, Route, delete, get, put};
-use crate::{definitions, shovel};
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::{Async, Sync};
+use crate::route_types::{Access, ResponseSize, Route, delete, get, put};
 
 pub(super) const ROUTES: &[Route] = &[
     get(
@@ -230,7 +230,7 @@ async fn set(mut request: ApiRequest) -> ApiResult {
     let is_new = existing.is_err();
     let entry = json!({"component": component, "vhost": vhost, "name": name, "value": value});
     let document = json!({"parameters": [entry]}).to_string();
-    let definitions = definitions::read(document.as_bytes(), None)?;
+    let definitions = warren_definitions::read(document.as_bytes(), None)?;
     if let Some(skipped) = definitions.skipped.first() {
         return Err(ApiError::bad_request(skipped.to_string()));
     }

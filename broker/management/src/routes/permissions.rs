@@ -4,10 +4,10 @@ use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use warren_core::topology::{Administration, PermissionsRecord, TopicPermissionsRecord};
 
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::{Async, Sync};
-use crate::management::route_types::{Access, ResponseSize, Route, delete, get, put};
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::{Async, Sync};
+use crate::route_types::{Access, ResponseSize, Route, delete, get, put};
 
 pub(super) const ROUTES: &[Route] = &[
     get(

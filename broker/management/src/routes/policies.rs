@@ -7,14 +7,13 @@ use serde_json::{Value as Json, json};
 use warren_core::topology::{
     Action, Administration, Policy, PolicyDeclaration, Vhost, policy_key_applies,
 };
+use warren_json::tables::of_table;
+use warren_json::{arguments, fields};
 
-use crate::definitions;
-use crate::json::tables::of_table;
-use crate::json::{arguments, fields};
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::{Async, Sync};
-use crate::management::route_types::{Access, ResponseSize, Route, delete, get, put};
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::{Async, Sync};
+use crate::route_types::{Access, ResponseSize, Route, delete, get, put};
 
 pub(super) const ROUTES: &[Route] = &[
     get(
@@ -154,7 +153,7 @@ impl Body {
         Ok(PolicyDeclaration {
             name,
             operator,
-            apply_to: definitions::policy_target(self.apply_to.as_deref())?,
+            apply_to: warren_definitions::policy_target(self.apply_to.as_deref())?,
             definition: arguments::table(&self.definition)?,
             pattern: self.pattern,
             priority: self.priority,

@@ -15,19 +15,19 @@ use warren_core::session::{MetadataAnswer, MetadataRequest};
 use warren_core::topology::{
     Action, Administration, Policy, QueueDeclaration, QueueRecord, Vhost, is_queue_argument,
 };
+use warren_json::tables::{of_table, of_value};
+use warren_json::{arguments, fields};
 use warren_node::statistics::ConsumerReport;
 use warren_platform::blocking;
 
 use super::warren::diagnosed_queues;
-use crate::json::tables::{of_table, of_value};
-use crate::json::{arguments, fields};
 use crate::limits::LIST_PART;
-use crate::management::listing::{Columns, Listing};
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::Async;
-use crate::management::route_types::{Access, ResponseSize, Route, delete, get, put};
-use crate::management::statistics_json;
+use crate::listing::{Columns, Listing};
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::Async;
+use crate::route_types::{Access, ResponseSize, Route, delete, get, put};
+use crate::statistics_json;
 
 pub(super) const ROUTES: &[Route] = &[
     get(

@@ -7,13 +7,13 @@ use time::OffsetDateTime;
 use warren_backup::parameters::SHOVELS_STOPPED_REASON;
 use warren_contract::node;
 use warren_core::topology::{Administration, Shovel, Vhost};
+use warren_transfer::shovel::{self, State};
 
 use super::parameters;
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::{Async, Sync};
-use crate::management::route_types::{Access, ResponseSize, Route, delete, get};
-use crate::shovel::{self, State};
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::{Async, Sync};
+use crate::route_types::{Access, ResponseSize, Route, delete, get};
 
 pub(super) const ROUTES: &[Route] = &[
     get(

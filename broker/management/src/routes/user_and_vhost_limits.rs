@@ -3,14 +3,14 @@
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 use warren_core::topology::{Administration, UserLimits, Vhost, VhostLimits};
+use warren_definitions::{count_limit, known_limits, limit};
+use warren_json::fields;
 
 use super::users;
-use crate::definitions::{count_limit, known_limits, limit};
-use crate::json::fields;
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::{Async, Sync};
-use crate::management::route_types::{Access, ResponseSize, Route, delete, get, put};
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::{Async, Sync};
+use crate::route_types::{Access, ResponseSize, Route, delete, get, put};
 
 pub(super) const ROUTES: &[Route] = &[
     get(

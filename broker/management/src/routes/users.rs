@@ -7,21 +7,18 @@ use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 use sha2::{Digest, Sha256};
-use warren_core::Secret;
-use warren_core::topology::{
-    Administration, HashingAlgorithm, PasswordHash, UserLimits, UserRecord,
-};
+use warren_core::topology::{Administration, HashingAlgorithm, UserLimits, UserRecord};
+use warren_definitions::count_limit;
+use warren_json::fields;
+use warren_json::tables::texts;
 use warren_node::authentication::is_local_command;
 use warren_platform::wall_clock::wall_clock_ms;
 
-use crate::definitions::{self, count_limit};
-use crate::json::fields;
-use crate::json::tables::texts;
 use crate::limits::PREVIOUS_PASSWORD_SECONDS;
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::{Async, Sync};
-use crate::management::route_types::{Access, ResponseSize, Route, delete, get, post, put};
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::{Async, Sync};
+use crate::route_types::{Access, ResponseSize, Route, delete, get, post, put};
 
 pub(super) const ROUTES: &[Route] = &[
     get(
@@ -278,9 +275,9 @@ async fn make(mut request: ApiRequest) -> ApiResult {
                 "both_password_and_password_hash_are_provided",
             ));
         }
-        (Some(password), None) => Some(hash(&request, password).await?),
+        (Some(password), None) => Some(request.hash_password(password).await?),
         (None, Some(hash)) => {
-            let hash = definitions::password_hash(&hash, hashing_algorithm.as_deref());
+            let hash = warren_definitions::password_hash(&hash, hashing_algorithm.as_deref());
             Some(hash.map_err(ApiError::bad_request)?)
         }
         (None, None) => None,
@@ -301,10 +298,10 @@ async fn make(mut request: ApiRequest) -> ApiResult {
             .user(name)
             .map_or_else(UserLimits::default, |user| user.limits);
         if let Some(value) = named.max_connections {
-            limits.max_connections = count_limit(definitions::limit(value));
+            limits.max_connections = count_limit(warren_definitions::limit(value));
         }
         if let Some(value) = named.max_channels {
-            limits.max_channels = count_limit(definitions::limit(value));
+            limits.max_channels = count_limit(warren_definitions::limit(value));
         }
         let user = name.to_owned();
         request
@@ -314,29 +311,8 @@ async fn make(mut request: ApiRequest) -> ApiResult {
     Ok(ApiResponse::put(is_new))
 }
 
-/// Stores the built-in user in the topology, unless another request has just done so. Its password
-/// is its name.
-pub(crate) async fn take_over(request: &ApiRequest, name: &str) -> Result<(), ApiError> {
-    let user = Administration::StoreBuiltInUser {
-        name: name.to_owned(),
-        password: hash(request, name.to_owned()).await?,
-    };
-    request.administer("/", user).await.map(drop)
-}
-
 /// The reason why requests cannot change the configured default user.
 const CONFIGURED: &str = "the broker's configuration defines this user; change it there instead";
-
-async fn hash(request: &ApiRequest, password: String) -> Result<PasswordHash, ApiError> {
-    let hash = request
-        .handles
-        .authentication
-        .hash(Secret::from(password.into_bytes()))
-        .await;
-    hash.map_err(|_| {
-        ApiError::bad_request("the password cannot be hashed; choose another password")
-    })
-}
 
 async fn remove(mut request: ApiRequest) -> ApiResult {
     let name = request.parameter("user").to_owned();

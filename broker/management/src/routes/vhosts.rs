@@ -9,18 +9,18 @@ use serde_json::{Value as Json, json};
 use warren_contract::node;
 use warren_core::queue::QueueFilter;
 use warren_core::topology::{Administration, Topology, Vhost};
+use warren_json::fields;
+use warren_json::tables::texts;
+use warren_migration::Role;
 use warren_node::statistics::QueueNames;
 
 use super::overview;
-use crate::json::fields;
-use crate::json::tables::texts;
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::{Async, Sync};
-use crate::management::route_types::{Access, ResponseSize, Route, delete, get, post, put};
-use crate::management::statistics_json::{Count, Fields};
-use crate::management::vhost_warnings::warnings;
-use crate::migration::Role;
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::{Async, Sync};
+use crate::route_types::{Access, ResponseSize, Route, delete, get, post, put};
+use crate::statistics_json::{Count, Fields};
+use crate::vhost_warnings::warnings;
 
 pub(super) const ROUTES: &[Route] = &[
     get(

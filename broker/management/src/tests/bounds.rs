@@ -8,13 +8,14 @@ use tokio::sync::Semaphore;
 use warren_node::throttling::permits::KeyedPermits;
 
 use super::*;
+use crate::caller::Caller;
+use crate::dispatch::run_handler;
 use crate::limits::{ANSWERS_AT_ONCE, COLUMNS, LIST_PART};
-use crate::management::caller::Caller;
-use crate::management::dispatch::run_handler;
-use crate::management::memory::RequestMemory;
-use crate::management::request::{ApiRequest, Query};
-use crate::management::response::{ApiResponse, ApiResult};
-use crate::management::route_types::{Access, Handler, ResponseSize, Route, get};
+use crate::memory::RequestMemory;
+use crate::query::Query;
+use crate::request::ApiRequest;
+use crate::response::{ApiResponse, ApiResult};
+use crate::route_types::{Access, Handler, ResponseSize, Route, get};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn streamed_list_is_complete_sorted_and_reduced_to_columns() {

@@ -1,7 +1,7 @@
 //! docs/management.md lists exactly the existing routes.
 
 use super::*;
-use crate::management::route_types::{Access, Route};
+use crate::route_types::{Access, Route};
 
 /// The line of a route in docs/management.md.
 fn line(route: &Route) -> String {
@@ -37,6 +37,6 @@ fn manual_has_the_table_of_routes() {
     }
     assert!(
         text[begin..end] == table,
-        "docs/management.md is out of date: run WARREN_UPDATE=1 cargo test -p warren-admin"
+        "docs/management.md is out of date: run WARREN_UPDATE=1 cargo test -p warren-management"
     );
 }

@@ -15,13 +15,14 @@ use serde_json::{Value as Json, json};
 use tower::ServiceExt;
 use warren_backup::parameters::Parameters;
 use warren_config::{Config, ListenersConfig, ManagementConfig, Sources};
+use warren_definitions::read_definitions;
 use warren_node::amqp_server::Admission;
 use warren_node::lifecycle::{Node, Startup};
 use warren_node::network::http::server::ClientAddress;
 
-use super::route_types::Method;
-use super::routes;
-use crate::startup::{Admin, read_definitions};
+use crate::Admin;
+use crate::route_types::Method;
+use crate::routes;
 
 mod bounds;
 mod dead_letters;

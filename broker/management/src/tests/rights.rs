@@ -3,7 +3,7 @@
 use axum::http::request::Builder;
 
 use super::*;
-use crate::management::route_types::Access;
+use crate::route_types::Access;
 
 /// The tags of users, and the routes that they may use.
 const USERS: [(&str, &[Access]); 5] = [

@@ -23,7 +23,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use sha2::{Digest, Sha256};
 
-use super::ApiHandles;
+use crate::handles::ApiHandles;
 use login::{issuers_json, origins};
 
 /// Allows only files of this port, and requests to it. The servers of token issuers follow at the end. The page therefore
@@ -110,7 +110,7 @@ struct PageFile {
 static PAGE: LazyLock<Page> = LazyLock::new(Page::new);
 
 /// Returns the router of the page. Its files contain no secrets, so they need no login.
-pub(super) fn router(handles: &Arc<ApiHandles>) -> Router {
+pub(crate) fn router(handles: &Arc<ApiHandles>) -> Router {
     let node = Arc::clone(handles);
     let issuers = move || {
         let issuers = issuers_json(&node.authentication.issuers()).to_string();

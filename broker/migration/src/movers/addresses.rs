@@ -8,7 +8,7 @@ use warren_amqp::Properties;
 use warren_core::limits::NAME_BYTES;
 use warren_core::topology::{Envelope, ExchangeKind, Routes, SET_ASIDE_PREFIX};
 
-use crate::migration::snapshot::Snapshot;
+use crate::snapshot::Snapshot;
 
 /// The way of a message into its queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -14,19 +14,20 @@ use std::sync::Arc;
 use anyhow::{Context, Error, Result, anyhow};
 use tokio::time::timeout;
 use warren_core::topology::Identity;
+use warren_transfer::amqp_client::AmqpClient;
+use warren_transfer::limits::SHOVEL_READ_BYTES;
+use warren_transfer::shovel::{CloseGuard, Server, Stream, full_access, open_here, open_remote};
 
-use super::{MIGRATION_USER, MigrationHandles};
-use crate::amqp_client::AmqpClient;
-use crate::limits::{MIGRATION_TIMEOUT, SHOVEL_READ_BYTES};
-use crate::shovel::{CloseGuard, Server, Stream, full_access, open_here, open_remote};
+use crate::limits::MIGRATION_TIMEOUT;
+use crate::{MIGRATION_USER, MigrationHandles};
 
-pub(super) use addresses::UNDO_EXCHANGE_PREFIX;
-pub(super) use length_limit::LengthLimit;
-pub(super) use mover::{Job, Mover, Outcome, StreamCopy};
-pub(super) use reader::{count, last_message, renew};
+pub(crate) use addresses::UNDO_EXCHANGE_PREFIX;
+pub(crate) use length_limit::LengthLimit;
+pub(crate) use mover::{Job, Mover, Outcome, StreamCopy};
+pub(crate) use reader::{count, last_message, renew};
 
 /// The name of the movers' connections in the lists of both brokers.
-pub(super) const CONNECTION_NAME: &str = "Warren migration";
+pub(crate) const CONNECTION_NAME: &str = "Warren migration";
 
 type Client = AmqpClient<Box<dyn Stream>>;
 
@@ -39,13 +40,13 @@ pub(crate) enum Side {
 
 /// The access to both brokers.
 pub(crate) struct Brokers<'a> {
-    pub(super) here: &'a MigrationHandles,
+    pub(crate) here: &'a MigrationHandles,
     /// The source, with the login of the movers.
-    pub(super) source: Server,
+    pub(crate) source: Server,
 }
 
 impl Brokers<'_> {
-    pub(super) fn link(&self, side: Side, vhost: &str) -> Link<'_> {
+    pub(crate) fn link(&self, side: Side, vhost: &str) -> Link<'_> {
         Link {
             brokers: self,
             side,
@@ -58,7 +59,7 @@ impl Brokers<'_> {
 }
 
 /// A connection to a virtual host, which opens when it is needed.
-pub(super) struct Link<'a> {
+pub(crate) struct Link<'a> {
     brokers: &'a Brokers<'a>,
     side: Side,
     vhost: String,
@@ -69,7 +70,7 @@ pub(super) struct Link<'a> {
 }
 
 impl Link<'_> {
-    pub(super) async fn client(&mut self) -> Result<&mut Client> {
+    pub(crate) async fn client(&mut self) -> Result<&mut Client> {
         let client = match self.client.take() {
             Some(client) => client,
             None => self.connect().await?,
@@ -114,7 +115,7 @@ impl Link<'_> {
     }
 
     /// Lets the link lead to this virtual host. It keeps a connection that does so already.
-    pub(super) async fn lead_to(&mut self, side: Side, vhost: &str, channel_options: &str) {
+    pub(crate) async fn lead_to(&mut self, side: Side, vhost: &str, channel_options: &str) {
         if self.side != side || self.vhost != vhost || self.channel_options != channel_options {
             self.close().await;
             self.side = side;
@@ -124,7 +125,7 @@ impl Link<'_> {
     }
 
     /// Closes the connection after the broker has handled all acknowledgements.
-    pub(super) async fn close(&mut self) {
+    pub(crate) async fn close(&mut self) {
         if let Some(client) = self.client.take() {
             // The next pass moves the messages whose acknowledgements are lost.
             let _ = in_time(client.close()).await;
@@ -133,14 +134,14 @@ impl Link<'_> {
     }
 
     /// Drops the connection after an error.
-    pub(super) fn abandon(&mut self) {
+    pub(crate) fn abandon(&mut self) {
         self.client = None;
         self.guard = None;
     }
 }
 
 /// Fails if a broker does not answer within [`MIGRATION_TIMEOUT`].
-pub(super) async fn in_time<T, E: Into<Error>>(
+pub(crate) async fn in_time<T, E: Into<Error>>(
     request: impl Future<Output = Result<T, E>>,
 ) -> Result<T> {
     match timeout(MIGRATION_TIMEOUT, request).await {

@@ -12,18 +12,17 @@ use warren_core::limits::NAME_BYTES;
 use warren_node::alarms::memory_shares::MemoryReservation;
 use warren_node::limits::INPUT_MEMORY_PAUSE;
 use warren_node::overload::input_memory::InputMemory;
+use warren_transfer::amqp_client::CHANNEL;
 
 use super::addresses::Addresses;
 use super::reader::{Message, Round, Withheld, count, last_message};
 use super::writer::{Answer, Writer, origin_offset, restore_address};
 use super::{Brokers, LengthLimit, Link, Side, in_time};
-use crate::amqp_client::CHANNEL;
+use crate::MigrationHandles;
 use crate::limits::{
     MIGRATION_BATCH_BYTES, MIGRATION_TIMEOUT, MIGRATION_WINDOW, MIGRATION_WINDOW_BYTES,
 };
-use crate::migration::MigrationHandles;
-
-use crate::migration::snapshot::Snapshot;
+use crate::snapshot::Snapshot;
 
 /// Messages in the first round of a job, and their growth with each round. A link that fails again and again then
 /// counts towards the delivery limit of few messages that have not arrived.

@@ -11,9 +11,11 @@ use tokio::time::timeout;
 use warren_amqp::{Header, Table, TableBuilder, ToClient, ToServer, Value, basic, queue};
 use warren_core::topology::QueueRecord;
 use warren_platform::random::random;
+use warren_transfer::amqp_client::{
+    CHANNEL, ClientError, ReceivedFrame, SettleMode, durable_queue,
+};
 
 use super::{Client, in_time, no_answer};
-use crate::amqp_client::{CHANNEL, ClientError, ReceivedFrame, SettleMode, durable_queue};
 use crate::limits::MIGRATION_TIMEOUT;
 
 /// The consumer argument and the header with a position in a stream.

@@ -9,12 +9,13 @@ use warren_amqp::{
 use warren_core::limits::NAME_BYTES;
 use warren_core::session::{KEEP_ADDRESSES, REDELIVERED_HEADER};
 use warren_core::topology::SET_ASIDE_PREFIX;
+use warren_transfer::amqp_client::{CHANNEL, ClientError, ReceivedFrame, durable_queue};
+use warren_transfer::limits::SHOVEL_WRITE_BYTES;
 
 use super::addresses::{Address, Addresses, undo_exchange};
 use super::reader::{Message, Round, STREAM_OFFSET};
 use super::{Link, Side, in_time, no_answer};
-use crate::amqp_client::{CHANNEL, ClientError, ReceivedFrame, durable_queue};
-use crate::limits::{MIGRATION_TIMEOUT, SHOVEL_WRITE_BYTES};
+use crate::limits::MIGRATION_TIMEOUT;
 
 /// The header of a message from a stream, with the id of the copy and the offset in the other broker. Consumers find their
 /// stored offset by it. Movers recognise the messages that must not go back, and the place of an interrupted undo.

@@ -18,15 +18,16 @@ pub(super) struct Confirms {
 
 /// The messages of a series that no queue has accepted.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Refusals {
+pub struct Refusals {
     /// Positions of the messages with `basic.nack`. The first message of the series has the position 0.
-    pub(crate) rejected: BTreeSet<u64>,
+    pub rejected: BTreeSet<u64>,
     /// Number of messages without a queue. `basic.return` does not identify them.
-    pub(crate) returned: u64,
+    pub returned: u64,
 }
 
 impl Refusals {
-    pub(crate) fn count(&self) -> u64 {
+    /// Returns the number of messages that were nacked or returned.
+    pub fn count(&self) -> u64 {
         self.rejected.len() as u64 + self.returned
     }
 }

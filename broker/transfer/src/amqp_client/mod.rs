@@ -14,16 +14,16 @@ use warren_amqp::{
 };
 
 use confirms::{Confirms, Refusals};
-pub(crate) use properties::JsonProperties;
+pub use properties::JsonProperties;
 
 /// The maximum frame size in bytes, as RabbitMQ and Warren propose it.
-pub(crate) const FRAME_MAX: u32 = 131_072;
+pub const FRAME_MAX: u32 = 131_072;
 
 /// The name with which the client introduces itself to brokers.
-pub(crate) const PRODUCT: &str = "Warren";
+pub const PRODUCT: &str = "Warren";
 
 /// The channel of all requests.
-pub(crate) const CHANNEL: u16 = 1;
+pub const CHANNEL: u16 = 1;
 
 /// A channel for requests that may close it.
 const ATTEMPT: u16 = 2;
@@ -33,7 +33,7 @@ const FRAME_HEAD: usize = 7;
 
 /// A connection with one channel.
 #[derive(Debug)]
-pub(crate) struct AmqpClient<S = DuplexStream> {
+pub struct AmqpClient<S = DuplexStream> {
     stream: S,
     received: BytesMut,
     /// The negotiated frame size in bytes.
@@ -47,7 +47,7 @@ pub(crate) struct AmqpClient<S = DuplexStream> {
 
 /// The SASL mechanism of a login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mechanism {
+pub enum Mechanism {
     /// A user and a password.
     Plain,
     /// The user is the name in the client's certificate.
@@ -56,24 +56,28 @@ pub(crate) enum Mechanism {
 
 /// The credentials and options of a new connection.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ClientLogin<'a> {
-    pub(crate) mechanism: Mechanism,
-    pub(crate) user: &'a str,
-    pub(crate) password: &'a [u8],
-    pub(crate) vhost: &'a str,
+pub struct ClientLogin<'a> {
+    /// SASL mechanism to authenticate with.
+    pub mechanism: Mechanism,
+    /// User name for the PLAIN mechanism.
+    pub user: &'a str,
+    /// Password for the PLAIN mechanism.
+    pub password: &'a [u8],
+    /// The virtual host to open.
+    pub vhost: &'a str,
     /// The name of the connection in the broker's lists.
-    pub(crate) name: &'a str,
+    pub name: &'a str,
     /// Interval of heartbeats in seconds. 0: the client sends none.
-    pub(crate) heartbeat: u16,
+    pub heartbeat: u16,
     /// The largest frame in bytes.
-    pub(crate) frame_max: u32,
+    pub frame_max: u32,
     /// The reserved field of `channel.open`.
-    pub(crate) channel_options: &'a str,
+    pub channel_options: &'a str,
 }
 
 impl ClientLogin<'_> {
     /// The login of a client whose user is authenticated already.
-    pub(crate) const INSIDE: ClientLogin<'static> = ClientLogin {
+    pub const INSIDE: ClientLogin<'static> = ClientLogin {
         mechanism: Mechanism::Plain,
         user: "",
         password: b"",
@@ -87,10 +91,15 @@ impl ClientLogin<'_> {
 
 /// An error of a request to a broker.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ClientError {
+pub enum ClientError {
     /// The broker has closed the channel or the connection.
     #[error("{text}")]
-    Closed { code: ReplyCode, text: String },
+    Closed {
+        /// The reply code of the close method.
+        code: ReplyCode,
+        /// The reply text, without the leading name of the code.
+        text: String,
+    },
     /// A published message was not accepted.
     #[error(
         "a queue has refused the message, because it is full or unavailable, or has seen the message before; other queues \
@@ -107,6 +116,7 @@ pub(crate) enum ClientError {
         "the TLS connection has failed: {0}; check that the broker trusts the client certificate, and that it has not expired"
     )]
     Tls(String),
+    /// The broker sent a frame that is malformed or out of sequence.
     #[error("the broker's response is invalid")]
     Malformed,
 }
@@ -120,7 +130,7 @@ impl ClientError {
     }
 
     /// Returns whether the broker refuses the size, the properties or the headers of a message.
-    pub(crate) fn is_about_content(&self) -> bool {
+    pub fn is_about_content(&self) -> bool {
         use ReplyCode::{ContentTooLarge, FrameError, PreconditionFailed, SyntaxError};
         matches!(
             self,
@@ -132,36 +142,44 @@ impl ClientError {
     }
 
     /// Returns whether the broker refuses the request itself, and does not merely stop.
-    pub(crate) fn is_about_request(&self) -> bool {
+    pub fn is_about_request(&self) -> bool {
         matches!(self, Self::Closed { code, .. } if *code != ReplyCode::ConnectionForced)
     }
 }
 
 /// A frame from the broker, without its envelope.
 #[derive(Debug)]
-pub(crate) enum ReceivedFrame {
+pub enum ReceivedFrame {
+    /// A method frame.
     Method(Bytes),
+    /// A content header frame.
     Header(Bytes),
+    /// A content body frame.
     Body(Bytes),
 }
 
 /// A message from `basic.get`.
 #[derive(Debug)]
-pub(crate) struct FetchedMessage {
-    pub(crate) tag: u64,
-    pub(crate) redelivered: bool,
-    pub(crate) exchange: String,
-    pub(crate) routing_key: Vec<u8>,
+pub struct FetchedMessage {
+    /// The delivery tag, for settling the message.
+    pub tag: u64,
+    /// Whether the message may have been delivered before.
+    pub redelivered: bool,
+    /// The exchange it was published to.
+    pub exchange: String,
+    /// The routing key it was published with.
+    pub routing_key: Vec<u8>,
     /// Messages left in the queue.
-    pub(crate) message_count: u32,
+    pub message_count: u32,
     /// The payload of the header frame.
-    pub(crate) header: Bytes,
-    pub(crate) body: Vec<u8>,
+    pub header: Bytes,
+    /// Empty until [`AmqpClient::receive_body`] fills it.
+    pub body: Vec<u8>,
 }
 
 impl FetchedMessage {
     /// Returns the size of the body in bytes, as the header announces it.
-    pub(crate) fn body_size(&self) -> Result<usize, ClientError> {
+    pub fn body_size(&self) -> Result<usize, ClientError> {
         let size = warren_amqp::Header::decode(&self.header)?.body_size;
         usize::try_from(size).map_err(|_| ClientError::Malformed)
     }
@@ -169,7 +187,7 @@ impl FetchedMessage {
 
 /// The fate of fetched messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SettleMode {
+pub enum SettleMode {
     /// Acknowledge them.
     Ack,
     /// Put them back into the queue.
@@ -180,7 +198,8 @@ pub(crate) enum SettleMode {
 
 /// Connects, and opens the channel.
 impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
-    pub(crate) async fn open(stream: S, login: &ClientLogin<'_>) -> Result<Self, ClientError> {
+    /// Performs the AMQP handshake on `stream` and opens [`CHANNEL`].
+    pub async fn open(stream: S, login: &ClientLogin<'_>) -> Result<Self, ClientError> {
         let mut client = Self {
             stream,
             received: BytesMut::new(),
@@ -258,7 +277,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
     }
 
     /// Closes the connection after the broker has handled all earlier requests.
-    pub(crate) async fn close(mut self) -> Result<(), ClientError> {
+    pub async fn close(mut self) -> Result<(), ClientError> {
         let close = ToServer::ConnectionClose(warren_amqp::connection::Close {
             reply_code: 200,
             reply_text: "",
@@ -273,17 +292,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
     }
 
     /// Returns whether the broker is Warren.
-    pub(crate) fn is_warren(&self) -> bool {
+    pub fn is_warren(&self) -> bool {
         self.is_warren
     }
 
     /// Reads up to `bytes` at once. This needs more memory, and fewer system calls for many messages.
-    pub(crate) fn set_read_bytes(&mut self, bytes: usize) {
+    pub fn set_read_bytes(&mut self, bytes: usize) {
         self.read_bytes = bytes;
     }
 
     /// Returns the negotiated frame size in bytes.
-    pub(crate) fn frame_max(&self) -> u32 {
+    pub fn frame_max(&self) -> u32 {
         self.frame_max
     }
 
@@ -296,7 +315,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
 /// Queues.
 impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
     /// Declares a queue on the client's channel, and returns the number of ready messages.
-    pub(crate) async fn declare_queue(
+    pub async fn declare_queue(
         &mut self,
         declare: queue::Declare<'_>,
     ) -> Result<(String, u32), ClientError> {
@@ -315,7 +334,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
     }
 
     /// Returns whether a queue exists. The question costs a channel if it does not.
-    pub(crate) async fn has_queue(&mut self, name: &str) -> Result<bool, ClientError> {
+    pub async fn has_queue(&mut self, name: &str) -> Result<bool, ClientError> {
         self.open_channel(ATTEMPT, "").await?;
         let declare = ToServer::QueueDeclare(queue::Declare {
             passive: true,
@@ -353,7 +372,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
     }
 
     /// Drops the ready messages of a queue.
-    pub(crate) async fn purge(&mut self, queue: &str) -> Result<(), ClientError> {
+    pub async fn purge(&mut self, queue: &str) -> Result<(), ClientError> {
         let purge = ToServer::QueuePurge(queue::Purge {
             queue,
             no_wait: false,
@@ -369,7 +388,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
 /// Messages.
 impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
     /// Enables confirms for all further publishes.
-    pub(crate) async fn confirm_publishes(&mut self) -> Result<(), ClientError> {
+    pub async fn confirm_publishes(&mut self) -> Result<(), ClientError> {
         let select = ToServer::ConfirmSelect(confirm::Select { no_wait: false });
         self.request(CHANNEL, select, |answer| {
             matches!(answer, ToClient::ConfirmSelectOk(_))
@@ -379,7 +398,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
     }
 
     /// Publishes a message and waits for the confirm. Returns whether a queue accepted the message.
-    pub(crate) async fn publish(
+    pub async fn publish(
         &mut self,
         exchange: &str,
         routing_key: &str,
@@ -413,7 +432,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
     /// Sends a mandatory message with a header frame for [`CHANNEL`]. Does not wait for its confirm.
     ///
     /// Call [`Self::confirm_publishes`] before the first message.
-    pub(crate) async fn send_message(
+    pub async fn send_message(
         &mut self,
         exchange: &str,
         routing_key: &[u8],
@@ -442,7 +461,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
     /// Waits for the answers to all messages since the last call, and returns those that no queue has accepted.
     ///
     /// Make no other request between a publish and this call, because it would skip the answers.
-    pub(crate) async fn receive_confirms(&mut self) -> Result<Refusals, ClientError> {
+    pub async fn receive_confirms(&mut self) -> Result<Refusals, ClientError> {
         loop {
             if let Some(refusals) = self.confirms.finish() {
                 return Ok(refusals);
@@ -456,10 +475,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
     /// Fetches the next message of a queue without its body. `None`: the queue is empty.
     ///
     /// The caller reserves memory, and then calls [`Self::receive_body`]. Any other request skips the body.
-    pub(crate) async fn get_header(
-        &mut self,
-        queue: &str,
-    ) -> Result<Option<FetchedMessage>, ClientError> {
+    pub async fn get_header(&mut self, queue: &str) -> Result<Option<FetchedMessage>, ClientError> {
         let get = ToServer::BasicGet(basic::Get {
             queue,
             no_ack: false,
@@ -486,10 +502,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
     }
 
     /// Receives the body of the message that [`Self::get_header`] has just returned.
-    pub(crate) async fn receive_body(
-        &mut self,
-        message: &mut FetchedMessage,
-    ) -> Result<(), ClientError> {
+    pub async fn receive_body(&mut self, message: &mut FetchedMessage) -> Result<(), ClientError> {
         let length = message.body_size()?;
         message.body.reserve_exact(length);
         while message.body.len() < length {
@@ -502,7 +515,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
     }
 
     /// Starts a consumer that gets up to `prefetch_count` unacknowledged messages.
-    pub(crate) async fn consume(
+    pub async fn consume(
         &mut self,
         prefetch_count: u16,
         consume: basic::Consume<'_>,
@@ -520,7 +533,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
     }
 
     /// Acknowledges the messages with these delivery tags, and no others.
-    pub(crate) async fn acknowledge(&mut self, delivery_tags: &[u64]) {
+    pub async fn acknowledge(&mut self, delivery_tags: &[u64]) {
         let mut octets = Vec::new();
         for &delivery_tag in delivery_tags {
             let ack = basic::Ack {
@@ -533,7 +546,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
     }
 
     /// Settles all messages up to this delivery tag.
-    pub(crate) async fn settle(&mut self, delivery_tag: u64, settle: SettleMode) {
+    pub async fn settle(&mut self, delivery_tag: u64, settle: SettleMode) {
         let nack = |requeue| {
             ToServer::BasicNack(basic::Nack {
                 delivery_tag,
@@ -556,7 +569,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
 /// Frames.
 impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
     /// Sends a method and returns the payload of its answer.
-    pub(crate) async fn request(
+    pub async fn request(
         &mut self,
         channel: u16,
         method: ToServer<'_>,
@@ -566,13 +579,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
         self.answer(is_answer).await
     }
 
-    pub(crate) async fn send_method(&mut self, channel: u16, method: &ToServer<'_>) {
+    /// Sends a method without waiting for a reply.
+    pub async fn send_method(&mut self, channel: u16, method: &ToServer<'_>) {
         let mut octets = Vec::new();
         method.encode(channel, &mut octets);
         self.send(&octets).await;
     }
 
-    pub(crate) async fn send(&mut self, octets: &[u8]) {
+    /// Sends encoded frames. A write failure surfaces on the next read.
+    pub async fn send(&mut self, octets: &[u8]) {
         // If the broker has closed the connection, its reason can still be read.
         let _ = self.stream.write_all(octets).await;
         let _ = self.stream.flush().await;
@@ -592,7 +607,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
     }
 
     /// Receives the next frame. A frame that closes the channel or the connection is an error. The caller may cancel the wait.
-    pub(crate) async fn receive(&mut self) -> Result<ReceivedFrame, ClientError> {
+    pub async fn receive(&mut self) -> Result<ReceivedFrame, ClientError> {
         loop {
             let found = decode_frame(&self.received, self.frame_max);
             let Some((frame, length)) = found.map_err(|_| ClientError::Malformed)? else {
@@ -629,7 +644,7 @@ impl From<DecodeError> for ClientError {
 }
 
 /// Returns the declaration of a durable queue.
-pub(crate) const fn durable_queue<'a>(name: &'a str, arguments: Table<'a>) -> queue::Declare<'a> {
+pub const fn durable_queue<'a>(name: &'a str, arguments: Table<'a>) -> queue::Declare<'a> {
     queue::Declare {
         queue: name,
         passive: false,

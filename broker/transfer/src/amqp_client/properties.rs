@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::Value as Json;
 use warren_amqp::{BasicProperties, Table};
-
-use crate::json::fields;
+use warren_json::fields;
 
 /// The properties of a message by RabbitMQ's names. Other names are ignored.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct JsonProperties {
+pub struct JsonProperties {
     content_type: Option<String>,
     content_encoding: Option<String>,
+    /// Application headers. Encode them as a field table before calling [`Self::encoded`].
     #[serde(deserialize_with = "fields::arguments")]
-    pub(crate) headers: BTreeMap<String, Json>,
+    pub headers: BTreeMap<String, Json>,
     delivery_mode: Option<u8>,
     priority: Option<u8>,
     correlation_id: Option<String>,
@@ -32,7 +32,7 @@ pub(crate) struct JsonProperties {
 
 impl JsonProperties {
     /// The names of all properties.
-    pub(crate) const NAMES: [&str; 14] = [
+    pub const NAMES: [&str; 14] = [
         "content_type",
         "content_encoding",
         "headers",
@@ -50,7 +50,7 @@ impl JsonProperties {
     ];
 
     /// Returns an error if a text is too long for AMQP.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), String> {
         let texts = [
             ("content_type", &self.content_type),
             ("content_encoding", &self.content_encoding),
@@ -74,12 +74,12 @@ impl JsonProperties {
     }
 
     /// Returns whether no property but the headers is set.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.over(BasicProperties::default()) == BasicProperties::default()
     }
 
     /// Returns the properties with these headers, which are an encoded field table.
-    pub(crate) fn encoded<'a>(&'a self, headers: &'a [u8]) -> BasicProperties<'a> {
+    pub fn encoded<'a>(&'a self, headers: &'a [u8]) -> BasicProperties<'a> {
         self.over(BasicProperties {
             headers: (!headers.is_empty()).then(|| Table::new(headers)),
             ..BasicProperties::default()
@@ -87,7 +87,7 @@ impl JsonProperties {
     }
 
     /// Returns the properties of a message with these values instead of its own. The message keeps its headers.
-    pub(crate) fn over<'a>(&'a self, message: BasicProperties<'a>) -> BasicProperties<'a> {
+    pub fn over<'a>(&'a self, message: BasicProperties<'a>) -> BasicProperties<'a> {
         BasicProperties {
             content_type: self.content_type.as_deref().or(message.content_type),
             content_encoding: self

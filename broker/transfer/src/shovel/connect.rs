@@ -20,7 +20,7 @@ use super::uri::{BrokerUri, Server};
 use crate::amqp_client::{AmqpClient, ClientLogin};
 
 /// The connection to a broker: TCP, TLS, or a pipe to this one.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
@@ -35,7 +35,7 @@ pub(super) struct Connected<'a> {
 }
 
 /// Closes a connection of this broker when it is dropped.
-pub(crate) struct CloseGuard(pub(crate) Arc<Connections>, pub(crate) ConnectionId);
+pub struct CloseGuard(pub Arc<Connections>, pub ConnectionId);
 
 impl Drop for CloseGuard {
     fn drop(&mut self) {
@@ -115,7 +115,7 @@ async fn connect_here(
 }
 
 /// Opens a connection with this `name` to this broker.
-pub(crate) async fn open_here(
+pub async fn open_here(
     amqp: &Arc<AmqpServer>,
     identity: Identity,
     vhost: &str,
@@ -142,7 +142,7 @@ pub(crate) async fn open_here(
 }
 
 /// Returns a user who may use everything in a virtual host of this broker, and publish messages of all users.
-pub(crate) fn full_access(user: &str, vhost: &str) -> Result<TokenIdentity, String> {
+pub fn full_access(user: &str, vhost: &str) -> Result<TokenIdentity, String> {
     let vhost = utf8_percent_encode(vhost, NON_ALPHANUMERIC);
     let scopes = [
         String::from("tag:impersonator"),
@@ -174,7 +174,7 @@ async fn connect_to(
 }
 
 /// Opens a connection with this `name` to another broker. If the broker refuses it, the error is a `ClientError`.
-pub(crate) async fn open_remote(
+pub async fn open_remote(
     server: &Server,
     vhost: &str,
     name: &str,

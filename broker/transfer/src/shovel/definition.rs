@@ -7,13 +7,13 @@ use bytes::Bytes;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value as Json};
+use warren_json::arguments::table;
+use warren_json::fields;
+use warren_json::size::rendered_bytes;
 use warren_platform::https_client::Authorities;
 
 use super::uri::BrokerUri;
 use crate::amqp_client::JsonProperties;
-use crate::json::arguments::table;
-use crate::json::fields;
-use crate::json::size::rendered_bytes;
 use crate::limits::SHOVEL_SETTINGS_BYTES;
 
 /// Unacknowledged messages of a shovel, as in RabbitMQ.
@@ -27,7 +27,7 @@ const RECONNECT_DELAY_MIN: Duration = Duration::from_secs(1);
 
 /// The settings of a shovel.
 #[derive(Debug, Clone)]
-pub(crate) struct Definition {
+pub struct Definition {
     pub(super) source: Source,
     pub(super) destination: Destination,
     pub(super) ack_mode: AckMode,
@@ -175,7 +175,7 @@ impl Definition {
     ///
     /// # Errors
     /// A field is unknown, missing or invalid, or two fields exclude each other.
-    pub(crate) fn read(value: Map<String, Json>) -> Result<Self, String> {
+    pub fn read(value: Map<String, Json>) -> Result<Self, String> {
         // A running shovel keeps some settings as trees.
         let bytes: u64 = value.values().map(rendered_bytes).sum();
         if bytes > SHOVEL_SETTINGS_BYTES {
@@ -201,7 +201,7 @@ impl Definition {
     }
 
     /// Returns the virtual hosts of this broker to which the shovel can publish.
-    pub(crate) fn local_destinations(&self) -> impl Iterator<Item = &str> {
+    pub fn local_destinations(&self) -> impl Iterator<Item = &str> {
         self.destination
             .uris
             .iter()
@@ -210,7 +210,7 @@ impl Definition {
     }
 
     /// Returns whether the shovel connects to another broker.
-    pub(crate) fn leaves_broker(&self) -> bool {
+    pub fn leaves_broker(&self) -> bool {
         let mut uris = self.source.uris.iter().chain(&self.destination.uris);
         uris.any(|uri| uri.server.is_some())
     }

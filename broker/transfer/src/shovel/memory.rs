@@ -39,7 +39,7 @@ pub(super) struct Reservation {
 
 /// The reason why a shovel gets no memory for its next message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Shortage {
+pub enum Shortage {
     #[error(
         "other shovels of this virtual host hold its memory for messages; \
          unblock their destinations, delete them, or increase the memory limit"

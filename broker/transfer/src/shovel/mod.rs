@@ -55,32 +55,36 @@ use memory::SharedMemory;
 use status::SetAside;
 use worker::Worker;
 
-pub(crate) use connect::{CloseGuard, Stream, full_access, open_here, open_remote};
-pub(crate) use definition::Definition;
-pub(crate) use status::{State, Status};
-pub(crate) use uri::{BrokerUri, Server};
+pub use connect::{CloseGuard, Stream, full_access, open_here, open_remote};
+pub use definition::Definition;
+pub use status::{State, Status};
+pub use uri::{BrokerUri, Server};
 
 /// The tag of a shovel's consumer.
 const CONSUMER_TAG: &str = "warren-shovel";
 
 /// The parts of the node that shovels use.
-pub(crate) struct ShovelHandles {
-    pub(crate) topology: Arc<ArcSwap<Topology>>,
+pub struct ShovelHandles {
+    /// The current topology, which holds the shovel definitions.
+    pub topology: Arc<ArcSwap<Topology>>,
     /// Changes whenever the topology may have other shovels.
-    pub(crate) changes: watch::Sender<()>,
+    pub changes: watch::Sender<()>,
     /// Deletes a shovel that has finished.
-    pub(crate) metadata: MetadataHandle,
+    pub metadata: MetadataHandle,
     /// Serves the ends of shovels that are in this broker.
-    pub(crate) amqp: Arc<AmqpServer>,
-    pub(crate) connections: Arc<Connections>,
-    pub(crate) alarms: Arc<Alarms>,
-    pub(crate) problems: Problems,
+    pub amqp: Arc<AmqpServer>,
+    /// Used to close in-process connections when a shovel stops.
+    pub connections: Arc<Connections>,
+    /// Used to reserve memory for in-flight messages.
+    pub alarms: Arc<Alarms>,
+    /// Where failing shovels are reported.
+    pub problems: Problems,
     /// A restore or a demotion stops all shovels.
-    pub(crate) parameters: Arc<Parameters>,
+    pub parameters: Arc<Parameters>,
 }
 
 /// The running shovels of this node.
-pub(crate) struct Shovels {
+pub struct Shovels {
     handles: Arc<ShovelHandles>,
     running: Mutex<BTreeMap<Key, RunningShovel>>,
     memory: Arc<SharedMemory>,
@@ -99,7 +103,8 @@ struct RunningShovel {
 }
 
 impl Shovels {
-    pub(crate) fn new(handles: ShovelHandles) -> Self {
+    /// Creates an empty set. No shovel starts until [`Self::run`] is called.
+    pub fn new(handles: ShovelHandles) -> Self {
         Self {
             handles: Arc::new(handles),
             running: Mutex::default(),
@@ -108,7 +113,7 @@ impl Shovels {
     }
 
     /// Runs the shovels of the topology until the node stops.
-    pub(crate) async fn run(self: Arc<Self>, stopping: Stopping) {
+    pub async fn run(self: Arc<Self>, stopping: Stopping) {
         let mut stopping = stopping.subscribe();
         let mut changes = self.handles.changes.subscribe();
         loop {
@@ -155,14 +160,14 @@ impl Shovels {
     }
 
     /// Returns the status of a shovel. `None`: it has not started yet.
-    pub(crate) fn status(&self, shovel: &Shovel) -> Option<Arc<Status>> {
+    pub fn status(&self, shovel: &Shovel) -> Option<Arc<Status>> {
         let shovels = self.running.lock();
         let running = shovels.get(&key(shovel))?;
         Some(Arc::clone(&running.status))
     }
 
     /// Ends the task of a shovel, and lets [`Self::run`] start another one.
-    pub(crate) fn restart(&self, shovel: &Shovel) {
+    pub fn restart(&self, shovel: &Shovel) {
         self.running.lock().remove(&key(shovel));
         self.handles.changes.send_replace(());
     }
@@ -202,13 +207,13 @@ fn key(shovel: &Shovel) -> Key {
 }
 
 /// Reads the definition of a stored shovel.
-pub(crate) fn definition(shovel: &Shovel) -> Map<String, Json> {
+pub fn definition(shovel: &Shovel) -> Map<String, Json> {
     // Only objects are stored.
     serde_json::from_str(&shovel.definition.0).unwrap_or_default()
 }
 
 /// Removes users and passwords from the URIs of a definition.
-pub(crate) fn remove_passwords(definition: &mut Map<String, Json>) {
+pub fn remove_passwords(definition: &mut Map<String, Json>) {
     let remove = |uri: &mut Json| {
         if let Json::String(text) = uri {
             let shown = BrokerUri::parse(text).map(|uri| uri.shown);

@@ -14,7 +14,7 @@ use crate::limits::SHOVEL_RECOVERY_TIME;
 
 /// The state of a shovel, which its task updates.
 #[derive(Debug)]
-pub(crate) struct Status {
+pub struct Status {
     state: Mutex<(State, SystemTime)>,
     failure: Mutex<Option<Failure>>,
     stall: Mutex<Option<Stall>>,
@@ -23,7 +23,7 @@ pub(crate) struct Status {
 
 /// The messages that a shovel has set aside since its start.
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct SetAside {
+pub struct SetAside {
     messages: u64,
     /// Their queue at the source.
     pub(super) queue: String,
@@ -59,9 +59,10 @@ impl Failure {
 
 /// The phase of a shovel.
 #[derive(Debug, Clone)]
-pub(crate) enum State {
+pub enum State {
     /// It connects.
     Starting,
+    /// Connected to both ends.
     Running(Running),
     /// It has stopped, or waits before it connects again. Contains the reason.
     Terminated(String),
@@ -69,32 +70,36 @@ pub(crate) enum State {
 
 /// The addresses and numbers of a running shovel.
 #[derive(Debug, Clone)]
-pub(crate) struct Running {
+pub struct Running {
     /// Without user and password.
-    pub(crate) source_uri: Arc<str>,
+    pub source_uri: Arc<str>,
     /// Without user and password.
-    pub(crate) destination_uri: Arc<str>,
+    pub destination_uri: Arc<str>,
     /// Messages that were taken from the source since the shovel connected.
-    pub(crate) forwarded: u64,
+    pub forwarded: u64,
     /// Those of them that the destination has not confirmed.
-    pub(crate) pending: usize,
+    pub pending: usize,
     /// Messages that are still to be published. `None`: the shovel does not end.
-    pub(crate) remaining: Option<u64>,
+    pub remaining: Option<u64>,
     /// The reason why the shovel waits.
-    pub(crate) blockage: Option<Blockage>,
+    pub blockage: Option<Blockage>,
 }
 
 /// The reason for the state `blocked`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Blockage {
+pub enum Blockage {
+    /// The destination has sent `connection.blocked`.
     #[error("the destination blocks publishers because of an alarm or of max-stored-bytes")]
     Alarm,
+    /// The destination keeps nacking the next message.
     #[error("the destination refuses the next message, for example because its queue is full")]
     Refused,
+    /// The destination is not reading or confirming fast enough.
     #[error(
         "the destination is slow to read or confirm messages; check its load and its rate limits"
     )]
     SlowDestination,
+    /// There is no memory for the next message.
     #[error(transparent)]
     Memory(Shortage),
 }
@@ -122,11 +127,12 @@ impl Status {
     }
 
     /// Returns the state, and the time since which the shovel is in it.
-    pub(crate) fn get(&self) -> (State, SystemTime) {
+    pub fn get(&self) -> (State, SystemTime) {
         self.state.lock().clone()
     }
 
-    pub(crate) fn set_aside(&self) -> Option<SetAside> {
+    /// Returns what the shovel has quarantined since it started, if anything.
+    pub fn set_aside(&self) -> Option<SetAside> {
         self.set_aside.lock().clone()
     }
 

@@ -21,9 +21,9 @@ const PEM_BYTES: u64 = 1 << 20;
 
 /// The settings of a TLS client. Files are read for each connection, so a renewed certificate needs no restart.
 #[derive(Debug, Clone)]
-pub(crate) struct Tls {
+pub struct Tls {
     /// The CAs that may have signed the server's certificate.
-    pub(crate) authorities: Authorities,
+    pub authorities: Authorities,
     /// The name that the server's certificate must have.
     name: String,
     /// False if the handshake does not contain that name.

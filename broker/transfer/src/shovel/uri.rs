@@ -18,27 +18,36 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The address of a broker with the login.
 #[derive(Debug, Clone)]
-pub(crate) struct BrokerUri {
+pub struct BrokerUri {
     /// The URI without user, password and query.
-    pub(crate) shown: String,
+    pub shown: String,
     /// `None`: this broker.
-    pub(crate) server: Option<Server>,
-    pub(crate) vhost: String,
+    pub server: Option<Server>,
+    /// The percent-decoded virtual host. Defaults to `/`.
+    pub vhost: String,
 }
 
 /// Another broker.
 #[derive(Debug, Clone)]
-pub(crate) struct Server {
-    pub(crate) host: String,
-    pub(crate) port: u16,
-    pub(crate) tls: Option<Tls>,
-    pub(crate) mechanism: Mechanism,
+pub struct Server {
+    /// Host name or IP address, without brackets.
+    pub host: String,
+    /// TCP port. Defaults to 5672, or 5671 with TLS.
+    pub port: u16,
+    /// TLS settings, for `amqps://` only.
+    pub tls: Option<Tls>,
+    /// SASL mechanism to authenticate with.
+    pub mechanism: Mechanism,
     /// The largest frame in bytes.
-    pub(crate) frame_max: u32,
-    pub(crate) user: String,
-    pub(crate) password: Secret,
-    pub(crate) heartbeat: u16,
-    pub(crate) connect_timeout: Duration,
+    pub frame_max: u32,
+    /// User name. Defaults to `guest`.
+    pub user: String,
+    /// Password for the PLAIN mechanism.
+    pub password: Secret,
+    /// Heartbeat interval in seconds, or 0 to disable heartbeats.
+    pub heartbeat: u16,
+    /// Time limit for the TCP, TLS and AMQP handshakes together.
+    pub connect_timeout: Duration,
 }
 
 impl BrokerUri {
@@ -46,7 +55,7 @@ impl BrokerUri {
     ///
     /// # Errors
     /// The text has another form, or a parameter that this broker does not have. The error contains no password.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         let form = || "write amqp://user:password@host:port/vhost, or amqp:// for this broker";
         let (scheme, rest) = text.split_once("://").ok_or_else(form)?;
         let has_tls = match scheme {

@@ -8,6 +8,7 @@ use tracing::{info, warn};
 use warren_amqp::{Table, ToClient, ToServer, basic, queue};
 use warren_core::session::KEEP_ADDRESSES;
 use warren_core::topology::{MigrationStage, Shovel};
+use warren_node::cluster_name::cluster_name;
 
 use super::connect::{Connected, connect};
 use super::definition::{AckMode, Definition, DeleteAfter, Place};
@@ -21,7 +22,6 @@ use super::transfer::{Transfer, TransferLimits};
 use super::uri::BrokerUri;
 use super::{CONSUMER_TAG, ShovelHandles, set_aside};
 use crate::amqp_client::{CHANNEL, ClientError, durable_queue};
-use crate::cluster_name::cluster_name;
 use crate::limits::SHOVEL_MESSAGE_SHARE;
 
 /// Time in which a broker has to answer before messages move.

@@ -4,11 +4,11 @@ use serde_json::json;
 use warren_backup::parameters;
 use warren_node::observability::problems::ProblemKind;
 
-use crate::management::ApiHandles;
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::{Async, Sync};
-use crate::management::route_types::{Access, Method, ResponseSize, Route, delete, get, post, put};
+use crate::handles::ApiHandles;
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::{Async, Sync};
+use crate::route_types::{Access, Method, ResponseSize, Route, delete, get, post, put};
 
 const DEMOTION: &str = "/api/warren/backup/demotion";
 

@@ -2,12 +2,13 @@
 
 use serde_json::Value as Json;
 
-use crate::management::listing::Page;
-use crate::management::request::{ApiRequest, Query};
-use crate::management::response::{ApiResponse, ApiResult};
-use crate::management::route_types::Handler::Sync;
-use crate::management::route_types::{Access, ResponseSize, Route, get};
-use crate::management::routes::bindings::{BindingView, explicit_where};
+use crate::listing::Page;
+use crate::query::Query;
+use crate::request::ApiRequest;
+use crate::response::{ApiResponse, ApiResult};
+use crate::route_types::Handler::Sync;
+use crate::route_types::{Access, ResponseSize, Route, get};
+use crate::routes::bindings::{BindingView, explicit_where};
 
 pub(crate) const ROUTES: &[Route] = &[get(
     "/api/warren/bindings/{vhost}",

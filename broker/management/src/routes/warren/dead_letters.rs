@@ -6,15 +6,15 @@ use sha2::{Digest as _, Sha256};
 use warren_amqp::{Header, Table};
 use warren_core::Message;
 use warren_core::topology::{REPLACED, Vhost};
+use warren_json::fields;
+use warren_transfer::amqp_client::FetchedMessage;
 
 use super::mover::{Address, PropertyRules, message_count, move_first, uninterrupted};
 use super::peek::{read_messages, readable_queue};
-use crate::amqp_client::FetchedMessage;
-use crate::json::fields;
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::Async;
-use crate::management::route_types::{Access, Route, post};
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::Async;
+use crate::route_types::{Access, Route, post};
 
 pub(crate) const ROUTES: &[Route] = &[post(
     "/api/warren/queues/{vhost}/{queue}/replay",

@@ -11,10 +11,10 @@ use serde_json::{Map, Value as Json, json};
 use warren_core::QueueId;
 use warren_core::topology::QueueRecord;
 
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiResponse, ApiResult};
-use crate::management::route_types::Handler::Sync;
-use crate::management::route_types::{Access, ResponseSize, Route, get};
+use crate::request::ApiRequest;
+use crate::response::{ApiResponse, ApiResult};
+use crate::route_types::Handler::Sync;
+use crate::route_types::{Access, ResponseSize, Route, get};
 
 pub(crate) const ROUTES: &[Route] = &[get(
     "/api/warren/declared",

@@ -13,16 +13,14 @@ use warren_node::statistics::{QueueReport, Rates};
 use warren_platform::blocking;
 
 use super::declared;
-use crate::management::diagnosis::{
-    Loss, MEAN_INTERVALS, MeanRates, QueueFacts, Severity, Verdict,
-};
-use crate::management::listing::Page;
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::Async;
-use crate::management::route_types::{Access, ResponseSize, Route, get};
-use crate::management::routes::queues;
-use crate::management::statistics_json;
+use crate::diagnosis::{Loss, MEAN_INTERVALS, MeanRates, QueueFacts, Severity, Verdict};
+use crate::listing::Page;
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::Async;
+use crate::route_types::{Access, ResponseSize, Route, get};
+use crate::routes::queues;
+use crate::statistics_json;
 
 pub(crate) const ROUTES: &[Route] = &[get(
     "/api/warren/queues",

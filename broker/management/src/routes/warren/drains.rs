@@ -11,10 +11,10 @@ use warren_core::topology::{QueueNames, QueueSelector};
 use warren_node::network::client_id::ClientId;
 
 use crate::limits::{DRAIN_SECONDS, SELECTOR_BYTES, STATISTICS_QUEUES};
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::{Async, Sync};
-use crate::management::route_types::{Access, ResponseSize, Route, delete, get, put};
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::{Async, Sync};
+use crate::route_types::{Access, ResponseSize, Route, delete, get, put};
 
 pub(crate) const ROUTES: &[Route] = &[
     get(

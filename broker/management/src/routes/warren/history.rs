@@ -5,11 +5,11 @@ use warren_node::limits::SAMPLE_INTERVAL;
 use warren_node::statistics::history::NodeSample;
 use warren_node::statistics::queue_history::QueuePoint;
 
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::Sync;
-use crate::management::route_types::{Access, ResponseSize, Route, get};
-use crate::management::routes::queues;
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::Sync;
+use crate::route_types::{Access, ResponseSize, Route, get};
+use crate::routes::queues;
 
 pub(crate) const ROUTES: &[Route] = &[
     get(

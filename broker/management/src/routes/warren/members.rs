@@ -9,10 +9,10 @@ use warren_node::cluster::{LocalNode, MemberReport, MemberRole};
 use warren_node::observability::problems::Problem;
 use warren_replication::NodeId;
 
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::{Async, Sync};
-use crate::management::route_types::{Access, ResponseSize, Route, delete, get, put};
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::{Async, Sync};
+use crate::route_types::{Access, ResponseSize, Route, delete, get, put};
 
 pub(crate) const ROUTES: &[Route] = &[
     get(

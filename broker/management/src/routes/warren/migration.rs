@@ -5,13 +5,13 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use serde_json::json;
 use tracing::Instrument;
+use warren_migration::{Settings, StepRequest};
 
 use crate::limits::IMPORT_TIMEOUT;
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::{Async, Sync};
-use crate::management::route_types::{Access, ResponseSize, Route, get, post, put};
-use crate::migration::{Settings, StepRequest};
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::{Async, Sync};
+use crate::route_types::{Access, ResponseSize, Route, get, post, put};
 
 pub(crate) const ROUTES: &[Route] = &[
     get(

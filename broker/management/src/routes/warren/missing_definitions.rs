@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use serde_json::{Value as Json, json};
 use warren_core::topology::{Topology, Vhost};
 
-use crate::management::routes::bindings::BindingView;
-use crate::management::routes::{bindings, definitions, permissions, policies, queues};
+use crate::routes::bindings::BindingView;
+use crate::routes::{bindings, definitions, permissions, policies, queues};
 
 /// Maximum number of omitted bindings in a report.
 const SHOWN_BINDINGS: usize = 100;
@@ -132,7 +132,7 @@ fn add_vhost(document: &mut Json, vhost: &Vhost, stored: &Topology, current: &To
         .topic_permissions()
         .filter(|it| applies(&it.vhost, &it.user));
     let policies = policies::records(vhost, false).into_iter();
-    let mut parameters = crate::management::routes::parameters::exported(vhost);
+    let mut parameters = crate::routes::parameters::exported(vhost);
     parameters.retain(|parameter| parameter["component"] != "shovel");
     document["vhosts"] = json!([definitions::vhost(current, vhost)]);
     document["policies"] = policies.map(definitions::policy).collect();

@@ -14,17 +14,17 @@ use warren_amqp::{
 use warren_core::queue::{Overflow, QueueFilter, QueueKind, QueueSettings};
 use warren_core::session::{REDELIVERED_HEADER, check_content_header};
 use warren_core::topology::{QueueRecord, Topology, Vhost};
-
-use crate::amqp_client::{
+use warren_transfer::amqp_client::{
     AmqpClient, CHANNEL, ClientError, FRAME_MAX, FetchedMessage, durable_queue,
 };
+
 use crate::limits::{
     GET_MESSAGES, MOVE_BATCH_BYTES, MOVE_BATCH_MESSAGES, MOVE_BATCH_ROOM, MOVE_BATCH_SHARE,
 };
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResult};
-use crate::management::routes::messages::{receive_body, refuse_move_during_alarm, with_mover};
-use crate::management::routes::queues;
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResult};
+use crate::routes::messages::{receive_body, refuse_move_during_alarm, with_mover};
+use crate::routes::queues;
 
 /// Time after which a request fetches no further message. The rest of its time limit is for the confirms of the last batch.
 const MOVE_TIME: Duration = Duration::from_secs(10);

@@ -9,18 +9,18 @@ use warren_amqp::Table;
 use warren_core::ConnectionId;
 use warren_core::queue::{DeadLettering, QueueFilter, QueueKind, QueueSettings, QueueStatistics};
 use warren_core::topology::{Action, QueueDeclaration, QueueRecord, Request, Topology};
+use warren_json::{arguments, fields};
+use warren_transfer::amqp_client::FetchedMessage;
 
 use super::mover::{
     Address, PropertyRules, drops_head, is_limited_stream, message_count, move_first, uninterrupted,
 };
-use crate::amqp_client::FetchedMessage;
-use crate::json::{arguments, fields};
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::Async;
-use crate::management::route_types::{Access, Route, post};
-use crate::management::routes::messages::refuse_move_during_alarm;
-use crate::management::routes::queues;
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::Async;
+use crate::route_types::{Access, Route, post};
+use crate::routes::messages::refuse_move_during_alarm;
+use crate::routes::queues;
 
 pub(crate) const ROUTES: &[Route] = &[
     post(

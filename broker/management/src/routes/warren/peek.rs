@@ -6,19 +6,19 @@ use serde_json::Value as Json;
 use warren_amqp::{Header, Table};
 use warren_core::queue::{Delivery, PeekRange};
 use warren_core::topology::QueueRecord;
+use warren_json::tables::cost_of_table;
+use warren_json::typed_fields::typed_fields;
 use warren_node::overload::input_memory::InputMemory;
 use warren_platform::blocking;
+use warren_transfer::amqp_client::FetchedMessage;
 
-use crate::amqp_client::FetchedMessage;
-use crate::json::tables::cost_of_table;
-use crate::json::typed_fields::typed_fields;
 use crate::limits::{GET_BYTES, GET_MESSAGES};
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::Async;
-use crate::management::route_types::{Access, ResponseSize, Route, get};
-use crate::management::routes::messages::{PayloadFormat, charge_json, to_json_with_body};
-use crate::management::routes::queues;
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::Async;
+use crate::route_types::{Access, ResponseSize, Route, get};
+use crate::routes::messages::{PayloadFormat, charge_json, to_json_with_body};
+use crate::routes::queues;
 
 pub(crate) const ROUTES: &[Route] = &[get(
     "/api/warren/queues/{vhost}/{queue}/messages",

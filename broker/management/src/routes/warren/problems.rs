@@ -4,10 +4,10 @@ use serde_json::{Value as Json, json};
 use warren_contract::node;
 use warren_node::observability::problems::{Problem, ProblemKind};
 
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiResponse, ApiResult};
-use crate::management::route_types::Handler::Sync;
-use crate::management::route_types::{Access, ResponseSize, Route, get, put};
+use crate::request::ApiRequest;
+use crate::response::{ApiResponse, ApiResult};
+use crate::route_types::Handler::Sync;
+use crate::route_types::{Access, ResponseSize, Route, get, put};
 
 pub(crate) const ROUTES: &[Route] = &[
     get(

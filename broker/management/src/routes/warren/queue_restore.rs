@@ -32,16 +32,15 @@ use warren_node::observability::audit_log;
 use warren_platform::blocking;
 use warren_platform::random::random;
 use warren_platform::wall_clock::{rfc3339, wall_clock_ms};
+use warren_transfer::amqp_client::{AmqpClient, CHANNEL, ClientError, ClientLogin, durable_queue};
 
 use super::missing_definitions::{missing_definitions, omitted_bindings};
-use crate::amqp_client::{AmqpClient, CHANNEL, ClientError, ClientLogin, durable_queue};
-use crate::definitions;
-use crate::management::ApiHandles;
-use crate::management::queue_restore_report::{Report, RestoredQueue, Selection, State};
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::Sync;
-use crate::management::route_types::{Access, ResponseSize, Route, get, post};
+use crate::handles::ApiHandles;
+use crate::queue_restore_report::{Report, RestoredQueue, Selection, State};
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::Sync;
+use crate::route_types::{Access, ResponseSize, Route, get, post};
 
 const PATH: &str = "/api/warren/backup/queue-restore";
 
@@ -322,15 +321,15 @@ impl Restore {
              QueueAccesses of the team first"
         );
         let document = missing_definitions(stored.topology(), &current, vhost, queue.as_deref());
-        let missing = definitions::read(document.to_string().as_bytes(), None)?;
+        let missing = warren_definitions::read(document.to_string().as_bytes(), None)?;
         let importer = &self.handles.importer;
         let skipped = self
             .runtime
-            .block_on(definitions::apply(missing, &self.user, importer))?;
+            .block_on(warren_definitions::apply(missing, &self.user, importer))?;
         ensure!(
             skipped.iter().all(|entry| !entry.is_error),
             "some objects cannot be declared: {}",
-            definitions::report(&skipped).join("; ")
+            warren_definitions::report(&skipped).join("; ")
         );
         let declared = self.handles.topology.load_full();
         let omitted = omitted_bindings(stored.topology(), &declared, vhost, queue.as_deref());

@@ -5,11 +5,11 @@ use serde_json::{Value as Json, json};
 use warren_contract::scaling::explanation;
 
 use crate::limits::{SCALED_CONSUMERS, SCALING_REPORT_TIME};
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::Sync;
-use crate::management::route_types::{Access, ResponseSize, Route, get, put};
-use crate::management::scaling_report::ScaledConsumer;
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::Sync;
+use crate::route_types::{Access, ResponseSize, Route, get, put};
+use crate::scaling_report::ScaledConsumer;
 
 pub(crate) const ROUTES: &[Route] = &[
     get(

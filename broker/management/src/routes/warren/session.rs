@@ -3,11 +3,11 @@
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::management::caller::Proof;
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::Sync;
-use crate::management::route_types::{Access, Route, delete, post};
+use crate::caller::Proof;
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::Sync;
+use crate::route_types::{Access, Route, delete, post};
 
 pub(super) const PATH: &str = "/api/warren/session";
 

@@ -20,12 +20,12 @@ use warren_core::topology::{QueueNames, QueueSelector, Topology};
 use warren_node::network::client_id::ClientId;
 use warren_node::statistics::QueueReport;
 
+use crate::handles::ApiHandles;
 use crate::limits::{PATTERN_QUEUES, STATISTICS_LIFETIME, STATISTICS_QUEUES};
-use crate::management::ApiHandles;
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiError, ApiResponse, ApiResult};
-use crate::management::route_types::Handler::Async;
-use crate::management::route_types::{Access, ResponseSize, Route, get};
+use crate::request::ApiRequest;
+use crate::response::{ApiError, ApiResponse, ApiResult};
+use crate::route_types::Handler::Async;
+use crate::route_types::{Access, ResponseSize, Route, get};
 
 pub(crate) const ROUTES: &[Route] = &[get(
     "/api/warren/statistics",

@@ -1,9 +1,9 @@
 //! The metrics of one virtual host, for its own users.
 
-use crate::management::request::ApiRequest;
-use crate::management::response::{ApiResponse, ApiResult};
-use crate::management::route_types::Handler::Sync;
-use crate::management::route_types::{Access, ResponseSize, Route, get};
+use crate::request::ApiRequest;
+use crate::response::{ApiResponse, ApiResult};
+use crate::route_types::Handler::Sync;
+use crate::route_types::{Access, ResponseSize, Route, get};
 
 pub(crate) const ROUTES: &[Route] = &[get(
     "/api/warren/vhosts/{vhost}/metrics",

@@ -1,0 +1,35 @@
+//! Query string parameters.
+
+use warren_node::network::http::query_pairs;
+
+/// The decoded query parameters of a request.
+#[derive(Debug, Default)]
+pub(crate) struct Query(Vec<(String, String)>);
+
+impl Query {
+    /// Parses the text after the `?`. Invalid UTF-8 becomes the replacement character.
+    pub(crate) fn parse(text: &str) -> Self {
+        Self(query_pairs(text))
+    }
+
+    /// Returns the first value with this name.
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        self.0
+            .iter()
+            .find(|(known, _)| known == name)
+            .map(|(_, value)| value.as_str())
+    }
+
+    /// Returns all values with this name.
+    pub(crate) fn all(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.0
+            .iter()
+            .filter(move |(known, _)| known == name)
+            .map(|(_, value)| value.as_str())
+    }
+
+    /// Returns whether the value with this name is `true`.
+    pub(crate) fn flag(&self, name: &str) -> bool {
+        self.get(name) == Some("true")
+    }
+}
