@@ -151,7 +151,7 @@ fn check_that_no_routing_key_is_allowed(pattern: &Value) -> Result<()> {
             ensure!((status == 200) == is_allowed, "{exchange}: {status} {body}");
         }
     }
-    ensure!(broker.has_logged("no routing key"));
+    ensure!(broker.has_logged("every routing key is denied"));
     Ok(())
 }
 

@@ -24,12 +24,12 @@ pub struct Importer {
     pub topology: Arc<ArcSwap<Topology>>,
     /// The task that applies topology changes.
     pub metadata: MetadataHandle,
-    /// Knows the node's own user, and hashes passwords.
+    /// Identifies the node's own user and hashes passwords.
     pub authentication: Arc<Authenticator>,
 }
 
 impl Importer {
-    /// Sends a request in the name of the node. Returns the reason if the topology refuses it.
+    /// Sends a request as the node itself. Returns the exception if the request is rejected.
     pub async fn administer(&self, vhost: Arc<str>, asked: Administration) -> Option<Exception> {
         let request = MetadataRequest::Topology(Request {
             connection: ConnectionId::NODE,
@@ -41,10 +41,10 @@ impl Importer {
     }
 }
 
-/// Applies definitions in the name of `user`, and returns the entries that are skipped.
+/// Applies definitions on behalf of `user` and returns the entries that were skipped.
 ///
 /// # Errors
-/// The node stops.
+/// Fails if the node shuts down during the import.
 pub async fn apply(
     definitions: Definitions,
     user: &Arc<str>,
@@ -69,13 +69,13 @@ pub async fn apply(
     Ok(import.skipped)
 }
 
-/// The state of one call of [`apply`].
+/// An import in progress.
 struct Import<'a> {
     user: &'a Arc<str>,
     importer: &'a Importer,
-    /// The policies that are not sent yet, by virtual host.
+    /// Policies not yet sent, by virtual host.
     policies: BTreeMap<Arc<str>, Definition>,
-    /// Requests without an answer.
+    /// Requests in flight.
     pending: VecDeque<(Definition, Receiver<MetadataResult>)>,
     skipped: Vec<Skipped>,
 }
@@ -98,7 +98,7 @@ impl Import<'_> {
                 continue;
             }
             if let Some(named) = definition.named_limits.take() {
-                // An earlier file of the directory may have set the other limits.
+                // Let earlier requests land first: another file in the directory may have set the other limits.
                 self.receive_answers(0).await?;
                 unnamed_limits::keep_unnamed(
                     &mut definition.request,
@@ -106,7 +106,8 @@ impl Import<'_> {
                     &self.importer.topology.load(),
                 );
             }
-            // Without a backlog, the policies can come first. No queue then exists without them, even after a crash.
+            // If the vhost has no queues yet, send its policies first, so that not even a crash leaves a queue without
+            // them.
             let Request { vhost, action, .. } = &definition.request;
             if matches!(action, Action::DeclareQueue(_))
                 && !vhosts_in_use.contains(vhost)
@@ -119,14 +120,15 @@ impl Import<'_> {
         self.receive_answers(0).await
     }
 
-    /// Applies the remaining policies. They act on a backlog at once, so the routes of its dead letters have to exist.
+    /// Applies the remaining policies. These go last because a policy can dead-letter an existing backlog immediately,
+    /// and the dead-letter routes must exist by then.
     async fn apply_policies(&mut self) -> Result<(), RecvError> {
         let missing = self.missing();
         let vhosts_in_use = vhosts_with_queues(&self.importer.topology.load());
         for (vhost, policies) in std::mem::take(&mut self.policies) {
             if vhosts_in_use.contains(&vhost) && missing.contains(&Missing::Route(vhost)) {
-                let reason = "their dead letters could need an exchange, queue or binding that was refused; \
-                              correct that error and import again";
+                let reason = "they could dead-letter messages to an exchange, queue or binding that failed to import; \
+                              fix that error and import again";
                 self.skipped.push(policies.skipped(reason, true));
             } else {
                 self.send(policies).await?;
@@ -135,12 +137,12 @@ impl Import<'_> {
         self.receive_answers(0).await
     }
 
-    /// Creates the shovels, except those that would fill queues with outdated policies.
+    /// Creates the shovels, skipping those in virtual hosts whose policies failed to apply.
     async fn start_shovels(&mut self, shovels: Vec<Definition>) -> Result<(), RecvError> {
         let missing = self.missing();
         for shovel in shovels {
             if missing.contains(&Missing::Policies(Arc::clone(&shovel.request.vhost))) {
-                let reason = "the policies of its virtual host are not applied";
+                let reason = "the policies of its virtual host failed to import";
                 self.skipped.push(shovel.skipped(reason, true));
             } else {
                 self.send(shovel).await?;
@@ -149,7 +151,7 @@ impl Import<'_> {
         self.receive_answers(0).await
     }
 
-    /// Returns the objects that are missing because of errors.
+    /// Returns the objects that failed to import.
     fn missing(&self) -> BTreeSet<Missing> {
         self.skipped
             .iter()
@@ -159,8 +161,7 @@ impl Import<'_> {
     }
 
     async fn send(&mut self, mut definition: Definition) -> Result<(), RecvError> {
-        // An import needs no permissions beyond the tag `administrator`, which the caller has. A shovel keeps the
-        // permissions of its owner.
+        // The caller is an administrator, so no further permission checks apply. Shovels still run as their owner.
         definition.request.identity = match definition.owner.take() {
             Some(owner) => Identity::User(owner),
             None => Identity::Node(Arc::clone(self.user)),
@@ -168,11 +169,12 @@ impl Import<'_> {
         let request = MetadataRequest::Topology(definition.request.clone());
         let answer = self.importer.metadata.request(request);
         self.pending.push_back((definition, answer));
-        // Requests that wait together become durable together. The next batch waits while the metadata task handles one.
+        // Pipeline requests so that they share a commit, keeping one batch queued while the metadata task handles
+        // another.
         self.receive_answers(2 * METADATA_REQUESTS_AT_ONCE).await
     }
 
-    /// Waits until at most `remaining` requests have no answer, and records the refused ones.
+    /// Waits until at most `remaining` requests are in flight, recording any rejections.
     async fn receive_answers(&mut self, remaining: usize) -> Result<(), RecvError> {
         while self.pending.len() > remaining
             && let Some((definition, answer)) = self.pending.pop_front()
@@ -193,7 +195,7 @@ fn vhosts_with_queues(topology: &Topology) -> BTreeSet<Arc<str>> {
         .collect()
 }
 
-/// Returns the node's own user. That user has all permissions. Stored users replace the built-in one.
+/// Returns the node's own all-powerful user, unless this import replaces the built-in user by creating others.
 fn node_user(list: &[Definition], importer: &Importer) -> Option<String> {
     let authentication = &importer.authentication;
     let is_replaced =
@@ -204,7 +206,7 @@ fn node_user(list: &[Definition], importer: &Importer) -> Option<String> {
     authentication.node_user(&importer.topology.load())
 }
 
-/// Keeps the first report of a skipped entry. The entry can need several requests, which all fail.
+/// Deduplicates reports: one entry can expand to several requests, each of which fails.
 pub(crate) fn report_once(skipped: &mut Vec<Skipped>) {
     skipped.dedup_by(|next, first| next.entry == first.entry && next.is_whole && first.is_whole);
 }
@@ -225,7 +227,7 @@ impl Definition {
         )
     }
 
-    /// Returns true if the definition is about a user or the permissions of one.
+    /// Returns whether this creates a user or sets a user's permissions.
     pub fn concerns_user(&self) -> bool {
         matches!(
             &self.request.action,
@@ -237,7 +239,7 @@ impl Definition {
         )
     }
 
-    /// Returns true for permissions that the node's own user has already.
+    /// Returns whether this grants the node's own user the full access it already has.
     pub(crate) fn grants_all_permissions_to(&self, node_user: Option<&str>) -> bool {
         let Action::Administer(Administration::SetPermissions {
             user,
@@ -251,10 +253,10 @@ impl Definition {
         node_user == Some(user) && [configure, write, read].into_iter().all(|one| one == ".*")
     }
 
-    /// Hashes the password of a user without a password hash.
+    /// Hashes the user's password if it was given in plain text.
     ///
     /// # Errors
-    /// The configuration names this user, or the password cannot be hashed.
+    /// Fails if the user is defined in the configuration or the password can't be hashed.
     async fn prepare_user(&mut self, importer: &Importer) -> Result<(), String> {
         let Action::Administer(Administration::PutUser { name, password, .. }) =
             &mut self.request.action
@@ -294,7 +296,7 @@ impl Definition {
         }
     }
 
-    /// Describes why the topology refuses the request.
+    /// Builds the report for a rejected request.
     pub(crate) fn refused(&self, refusal: &Exception) -> Skipped {
         let (Exception::Channel { code, text } | Exception::Connection { code, text }) = refusal;
         let is_binding = matches!(

@@ -1,4 +1,4 @@
-//! A trial import without a node.
+//! Dry-runs an import without a node.
 
 use std::num::NonZeroU16;
 use std::path::Path;
@@ -13,27 +13,27 @@ use crate::apply::report_once;
 use crate::files::{DefinitionsFileError, load};
 use crate::{Definition, Definitions, DefinitionsError, Skipped, read};
 
-/// Returns the entries of a document that an empty node would skip.
+/// Returns the entries that would be skipped when importing a document into an empty node.
 ///
 /// # Errors
-/// The document is not a JSON object.
+/// Fails if the document is not a JSON object.
 pub fn check(bytes: &[u8]) -> Result<Vec<Skipped>, DefinitionsError> {
     read(bytes, None).map(apply_to_empty_node)
 }
 
-/// Returns the entries of a file, or of all files in a directory, that an empty node would skip.
+/// Like [`check`], for a file or a directory of files.
 ///
 /// # Errors
-/// A file cannot be read, is too large, or is not a JSON object.
+/// Fails if a file is unreadable, too large, or not a JSON object.
 pub fn check_files(path: &Path) -> Result<Vec<Skipped>, DefinitionsFileError> {
     load(path).map(apply_to_empty_node)
 }
 
 impl Definitions {
-    /// Checks the arguments of all queues.
+    /// Validates the arguments of every queue.
     ///
     /// # Errors
-    /// The first queue that no virtual host accepts, whichever default queue type it has.
+    /// Returns the first queue that is invalid under every default queue type.
     pub(crate) fn check_queues(&self) -> anyhow::Result<()> {
         let topology = with_vhost_for_each_queue_type()?;
         for definition in &self.list {
@@ -51,10 +51,10 @@ impl Definitions {
                 && declare_in("stream").is_err()
             {
                 let Skipped { entry, reason, .. } = definition.refused(&refusal);
-                // The entry names the real virtual host.
+                // Drop the name of the trial vhost; `entry` already names the real one.
                 let reason = reason.replace(" in vhost '/'", "");
                 bail!(
-                    "{entry}: {reason}; correct or remove the entry. Without the queue, its messages would be dropped"
+                    "{entry}: {reason}; fix or remove the entry. Skipping the queue would drop messages published to it"
                 );
             }
         }
@@ -84,12 +84,12 @@ fn apply_to_empty_node(definitions: Definitions) -> Vec<Skipped> {
     trial_topology(definitions).1
 }
 
-/// Returns the topology of an empty node after an import, and the entries that it would skip.
+/// Imports into an empty topology, and returns the result along with the skipped entries.
 pub fn trial_topology(definitions: Definitions) -> (Topology, Vec<Skipped>) {
     let Definitions {
         list, mut skipped, ..
     } = definitions;
-    // An empty node has the user `guest` with all permissions until it stores a user.
+    // Until its first user is stored, a node has a built-in `guest` with full access.
     let node_user = (!list.iter().any(Definition::creates_user)).then_some(GUEST);
     let empty = Topology::new(NonZeroU16::MIN, TopologyLimits::default());
     let mut topology = empty.clone();

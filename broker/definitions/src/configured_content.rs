@@ -1,4 +1,4 @@
-//! Creates the virtual host, the first user and the definitions that the configuration names.
+//! Creates the default virtual host, the default user and the definitions given in the configuration.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use warren_node::observability::problems::Problems;
 use crate::definitions_file;
 use crate::{Definitions, Importer};
 
-/// Creates the virtual host and the definitions, and warns about users that cannot log in or that anybody can use.
+/// Creates everything the configuration asks for, and warns about users that are unusable or insecure.
 pub async fn create_configured(
     definitions: Definitions,
     config: &Config,
@@ -35,12 +35,12 @@ pub async fn create_configured(
     definitions_file::apply(definitions, config, importer, problems).await;
     let default_user = config.default_user.as_ref();
     if let Some(Err(error)) = default_user.map(check_default_user_files) {
-        warn!(%error, "cannot read the files of the default user; it cannot log in until they are readable");
+        warn!(%error, "cannot read the default user's credential files; the user cannot log in until this is fixed");
     }
     if importer.authentication.accepts_guest_from_other_hosts() {
         warn!(
             "any host can log in as guest with the password guest; set WARREN_DEFAULT_USER and WARREN_DEFAULT_PASS. If \
-             `rabbitmqctl list_users` still has guest then, delete it"
+             `rabbitmqctl list_users` still shows guest afterwards, delete it"
         );
     }
     if !config
@@ -49,7 +49,7 @@ pub async fn create_configured(
         .iter()
         .any(|it| it == GUEST)
     {
-        // The hash of a password must not delay the start of a leader.
+        // Hashing a password is slow, so don't hold up the new leader for it.
         tokio::spawn(warn_about_stored_guest(importer.clone()));
     }
     let topology = importer.topology.load();
@@ -64,7 +64,7 @@ pub async fn create_configured(
     }
 }
 
-/// Logs a warning if the topology has the user `guest` with its well-known password.
+/// Warns if a stored `guest` user still has the default password.
 async fn warn_about_stored_guest(importer: Importer) {
     if !importer.authentication.is_reserved(GUEST)
         && has_password(GUEST, GUEST.as_bytes(), &importer).await
@@ -75,14 +75,14 @@ async fn warn_about_stored_guest(importer: Importer) {
     }
 }
 
-/// Logs a warning if RabbitMQ's default user or its password has changed since the first start.
+/// Warns if `default_user` or `default_pass` no longer match the stored user.
 async fn warn_about_unused_password(user: StoredUser, importer: Importer) {
     let name = &user.credentials.name;
     if !has_password(name, user.credentials.password(), &importer).await {
         warn!(
             user = %name,
-            "default_user and default_pass apply only at the first start, and the stored users differ from them. Earlier \
-             passwords stay valid; use `rabbitmqctl change_password` or `add_user`"
+            "default_user and default_pass apply only at the first start, and no longer match the stored users. The old \
+             password is still valid; use `rabbitmqctl change_password` or `add_user`"
         );
     }
 }
@@ -104,7 +104,7 @@ async fn has_password(name: &str, password: &[u8], importer: &Importer) -> bool 
     hash.ok() == stored
 }
 
-/// Creates the virtual host of `WARREN_DEFAULT_VHOST`. An existing one keeps its metadata.
+/// Creates the `WARREN_DEFAULT_VHOST` virtual host unless it already exists.
 async fn create_vhost(name: Arc<str>, importer: &Importer) {
     if importer.topology.load().vhost(&name).is_some() {
         return;
@@ -115,7 +115,7 @@ async fn create_vhost(name: Arc<str>, importer: &Importer) {
         default_queue_type: None,
     };
     if let Some(refusal) = importer.administer(Arc::clone(&name), put).await {
-        warn!(vhost = %name, ?refusal, "the virtual host of WARREN_DEFAULT_VHOST cannot be created");
+        warn!(vhost = %name, ?refusal, "failed to create the virtual host named in WARREN_DEFAULT_VHOST");
     }
 }
 

@@ -1,7 +1,8 @@
-//! Decides when a node loads the definitions file of its configuration.
+//! Decides when to load the definitions file named in the configuration.
 //!
-//! A single broker loads the file at each start, as RabbitMQ does. In a cluster, only the leader can change objects, and a node
-//! can become the leader months after its start. So it reads the file at that time, and loads only a new version.
+//! A standalone broker loads the file on every start, like RabbitMQ. In a cluster only the leader can change objects,
+//! and a node may become leader months after it started. It therefore reads the file when elected, and applies it only
+//! if it is newer than the last one loaded.
 
 use std::sync::Arc;
 
@@ -14,21 +15,21 @@ use warren_node::observability::problems::{ProblemKind, Problems};
 
 use crate::{DIGEST_PARAMETER, Definitions, FileVersion, Importer, Skipped, UnusableRestriction};
 
-/// Maximum length of the error that the log keeps for later leaders, in bytes.
+/// Maximum length, in bytes, of the error stored for future leaders.
 const STORED_ERROR_BYTES: usize = 500;
 
 /// The value of [`DIGEST_PARAMETER`].
 #[derive(Serialize, Deserialize)]
 struct LastLoad {
     version: FileVersion,
-    /// The first entry that had an error, with the reason.
+    /// The first entry that failed, and why.
     error: Option<String>,
 }
 
-/// Checks the definitions files at the start of the process. A rolling restart then stops at its first node.
+/// Validates the definitions files at process start, so that a bad file halts a rolling restart at the first node.
 ///
 /// # Errors
-/// A user, permissions, a policy or the arguments of a queue cannot be used.
+/// Fails if a user, permission, policy or queue argument is invalid.
 pub fn check_definitions(config: &Config) -> anyhow::Result<()> {
     match read(config) {
         Err(error) if error.is::<UnusableRestriction>() => Err(error),
@@ -37,11 +38,13 @@ pub fn check_definitions(config: &Config) -> anyhow::Result<()> {
     }
 }
 
-/// Reads the definitions files of a node that is about to serve clients. If they cannot be used, a node that has a log
-/// continues with the objects in it, because an outage would help nobody.
+/// Reads the definitions files just before the node starts serving clients.
+///
+/// If the files are unusable but the node already has data, it reports a health issue and carries on with the stored
+/// objects rather than cause an outage.
 ///
 /// # Errors
-/// The files cannot be used, and the log has no records.
+/// Fails if the files are unusable and the message log is empty.
 pub fn read_definitions(
     config: &Config,
     has_records: bool,
@@ -50,7 +53,7 @@ pub fn read_definitions(
     match read(config) {
         Err(error) if has_records => {
             let message = format!(
-                "the broker runs with its earlier definitions: {error}. Then restart the broker, or hand over in a cluster"
+                "keeping the previous definitions: {error}. To retry, restart the broker, or run `warren cluster hand-over` in a cluster"
             );
             problems.set(ProblemKind::DefinitionsIncomplete, message);
             Ok(Definitions::default())
@@ -60,7 +63,7 @@ pub fn read_definitions(
 }
 
 fn read(config: &Config) -> anyhow::Result<Definitions> {
-    // Only the first start creates this user, so a corrected pattern would come too late.
+    // This user is only created on first start, so a bad pattern couldn't be fixed later by editing the configuration.
     if let FirstUser::Stored(user) = &config.default_variables.first_user {
         for pattern in &user.permissions {
             UnusableRestriction::check_pattern("default_permissions", pattern)?;
@@ -70,15 +73,15 @@ fn read(config: &Config) -> anyhow::Result<Definitions> {
         return Ok(Definitions::default());
     };
     let definitions = crate::load(path)?;
-    // Docker mounts a new directory if the file on the host does not exist.
+    // Docker mounts an empty directory when the host file doesn't exist.
     if definitions.list.is_empty() && path.is_dir() {
-        warn!(path = %path.display(), "the path of the definitions is a directory without definitions");
+        warn!(path = %path.display(), "the definitions path is a directory that contains no definitions");
     }
     definitions.check_restrictions()?;
     Ok(definitions)
 }
 
-/// Applies the definitions, unless the settings or the version of the last load exclude that.
+/// Applies the definitions, unless they are unchanged or older than the last ones loaded.
 pub(crate) async fn apply(
     mut definitions: Definitions,
     config: &Config,
@@ -92,13 +95,13 @@ pub(crate) async fn apply(
     if let Some(last) = LastLoad::stored(&importer.topology.load()) {
         if version.sha256 == last.version.sha256 && (is_member || config.skip_unchanged_definitions)
         {
-            info!("definitions are unchanged, and are not loaded again");
+            info!("definitions are unchanged; skipping the import");
             last.report(problems);
             return;
         }
         if is_member && version.changed_ms < last.version.changed_ms {
-            let message = "the definitions file of this node is not loaded, because the cluster has loaded a newer one; \
-                           copy the right file to all nodes, or `touch` it there, and run `warren cluster hand-over`";
+            let message = "this node's definitions file was ignored because the cluster has loaded a newer one; \
+                           copy or `touch` the correct file on every node, then run `warren cluster hand-over`";
             problems.set(ProblemKind::DefinitionsIncomplete, message);
             return;
         }
@@ -110,10 +113,10 @@ pub(crate) async fn apply(
     for line in crate::report(&skipped) {
         warn!("definitions: {line}");
     }
-    info!(count, skipped = skipped.len(), "definitions are loaded");
+    info!(count, skipped = skipped.len(), "loaded definitions");
     let load = LastLoad::new(version, &skipped);
     load.report(problems);
-    // The version is last in the log, so the next start repeats a load that was interrupted.
+    // Store the version last, so that an interrupted load is repeated on the next start.
     load.store(importer).await;
 }
 
@@ -142,7 +145,7 @@ impl LastLoad {
         if let Some(refusal) = importer.administer(Arc::from(DEFAULT_VHOST), asked).await {
             warn!(
                 ?refusal,
-                "the digest of the definitions cannot be stored, so the next start or leader loads them again"
+                "failed to store the definitions digest; they will be reloaded on the next start or leader change"
             );
         }
     }
@@ -150,8 +153,8 @@ impl LastLoad {
     fn report(&self, problems: &Problems) {
         if let Some(error) = &self.error {
             let message = format!(
-                "the definitions file is loaded only in part: {error}. Remove the cause and change the file, \
-                 for example by an empty line. Then restart the broker, or hand over in a cluster"
+                "the definitions file was only partly loaded: {error}. To retry, fix the cause and change the file \
+                 (a blank line is enough), then restart the broker, or run `warren cluster hand-over` in a cluster"
             );
             problems.set(ProblemKind::DefinitionsIncomplete, message);
         }

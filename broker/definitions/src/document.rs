@@ -1,38 +1,38 @@
-//! A definitions document as JSON, with the virtual host of its entries.
+//! The top level of a definitions document, and which virtual host its entries belong to.
 
 use serde::de::Error;
 use serde_json::{Map, Value as Json};
 use warren_core::topology::DEFAULT_VHOST;
 
-/// The key of the virtual host that a document of one virtual host comes from.
+/// In a single-vhost export, the key naming the exported virtual host.
 const ORIGINAL_VHOST: &str = "original_vhost_name";
 
 /// A definitions document.
 pub(crate) struct Document {
     keys: Map<String, Json>,
-    /// The virtual host of entries that name none.
+    /// Default for entries that don't name a virtual host.
     pub(crate) vhost: String,
-    /// True if all entries go into `vhost`, whichever virtual host they name.
+    /// Whether all entries go into `vhost`, overriding the virtual host they name.
     pub(crate) has_target: bool,
-    /// True if the document is the export of another virtual host than the target.
+    /// Whether the document was exported from a different virtual host than the target.
     pub(crate) is_copy: bool,
-    /// True if queues whose names a broker has generated are declared, too.
+    /// Whether to declare server-named queues too.
     pub(crate) has_generated_names: bool,
 }
 
 impl Document {
-    /// Parses a document. An empty text is an empty document.
+    /// Parses a document. Blank input counts as an empty document.
     ///
     /// # Errors
-    /// The text is not a JSON object.
+    /// Fails if the input is not a JSON object.
     pub(crate) fn parse(bytes: &[u8], target: Option<&str>) -> Result<Self, serde_json::Error> {
-        // Editors on Windows put a byte order mark in front of the text.
+        // Windows editors may add a byte order mark.
         let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
         let keys = match serde_json::from_slice(bytes) {
             Ok(Json::Object(keys)) => keys,
             Ok(_) => return Err(Error::custom("the document is not a JSON object")),
             Err(_) if bytes.trim_ascii().is_empty() => Map::new(),
-            // RabbitMQ 3 accepts trailing commas, so files that were written for it can have them.
+            // RabbitMQ 3 accepts trailing commas, so existing files may contain them.
             Err(error) if error.to_string().starts_with("trailing comma") => {
                 serde_json::from_slice(&without_trailing_commas(bytes))?
             }

@@ -40,7 +40,7 @@ pub(crate) struct UserEntry {
     pub(crate) hashing_algorithm: Option<String>,
     #[serde(default, deserialize_with = "tags")]
     pub(crate) tags: Vec<String>,
-    /// The form of tags before RabbitMQ 2.3.
+    /// How exports before RabbitMQ 2.3 marked administrators.
     #[serde(default, deserialize_with = "flag")]
     pub(crate) administrator: bool,
     #[serde(default)]
@@ -70,7 +70,7 @@ pub(crate) struct TopicPermissionsEntry {
     pub(crate) user: String,
     pub(crate) vhost: String,
     pub(crate) exchange: String,
-    // Any value, because a skipped entry would allow all routing keys.
+    // Accept any JSON value here: skipping the entry would allow every routing key.
     #[serde(default)]
     pub(crate) write: Json,
     #[serde(default)]
@@ -81,7 +81,7 @@ pub(crate) struct TopicPermissionsEntry {
 pub(crate) struct ParameterEntry {
     pub(crate) vhost: String,
     pub(crate) component: String,
-    /// The owner of a shovel that is not an administrator's. RabbitMQ does not have this field.
+    /// The shovel's owner, unless that is an administrator. A Warren extension.
     pub(crate) user: Option<String>,
     pub(crate) name: String,
     #[serde(default)]
@@ -134,7 +134,7 @@ pub(crate) struct ExchangeEntry {
 pub(crate) struct QueueEntry {
     pub(crate) vhost: String,
     pub(crate) name: String,
-    /// The type of a queue without the argument `x-queue-type`.
+    /// The queue type to use if there is no `x-queue-type` argument.
     #[serde(rename = "type")]
     pub(crate) kind: Option<String>,
     #[serde(default = "durable", deserialize_with = "flag")]
@@ -145,7 +145,7 @@ pub(crate) struct QueueEntry {
     pub(crate) arguments: BTreeMap<String, Json>,
 }
 
-/// The default of `durable`. In requests to the management API the default is `false`.
+/// `durable` defaults to true here, unlike in the management API.
 fn durable() -> bool {
     true
 }

@@ -1,4 +1,4 @@
-//! Definitions files, and directories of them.
+//! Reads definitions from a file or a directory.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -27,10 +27,10 @@ impl DefinitionsFileError {
     }
 }
 
-/// Reads a definitions file, or all files of a directory in the order of their names.
+/// Reads a definitions file, or every file in a directory in name order.
 ///
 /// # Errors
-/// A file cannot be read, is too large, or is not a JSON object.
+/// Fails if a file is unreadable, too large, or not a JSON object.
 pub fn load(path: &Path) -> Result<Definitions, DefinitionsFileError> {
     let mut digest = Sha256::new();
     let mut read = |file: &Path| {
@@ -62,7 +62,7 @@ fn change_time_ms(path: &Path) -> Result<i64, DefinitionsFileError> {
     Ok(metadata.ctime() * 1000 + metadata.ctime_nsec() / 1_000_000)
 }
 
-/// Returns the files of a directory. Kubernetes keeps the versions of a mounted ConfigMap in hidden subdirectories.
+/// Lists a directory's files, skipping hidden entries such as those Kubernetes creates in a mounted ConfigMap.
 fn files_of(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in directory.read_dir()? {
@@ -76,8 +76,7 @@ fn files_of(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Returns the maximum size of a file for a process with this memory limit. Half of the memory is for
-/// the objects that exist already.
+/// Returns the largest file this process can import, leaving half its memory for existing objects.
 fn size_limit(memory_limit: u64) -> u64 {
     DEFINITIONS_BYTES.min(memory_limit / 2 / DEFINITIONS_MEMORY)
 }
@@ -95,7 +94,7 @@ fn read_file(path: &Path, digest: &mut Sha256) -> Result<Definitions, Definition
 }
 
 impl Definitions {
-    /// Adds the definitions of a file. Reports about its entries begin with the name of the file.
+    /// Appends another file's definitions, prefixing their labels with the file name.
     fn append(&mut self, file: &str, mut other: Self) {
         let entries = other
             .list

@@ -1,7 +1,7 @@
-//! Size limits and timeouts for definitions files, and what happens when each is reached.
+//! Size limits for definitions documents.
 
-/// Size of a definitions file in bytes. With a larger one, the node does not start.
+/// Maximum size of a definitions document in bytes.
 pub const DEFINITIONS_BYTES: u64 = 64 << 20;
 
-/// Memory that an import of definitions needs, as a multiple of the document's size.
+/// Memory needed for an import, as a multiple of the document size.
 pub const DEFINITIONS_MEMORY: u64 = 7;

@@ -7,58 +7,58 @@ use serde::{Deserialize, Serialize};
 use warren_core::Secret;
 use warren_core::topology::Request;
 
-/// The content of a definitions document.
+/// A parsed definitions document.
 #[derive(Debug, Default)]
 pub struct Definitions {
-    /// Requests in the order in which they apply. A second application has no effect.
+    /// The requests, in the order to apply them. Applying them is idempotent.
     pub list: Vec<Definition>,
-    /// Entries that cannot become requests.
+    /// Entries that couldn't be translated into requests.
     pub skipped: Vec<Skipped>,
-    /// `None` if the document is not from [`load`](crate::load).
+    /// Set only by [`load`](crate::load).
     pub(crate) version: Option<FileVersion>,
 }
 
-/// The global parameter with the [`FileVersion`] of the last load. It has RabbitMQ's name.
+/// The global parameter recording which file was last loaded. RabbitMQ uses the same name.
 pub const DIGEST_PARAMETER: &str = "imported_definition_hash_value";
 
-/// One request of a definitions document.
+/// A single request derived from an entry.
 #[derive(Debug)]
 pub struct Definition {
     /// The change to send to the metadata task.
     pub request: Request,
-    /// The password of a user without a password hash. [`apply`](crate::apply()) hashes it.
+    /// A plain-text password, which [`apply`](crate::apply()) hashes.
     pub(crate) password: Option<Secret>,
-    /// The user whose permissions a shovel has. `None`: an administrator's.
+    /// The user a shovel runs as, or `None` for an administrator's shovel.
     pub(crate) owner: Option<Arc<str>>,
-    /// The only limits that the request may change. `None`: it replaces all limits, or sets none.
+    /// If set, the request changes only these limits and preserves the rest.
     pub(crate) named_limits: Option<Box<[String]>>,
-    /// The entry with its place, such as `queue 'orders' in vhost '/' (queues[3])`.
+    /// A label for reports, such as `queue 'orders' in vhost '/' (queues[3])`.
     pub(crate) entry: Arc<str>,
 }
 
-/// An entry, or a part of an entry, that is not applied.
+/// An entry that was skipped, in whole or in part.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Skipped {
     pub(crate) entry: Arc<str>,
     pub(crate) reason: String,
     /// False if only a part of the entry is ignored.
     pub(crate) is_whole: bool,
-    /// False if RabbitMQ ignores the entry too, or has a feature that Warren lacks.
+    /// False if RabbitMQ skips the entry too, or if it needs a feature Warren lacks.
     pub is_error: bool,
-    /// True for a queue with a reserved name, and for its bindings. An import without them is complete.
+    /// True for a queue with a reserved name, or a binding to one. The import still counts as complete.
     pub is_reserved: bool,
-    /// True for a user, permissions or a policy that no broker could apply.
+    /// True for an invalid user, permission or policy, which fails the whole import.
     pub(crate) is_restriction: bool,
-    /// `None`: no later step of the import depends on the entry.
+    /// What is now missing, if later steps of the import depend on it.
     pub(crate) missing: Option<Missing>,
 }
 
-/// An object that the named virtual host lacks because an entry is skipped.
+/// What a virtual host is missing because an entry was skipped.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Missing {
     /// An exchange, a queue or a binding.
     Route(Arc<str>),
-    /// All policies of the document.
+    /// All of its policies from this document.
     Policies(Arc<str>),
 }
 
@@ -72,15 +72,15 @@ impl fmt::Display for Skipped {
             ""
         };
         let text = format!("{}: {result}{}", self.entry, self.reason);
-        // Names come from the document and must not look like another line of the log.
+        // Names are untrusted input: strip control characters to prevent log injection.
         formatter.write_str(&text.replace(char::is_control, " "))
     }
 }
 
-/// Skipped entries that a report names.
+/// Maximum number of skipped entries listed in a report.
 const REPORTED_ENTRIES: usize = 100;
 
-/// Describes the first [`REPORTED_ENTRIES`] skipped entries, errors first, and counts the others.
+/// Formats one line per skipped entry, errors first. Entries beyond the first 100 are only counted.
 pub fn report(skipped: &[Skipped]) -> Vec<String> {
     let (errors, others): (Vec<_>, Vec<_>) = skipped.iter().partition(|skipped| skipped.is_error);
     let named = errors.iter().chain(&others).take(REPORTED_ENTRIES);
@@ -96,23 +96,23 @@ pub fn report(skipped: &[Skipped]) -> Vec<String> {
 #[derive(Debug, thiserror::Error)]
 pub enum DefinitionsError {
     /// The file cannot be read.
-    #[error("{0}; name a file that exists and that this process can read")]
+    #[error("{0}; check that the file exists and is readable")]
     Read(std::io::Error),
     /// The file is too large.
     #[error(
-        "the file is larger than {0} bytes, the limit for this memory; divide it into several files of a directory"
+        "the file is larger than {0} bytes, the most this node can import; split it into a directory of smaller files"
     )]
     TooLarge(u64),
     /// The document is not a JSON object.
-    #[error("{0}; `rabbitmqctl export_definitions` writes a valid file")]
+    #[error("{0}; expected the JSON format of `rabbitmqctl export_definitions`")]
     Json(#[from] serde_json::Error),
 }
 
-/// The content and the age of a definitions file, or of all files in a directory.
+/// Identifies a version of a definitions file or directory.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct FileVersion {
     /// SHA-256 of the content, in hexadecimal.
     pub(crate) sha256: String,
-    /// Time of the last change on this host, in milliseconds since 1970.
+    /// When it last changed on this host, in Unix milliseconds.
     pub(crate) changed_ms: i64,
 }

@@ -1,4 +1,4 @@
-//! The part of a document that some queues need.
+//! Narrows a document down to what a set of queues needs.
 
 use std::collections::BTreeSet;
 
@@ -7,10 +7,10 @@ use warren_core::topology::{Action, Request, Topology};
 use crate::Definitions;
 
 impl Definitions {
-    /// Keeps the definitions of these queues, of their bindings and of the bound exchanges, and all definitions in virtual
-    /// hosts that `topology` lacks. Each queue is a virtual host and a name.
+    /// Keeps only the given `(vhost, name)` queues, their bindings and the bound exchanges, plus everything but shovels
+    /// in virtual hosts missing from `topology`.
     ///
-    /// Other definitions would bring back objects that applications have deleted.
+    /// Applying anything else would resurrect objects that applications have since deleted.
     pub fn retain_for_queues(&mut self, queues: &BTreeSet<(String, String)>, topology: &Topology) {
         let exchanges: BTreeSet<_> = self
             .list

@@ -1,4 +1,4 @@
-//! Queue arguments that exports of RabbitMQ 4.2 and earlier can have, and that a declaration refuses since 4.3.
+//! Upgrades queue arguments that appear in exports from RabbitMQ 4.2 and earlier but are rejected since 4.3.
 
 use serde_json::Value as Json;
 
@@ -8,10 +8,10 @@ const TYPE: &str = "x-queue-type";
 const VERSION: &str = "x-queue-version";
 const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
 
-/// Moves the type of a queue into its arguments, and removes outdated ones. Returns their names and the reasons.
+/// Moves the queue type into the arguments and removes obsolete ones. Returns each removed name with an explanation.
 pub(crate) fn update(queue: &mut QueueEntry) -> Vec<(&'static str, &'static str)> {
     let arguments = &mut queue.arguments;
-    // RabbitMQ has stored this type for classic queues in virtual hosts without a default type.
+    // RabbitMQ stored this value for classic queues in virtual hosts with no default queue type.
     if arguments.get(TYPE).is_some_and(|kind| kind == "undefined") {
         let kind = queue.kind.as_deref().unwrap_or("classic");
         arguments.insert(TYPE.to_owned(), kind.into());
@@ -26,12 +26,12 @@ pub(crate) fn update(queue: &mut QueueEntry) -> Vec<(&'static str, &'static str)
         arguments.remove(VERSION);
         removed.push((
             VERSION,
-            "there is one storage format; remove the argument from applications, too",
+            "Warren has a single storage format; remove the argument from your applications too",
         ));
     }
     let is_quorum = arguments.get(TYPE).is_some_and(|kind| kind == "quorum");
     if !is_quorum && arguments.remove(CONSUMER_TIMEOUT).is_some() {
-        removed.push((CONSUMER_TIMEOUT, "it needs the x-queue-type quorum; set that type, or remove the argument from applications, too"));
+        removed.push((CONSUMER_TIMEOUT, "only quorum queues support it; set x-queue-type to quorum, or remove the argument from your applications too"));
     }
     removed
 }

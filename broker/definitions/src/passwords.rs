@@ -1,4 +1,4 @@
-//! Password hashes of users, as RabbitMQ exports them.
+//! Password hashes in RabbitMQ's export format.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -6,13 +6,13 @@ use warren_core::topology::{HashingAlgorithm, PasswordHash};
 
 /// Decodes a password hash.
 ///
-/// If `algorithm` is missing or does not fit, the length of the hash decides: exports before RabbitMQ 3.6 and hashes of
-/// rabbitmqadmin do not name the algorithm, and RabbitMQ then exports them with the wrong one.
+/// If `algorithm` is missing or doesn't match the hash length, it is inferred from the length. Exports before RabbitMQ
+/// 3.6 and hashes from rabbitmqadmin don't name an algorithm, and RabbitMQ later exports those with the wrong one.
 ///
 /// # Errors
-/// The text is not Base64, or Warren does not have the algorithm.
+/// Fails if the hash is not Base64 or the algorithm is unknown.
 pub fn password_hash(hash: &str, algorithm: Option<&str>) -> Result<PasswordHash, String> {
-    // The command `base64` wraps its lines, and RabbitMQ accepts that.
+    // The `base64` command wraps long lines, and RabbitMQ accepts that.
     let hash: String = hash.split_ascii_whitespace().collect();
     let bytes = BASE64_STANDARD.decode(hash).map_err(|error| {
         let sentence = error.to_string();
@@ -34,10 +34,7 @@ pub fn password_hash(hash: &str, algorithm: Option<&str>) -> Result<PasswordHash
     })
 }
 
-/// Decodes a password hash that can match a password.
-///
-/// # Errors
-/// As for [`password_hash`], or the length fits no algorithm.
+/// Like [`password_hash`], but also rejects a hash of the wrong length, which no password could match.
 pub(crate) fn usable_hash(hash: &str, algorithm: Option<&str>) -> Result<PasswordHash, String> {
     let hash = password_hash(hash, algorithm)?;
     let length = hash.bytes.len();

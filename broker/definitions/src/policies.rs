@@ -1,4 +1,4 @@
-//! Combines the policies of each virtual host into one request, so that no queue sees only some of them.
+//! Merges each virtual host's policies into one request, so that they take effect atomically.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,10 +8,10 @@ use warren_core::topology::{Action, Administration, Identity, PolicyDeclaration,
 
 use crate::Definition;
 
-/// Policies by their kind and name. Of two equal keys, the later entry applies.
+/// Policies keyed by `(is operator policy, name)`. The last duplicate wins.
 type Policies = BTreeMap<(bool, String), PolicyDeclaration>;
 
-/// Removes the policies from `list`, and returns one request for each of their virtual hosts.
+/// Removes the policies from `list` and returns one combined request per virtual host.
 pub(crate) fn take_combined(list: &mut Vec<Definition>) -> BTreeMap<Arc<str>, Definition> {
     let mut by_vhost: BTreeMap<Arc<str>, Policies> = BTreeMap::new();
     list.retain(|Definition { request, .. }| {

@@ -1,4 +1,4 @@
-//! The requests that create the entries of a definitions document.
+//! Translates the entries of a definitions document into topology requests.
 
 use std::sync::Arc;
 
@@ -27,16 +27,16 @@ use crate::old_arguments;
 use crate::passwords::usable_hash;
 use crate::{DIGEST_PARAMETER, Definition, Definitions, DefinitionsError, Missing, Skipped};
 
-/// Names with this prefix belong to the broker. RabbitMQ skips such entries too.
+/// Names with this prefix are reserved for the broker. RabbitMQ skips such entries too.
 pub(crate) const RESERVED_PREFIX: &str = "amq.";
 
-/// The start of the names that a broker generates for queues.
+/// Prefix of server-named queues.
 pub const GENERATED_PREFIX: &str = "amq.gen-";
 
-/// A pattern that matches no text.
+/// A pattern that never matches.
 const NO_ROUTING_KEY: &str = "$.";
 
-/// Global parameters that describe the cluster of the export itself.
+/// Global parameters that describe the exporting cluster and must not be imported.
 const CLUSTER_PARAMETERS: [&str; 10] = [
     "cluster_name",
     "cluster_tags",
@@ -50,16 +50,16 @@ const CLUSTER_PARAMETERS: [&str; 10] = [
     SHOVELS_STOPPED,
 ];
 
-/// Reads a definitions document. With `target`, all exchanges, queues, bindings, policies and parameters go into this
-/// virtual host, and the rest of the document is ignored.
+/// Parses a definitions document. If `target` is given, all exchanges, queues, bindings, policies and parameters go
+/// into that virtual host and everything else is ignored.
 ///
 /// # Errors
-/// The document is not a JSON object.
+/// Fails if the document is not a JSON object.
 pub fn read(bytes: &[u8], target: Option<&str>) -> Result<Definitions, DefinitionsError> {
     Ok(of_document(Document::parse(bytes, target)?))
 }
 
-/// Like [`read`], and also declares queues whose names a broker has generated. A migration needs them for their messages.
+/// Like [`read`], but includes server-named queues, so that a migration can move their messages.
 pub fn read_with_generated_names(bytes: &[u8]) -> Result<Definitions, DefinitionsError> {
     let mut document = Document::parse(bytes, None)?;
     document.has_generated_names = true;
@@ -155,7 +155,7 @@ impl From<String> for Refusal {
 }
 
 impl Refusal {
-    /// RabbitMQ skips the entry too, or has a feature that Warren lacks.
+    /// A skip that is not an error: RabbitMQ skips the entry too, or it needs a feature Warren lacks.
     fn unavailable(reason: impl Into<String>) -> Self {
         Self {
             reason: reason.into(),
@@ -167,9 +167,9 @@ impl Refusal {
 
 struct RequestBuilder {
     definitions: Definitions,
-    /// The current entry with its place.
+    /// Label of the entry being read.
     entry: Arc<str>,
-    /// Set if that entry has permissions or a policy.
+    /// Whether that entry is a user, permission or policy.
     is_restriction: bool,
     /// See [`Document::is_copy`].
     is_copy: bool,
@@ -178,7 +178,7 @@ struct RequestBuilder {
 }
 
 impl RequestBuilder {
-    /// Reads the entries of one list. `title` describes an entry; names in braces are its fields.
+    /// Calls `read` on each entry of `list`. `title` is the template for an entry's label, with field names in braces.
     fn each<E: DeserializeOwned>(
         &mut self,
         document: &mut Document,
@@ -278,7 +278,7 @@ impl RequestBuilder {
         self.push(vhost, Action::Administer(asked));
     }
 
-    /// Creates the virtual host that a document of one virtual host describes.
+    /// Creates the virtual host described by a single-vhost export.
     fn document_vhost(&mut self, document: &mut Document) {
         let metadata = document.take("metadata");
         let limits = document.take("limits");
@@ -331,7 +331,7 @@ impl RequestBuilder {
         self.administer(vhost, Administration::SetVhostLimits(limits));
     }
 
-    /// Restricts the last request to the limits that its entry names.
+    /// Makes the last request change only the limits that the entry mentions.
     fn keep_other_limits(&mut self, limits: &Json) {
         let names = limit_fields(limits)
             .filter(|(_, value)| fields::integer_of(value).is_some())
@@ -341,14 +341,14 @@ impl RequestBuilder {
         }
     }
 
-    /// Returns the limits with these names. Others are reported and ignored.
+    /// Extracts the `known` limits, reporting and ignoring any others.
     fn limits<const N: usize>(&mut self, limits: &Json, known: [&str; N]) -> [Option<u64>; N] {
         let mut values = [None; N];
         for (name, value) in limit_fields(limits) {
             let index = known.iter().position(|known| known == name);
             match (index, fields::integer_of(value)) {
                 (Some(index), Some(value)) => values[index] = limit(value),
-                (Some(_), None) => self.ignore(&format!("limit '{name}'"), "write a whole number"),
+                (Some(_), None) => self.ignore(&format!("limit '{name}'"), "expected an integer"),
                 (None, _) => {
                     let reason = known_limits(&known);
                     self.ignore(&format!("limit '{name}'"), &reason);
@@ -403,7 +403,8 @@ impl RequestBuilder {
         Ok(())
     }
 
-    /// Decodes a user's hash. An unusable one locks the user as in RabbitMQ, because the old password must not stay valid.
+    /// Decodes a user's password hash. As in RabbitMQ, an invalid hash locks the user out instead of leaving the old
+    /// password valid.
     fn hash(&mut self, hash: &str, algorithm: Option<&str>) -> Option<PasswordHash> {
         match usable_hash(hash, algorithm) {
             Ok(hash) => Some(hash),
@@ -450,7 +451,7 @@ impl RequestBuilder {
         }
         self.ignore(
             name,
-            "it is missing or no text, so it allows no routing key",
+            "the pattern is missing or not a string, so every routing key is denied",
         );
         NO_ROUTING_KEY.to_owned()
     }
@@ -473,7 +474,7 @@ impl RequestBuilder {
                 self.put_policy(PolicyEntry { vhost, name, rule }, component != "policy")
             }
             ("shovel", _) if self.is_copy => Err(Refusal::unavailable(
-                "a copy of this shovel would take messages from the source of the original; add it with its own addresses",
+                "a copy of this shovel would compete for the original's messages; create it separately with its own URIs",
             )),
             ("shovel", Json::Object(value)) => {
                 let text = Json::Object(value.clone()).to_string();
@@ -521,9 +522,10 @@ impl RequestBuilder {
             .filter(|key| is_ignored_policy_key(key))
             .collect();
         if !ignored.is_empty() {
-            let mut reason = String::from("Warren lacks this feature of RabbitMQ");
+            let mut reason = String::from("Warren does not support this RabbitMQ feature");
             if ignored.iter().any(|key| !policy_key_applies(key, "quorum")) {
-                reason.push_str(". With such a key, the policy matches no quorum queue or stream");
+                reason
+                    .push_str(". A policy with such a key never matches quorum queues or streams");
             }
             self.ignore(&ignored.join(", "), &reason);
         }
@@ -540,7 +542,7 @@ impl RequestBuilder {
     }
 
     fn exchange(&mut self, entry: ExchangeEntry) -> Result<(), Refusal> {
-        // The broker creates the default exchange and its own exchanges in each virtual host.
+        // Every virtual host already has the default and `amq.*` exchanges.
         if entry.name.is_empty() || entry.name.starts_with(RESERVED_PREFIX) {
             return Ok(());
         }
@@ -565,7 +567,7 @@ impl RequestBuilder {
         if self.has_generated_names && entry.name.starts_with(GENERATED_PREFIX) {
             generated_name.clone_from(&entry.name);
         } else if entry.name.starts_with(RESERVED_PREFIX) {
-            let reason = format!("names with the prefix '{RESERVED_PREFIX}' belong to the broker");
+            let reason = format!("names with the prefix '{RESERVED_PREFIX}' are reserved");
             return Err(Refusal {
                 is_reserved: true,
                 ..Refusal::unavailable(reason)
@@ -588,7 +590,7 @@ impl RequestBuilder {
     }
 
     fn binding(&mut self, entry: BindingEntry) -> Result<(), Refusal> {
-        // The broker binds each queue to the default exchange.
+        // Bindings to the default exchange are implicit.
         if entry.source.is_empty() && entry.destination == entry.routing_key {
             return Ok(());
         }
@@ -611,13 +613,13 @@ impl RequestBuilder {
     }
 }
 
-/// RabbitMQ's text for a value that is not set.
+/// How RabbitMQ spells an unset value.
 const UNDEFINED: &str = "undefined";
 
-/// Returns the target of a policy with this `apply-to`.
+/// Parses a policy's `apply-to`, which defaults to `all`.
 ///
 /// # Errors
-/// The name is unknown.
+/// Fails if the name is unknown.
 pub fn policy_target(name: Option<&str>) -> Result<ApplyTo, String> {
     let name = name.filter(|name| *name != UNDEFINED).unwrap_or("all");
     ApplyTo::from_name(name).ok_or_else(|| {
@@ -626,17 +628,17 @@ pub fn policy_target(name: Option<&str>) -> Result<ApplyTo, String> {
     })
 }
 
-/// Converts a limit. A negative number removes the limit, as in RabbitMQ.
+/// Converts a limit from JSON, where a negative number means unlimited, as in RabbitMQ.
 pub fn limit(value: i64) -> Option<u64> {
     u64::try_from(value).ok()
 }
 
-/// Converts a limit of connections or channels.
+/// Narrows a connection or channel limit to `u32`, saturating.
 pub fn count_limit(limit: Option<u64>) -> Option<u32> {
     limit.map(|limit| u32::try_from(limit).unwrap_or(u32::MAX))
 }
 
-/// Returns a sentence with the names of limits.
+/// Lists the valid limit names for an error message.
 pub fn known_limits(names: &[&str]) -> String {
     let (last, others) = names.split_last().unwrap_or((&"", &[]));
     format!("the known limits are {} and {last}", others.join(", "))
@@ -644,7 +646,7 @@ pub fn known_limits(names: &[&str]) -> String {
 
 /// Returns the names and values of an entry's limits.
 fn limit_fields(limits: &Json) -> impl Iterator<Item = (&String, &Json)> {
-    // An empty list is an export without limits. Some tools write a list with an object for each limit.
+    // Exports use an empty list for "no limits", and some tools write a list of one-limit objects.
     let objects = match limits {
         Json::Array(list) => list.as_slice(),
         one => std::slice::from_ref(one),
@@ -652,7 +654,7 @@ fn limit_fields(limits: &Json) -> impl Iterator<Item = (&String, &Json)> {
     objects.iter().filter_map(Json::as_object).flatten()
 }
 
-/// Returns true if an entry has no limits. As in RabbitMQ, it then keeps those that exist.
+/// Returns whether an entry specifies no limits. As in RabbitMQ, existing limits are then left alone.
 fn is_empty(limits: &Json) -> bool {
     match limits {
         Json::Null => true,
@@ -662,7 +664,7 @@ fn is_empty(limits: &Json) -> bool {
     }
 }
 
-/// Replaces the names in braces with the entry's fields in quotes.
+/// Fills in a label template, replacing each `{field}` with the quoted value.
 fn titled(title: &str, fields: &Map<String, Json>) -> String {
     let mut out = String::new();
     for (index, part) in title.split(['{', '}']).enumerate() {

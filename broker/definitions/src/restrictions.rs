@@ -1,7 +1,7 @@
-//! Checks the users, permissions and policies of a document before any of its entries is applied.
+//! Validates users, permissions and policies before anything is applied.
 //!
-//! Other entries can be skipped, but these cannot. A user would keep an old password or wider permissions, and a queue would get another
-//! policy, which can drop its messages.
+//! Unlike other entries, these aren't safe to skip: a user would keep an old password or broader permissions, and a
+//! queue could match a different policy that drops its messages.
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -11,18 +11,18 @@ use warren_core::topology::{Action, Administration, DEFAULT_VHOST, Pattern, Requ
 
 use crate::{Definition, Definitions, Skipped};
 
-/// A user, permissions or a policy that the broker cannot apply.
+/// An invalid user, permission or policy, which fails the whole import.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{0}; correct or remove the entry. Without it, an old password, other permissions or another policy would apply, so the broker applies no entry"
+    "{0}; fix or remove the entry. Nothing was imported, because skipping it could leave an old password, permission or policy in effect"
 )]
 pub struct UnusableRestriction(String);
 
 impl Definitions {
-    /// Checks all users, permissions and policies. The objects that they refer to need not exist.
+    /// Validates all users, permissions and policies. The objects they refer to don't have to exist yet.
     ///
     /// # Errors
-    /// The first one that is invalid, or has an unsupported pattern.
+    /// Returns the first entry that is invalid or uses an unsupported pattern.
     pub fn check_restrictions(&self) -> Result<(), UnusableRestriction> {
         if let Some(unreadable) = self.skipped.iter().find(|skipped| skipped.is_restriction) {
             return Err(UnusableRestriction::from(unreadable));
@@ -68,11 +68,11 @@ impl Definition {
 
 impl UnusableRestriction {
     fn new(entry: &str, reason: &str) -> Self {
-        // Names come from the document and must not look like another line of the log.
+        // Names are untrusted input: strip control characters to prevent log injection.
         Self(format!("{entry}: {reason}").replace(char::is_control, " "))
     }
 
-    /// Checks a pattern of the permissions in `entry`.
+    /// Validates a permission pattern. `entry` labels the error.
     pub(crate) fn check_pattern(entry: &str, pattern: &str) -> Result<(), Self> {
         match Pattern::of_permission(pattern) {
             Ok(_) => Ok(()),

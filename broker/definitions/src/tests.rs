@@ -292,12 +292,12 @@ fn entries_for_missing_features_are_no_errors() {
         ),
         (
             r#"{"policies": [{"name": "ha", "pattern": "", "definition": {"ha-mode": "all", "ha-sync-mode": "automatic"}}]}"#,
-            "policy 'ha' in vhost '/' (policies[0]): applied without ha-mode, ha-sync-mode: Warren lacks this feature of RabbitMQ. \
-             With such a key, the policy matches no quorum queue or stream",
+            "policy 'ha' in vhost '/' (policies[0]): applied without ha-mode, ha-sync-mode: Warren does not support this RabbitMQ feature. \
+             A policy with such a key never matches quorum queues or streams",
         ),
         (
             r#"{"queues": [{"vhost": "/", "name": "amq.gen-1"}]}"#,
-            "queue 'amq.gen-1' in vhost '/' (queues[0]): skipped: names with the prefix 'amq.' belong to the broker",
+            "queue 'amq.gen-1' in vhost '/' (queues[0]): skipped: names with the prefix 'amq.' are reserved",
         ),
         // An export has the bindings of exclusive queues without the queues.
         (

@@ -1,10 +1,11 @@
-//! Keeps the limits that the entry of a user or a virtual host does not name, as RabbitMQ does.
+//! Preserves user and vhost limits that an entry doesn't mention, as RabbitMQ does.
 //!
-//! Administrators block a user or a virtual host with `max-connections` 0. A restart must not lift that block.
+//! Administrators block a user or virtual host by setting `max-connections` to 0, and reloading definitions on restart
+//! must not lift that block.
 
 use warren_core::topology::{Action, Administration, Request, Topology, VhostLimits};
 
-/// Copies the current limits into a request that sets limits, except for the `named` ones.
+/// Fills in every limit other than the `named` ones with its current value.
 pub(crate) fn keep_unnamed(request: &mut Request, named: &[String], topology: &Topology) {
     let is_named = |limit: &str| named.iter().any(|name| name == limit);
     match &mut request.action {

@@ -1,4 +1,4 @@
-//! Arguments in JSON, encoded as AMQP field tables.
+//! Encodes JSON arguments as AMQP field tables.
 
 use std::collections::BTreeMap;
 
@@ -6,15 +6,15 @@ use bytes::Bytes;
 use serde_json::{Map, Value as Json};
 use warren_amqp::{ArrayBuilder, Table, TableBuilder, TableLimits, Value};
 
-/// Encodes arguments as a field table, with the types that RabbitMQ gives them.
+/// Encodes arguments as a field table, choosing the same field types as RabbitMQ.
 ///
 /// # Errors
-/// A number or a name is too large, or the arguments are nested too deeply.
+/// Fails if a number is too large, a name too long, or the nesting too deep.
 pub fn table(arguments: &BTreeMap<String, Json>) -> Result<Bytes, String> {
     table_within(arguments, &warren_amqp::limits::TABLE)
 }
 
-/// Like [`table`], with other limits than those of arguments.
+/// Like [`table`], but validates against custom `limits`.
 pub fn table_within(
     arguments: &BTreeMap<String, Json>,
     limits: &TableLimits,
@@ -30,7 +30,7 @@ pub fn table_within(
     Ok(bytes.into())
 }
 
-// serde_json reads at most 128 levels, which bounds the recursion of these functions.
+// The recursion is bounded because serde_json rejects more than 128 levels of nesting.
 
 fn put(out: &mut TableBuilder<'_>, name: &str, value: &Json) -> Result<(), String> {
     if name.len() > usize::from(u8::MAX) {

@@ -1,4 +1,4 @@
-//! Fields of JSON objects that RabbitMQ accepts in more than one form, in definitions and in requests to the management API.
+//! Lenient deserializers for fields that RabbitMQ accepts in several forms, both in definitions and in API requests.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +6,10 @@ use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value as Json};
 
-/// Reads the fields of an object. Unknown fields are ignored, and `null` counts as a missing field.
+/// Deserializes an object, treating `null` fields as absent.
 ///
 /// # Errors
-/// A field is missing or has an invalid value. The text names the field.
+/// Returns a message naming the missing or invalid field.
 pub fn read<T: DeserializeOwned>(mut object: Map<String, Json>) -> Result<T, String> {
     object.retain(|_, value| !value.is_null());
     serde_path_to_error::deserialize(Json::Object(object)).map_err(|error| {
@@ -22,7 +22,7 @@ pub fn read<T: DeserializeOwned>(mut object: Map<String, Json>) -> Result<T, Str
     })
 }
 
-/// Deserializes `true`, `false`, or the text of either.
+/// Deserializes a boolean, or the string `"true"` or `"false"`.
 pub fn flag<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error> {
     match Json::deserialize(from)? {
         Json::Bool(value) => Ok(value),
@@ -32,7 +32,7 @@ pub fn flag<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error> {
     }
 }
 
-/// Deserializes a number without its fraction, or the text of a whole number.
+/// Deserializes an integer from a number (truncating any fraction) or a numeric string.
 pub fn integer<'de, D: Deserializer<'de>>(from: D) -> Result<i64, D::Error> {
     integer_of(&Json::deserialize(from)?)
         .ok_or_else(|| Error::custom("not_integer: write a whole number"))
@@ -43,11 +43,11 @@ pub fn optional_integer<'de, D: Deserializer<'de>>(from: D) -> Result<Option<i64
     integer(from).map(Some)
 }
 
-/// Returns the number that [`integer`] reads.
+/// Converts a value by the rules of [`integer`].
 pub fn integer_of(value: &Json) -> Option<i64> {
     match value {
         Json::Number(number) => number.as_i64().or_else(|| {
-            // The cast cuts off the fraction, and a number beyond the bounds becomes the nearest one.
+            // The cast truncates and saturates.
             #[expect(clippy::cast_possible_truncation, reason = "as RabbitMQ does")]
             number.as_f64().map(|float| float as i64)
         }),
@@ -56,7 +56,7 @@ pub fn integer_of(value: &Json) -> Option<i64> {
     }
 }
 
-/// Deserializes an object. An empty list counts as an empty object, because PHP and Erlang write empty objects as `[]`.
+/// Deserializes an object. Also accepts `[]`, which is how PHP and Erlang encode an empty object.
 pub fn object<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(
     from: D,
 ) -> Result<T, D::Error> {
@@ -76,7 +76,7 @@ pub fn arguments<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, 
     }
 }
 
-/// Deserializes tags: a list, or one text with commas as in exports before RabbitMQ 3.9.
+/// Deserializes tags from a list, or from a comma-separated string as in exports before RabbitMQ 3.9.
 pub fn tags<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]

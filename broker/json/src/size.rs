@@ -1,32 +1,32 @@
-//! Estimates the memory of JSON trees. A tree can need a hundred times the bytes of its text.
+//! Estimates the memory used by JSON values, which can be a hundred times the size of their text.
 
 use serde_json::Value as Json;
 
-/// Bytes of a node of an object's B-tree.
+/// Size of one node of an object's B-tree, in bytes.
 pub const NODE_BYTES: u64 = 640;
 
 /// Entries of an object that fit into one node.
 const NODE_ENTRIES: u64 = 11;
 
-/// Bytes of each further entry. Nodes are half empty on average.
+/// Cost of each entry beyond the first node, assuming half-full nodes.
 const ENTRY_BYTES: u64 = 128;
 
-/// Bytes of an element of an array, which may be half empty. An array has room for at least four.
+/// Cost of an array element, assuming a half-full `Vec`. A `Vec` allocates at least four slots.
 const ELEMENT_BYTES: u64 = 2 * size_of::<Json>() as u64;
 
-/// Bytes by which the allocator rounds up a short string.
+/// Allocator overhead for a short string.
 const STRING_BYTES: u64 = 16;
 
-/// Depth at which `serde_json` rejects a text.
+/// `serde_json`'s nesting limit.
 const DEPTH_MAX: usize = 128;
 
-/// An object or array whose end has not been read.
+/// An object or array that hasn't been closed yet.
 enum Open {
     Object { entries: u64 },
     Array,
 }
 
-/// Estimates the bytes of the tree that parsing `text` allocates. The text may be invalid.
+/// Estimates how many bytes parsing `text` would allocate. The input doesn't have to be valid JSON.
 pub fn parsed_bytes(text: &[u8]) -> u64 {
     let mut bytes = 0;
     let mut open = Vec::new();
@@ -69,7 +69,7 @@ fn skip_string(rest: &mut std::slice::Iter<'_, u8>) -> u64 {
     length
 }
 
-/// Returns the bytes that an object grows by with its entry `number`, which counts from 1.
+/// Returns the cost of adding an object's `number`th entry, counting from 1.
 fn entry_bytes(number: u64) -> u64 {
     match number {
         1 => NODE_BYTES,
@@ -78,10 +78,10 @@ fn entry_bytes(number: u64) -> u64 {
     }
 }
 
-/// Estimates the bytes of a tree together with its text.
+/// Estimates the memory for a value plus its serialized form, in bytes.
 pub fn rendered_bytes(json: &Json) -> u64 {
     match json {
-        // Most of them have a short text, and none needs an allocation.
+        // These don't allocate, and usually serialize to a few bytes.
         Json::Null | Json::Bool(_) | Json::Number(_) => 8,
         Json::String(text) => string_bytes(text),
         Json::Array(elements) => {
@@ -97,7 +97,7 @@ pub fn rendered_bytes(json: &Json) -> u64 {
     }
 }
 
-/// Returns the bytes of a string in a tree together with its escaped text.
+/// Estimates the memory for a string plus its escaped form, in bytes.
 pub fn string_bytes(text: &str) -> u64 {
     let escaped = text.bytes().map(|byte| match byte {
         b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 2,

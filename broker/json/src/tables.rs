@@ -1,4 +1,4 @@
-//! Field tables as JSON.
+//! Converts AMQP field tables to JSON.
 
 use std::sync::Arc;
 
@@ -40,7 +40,7 @@ pub fn of_value(value: Value<'_>) -> Json {
     }
 }
 
-/// Estimates the bytes that [`of_table`] and its text need.
+/// Estimates the memory for the result of [`of_table`] plus its serialized form, in bytes.
 pub fn cost_of_table(table: Table<'_>) -> usize {
     table
         .iter()
@@ -50,7 +50,7 @@ pub fn cost_of_table(table: Table<'_>) -> usize {
 }
 
 fn cost(value: Value<'_>) -> usize {
-    // Bytes of a tree node for one value. Nodes are half empty on average.
+    // Per-value cost in the tree, assuming half-full nodes.
     const PLACE: usize = 96;
     PLACE
         + match value {
@@ -61,7 +61,7 @@ fn cost(value: Value<'_>) -> usize {
         }
 }
 
-/// Estimates the bytes of a text in JSON: 6 for a control character, 3 for invalid UTF-8.
+/// Estimates the size of a byte string in JSON, allowing for escapes and replacement characters.
 pub fn shown_length(text: &[u8]) -> usize {
     text.iter()
         .map(|byte| match byte {
@@ -72,7 +72,7 @@ pub fn shown_length(text: &[u8]) -> usize {
         .sum()
 }
 
-/// Converts names or tags to a list.
+/// Converts a list of strings to a JSON array.
 pub fn texts(texts: &[Arc<str>]) -> Json {
     texts.iter().map(|text| Json::from(&**text)).collect()
 }

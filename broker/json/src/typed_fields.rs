@@ -1,13 +1,13 @@
-//! Field tables with the type and the exact text of each value.
+//! Lossless JSON rendering of field tables.
 //!
-//! RabbitMQ's JSON for a table cannot show decimals, bytes that are not UTF-8, types, or a name that occurs twice.
+//! RabbitMQ's rendering loses field types, decimals, non-UTF-8 bytes and duplicate names.
 
 use serde_json::{Value as Json, json};
 use warren_amqp::{Table, Value};
 
-/// Returns a list with `[name, type, value]` for each field of a valid table, in its order.
+/// Returns `[name, type, value]` for each field of a valid table, in wire order.
 ///
-/// The value of a table or an array is such a list too. All other values are texts, and bytes are hexadecimal.
+/// Nested tables and arrays use the same form. All other values are strings, with raw bytes in hexadecimal.
 pub fn typed_fields(table: Table<'_>) -> Json {
     table
         .iter()
@@ -51,7 +51,8 @@ fn text(value: impl ToString) -> Json {
     value.to_string().into()
 }
 
-/// The grammar of AMQP 0-9-1 has an unsigned value, but its section 4.2.5.5, pika and the Java client have a signed one.
+/// Formats a decimal. The AMQP 0-9-1 grammar says the value is unsigned, but section 4.2.5.5, pika and the Java client
+/// treat it as signed.
 fn decimal(scale: u8, unscaled: u32) -> String {
     let value = unscaled.cast_signed();
     let scale = usize::from(scale);

@@ -2,40 +2,43 @@
 
 use std::time::Duration;
 
-/// Bytes of the messages that the destination of a shovel has not confirmed. Beyond them, the shovel does not read from its
-/// source.
+/// Unconfirmed bytes at which a shovel stops reading from its source.
 pub(crate) const SHOVEL_PENDING_BYTES: usize = 4 << 20;
 
-/// Bytes of messages that each shovel may hold without a reservation. Many shovels on a small node get fewer.
+/// Bytes each shovel may hold without a reservation. Scaled down when a small node runs many shovels.
 pub(crate) const SHOVEL_OWN_BYTES: u64 = 256 << 10;
 
-/// The shovels of a virtual host share the memory limit divided by this number, beyond their own bytes. The last message may
-/// exceed the share.
+/// Each virtual host's shovels share a budget of the memory limit divided by this, on top of [`SHOVEL_OWN_BYTES`]. One
+/// message may overshoot it.
 pub(crate) const SHOVEL_MEMORY_SHARE: u64 = 32;
 
-/// A shovel reads messages beyond `max_message_bytes` up to the memory limit divided by this number. It waits at a larger one.
+/// A shovel accepts messages up to the memory limit divided by this, or `max_message_bytes` if that is larger. It
+/// stalls at a bigger message.
 pub(crate) const SHOVEL_MESSAGE_SHARE: u64 = 4;
 
-/// Percentage of the memory limit up to which the messages of shovels may fill the node. The hard stop begins at 85.
+/// Shovels may fill the node up to this percentage of the memory limit, safely below the hard stop at 85%.
 pub(crate) const SHOVEL_MEMORY_CEILING_PERCENT: u64 = 80;
 
-/// Shares that the shovels of all virtual hosts may use together. Further large messages wait at their sources.
+/// Node-wide budget for shovels, as a multiple of the per-vhost budget. Beyond it, large messages wait at the source.
 pub(crate) const SHOVEL_SHARES: u64 = 4;
 
-/// Bytes of frames for its destination from which a shovel encodes no more. It encodes a larger body in parts of this size.
+/// Buffered output, in bytes, at which a shovel stops encoding. Larger bodies are encoded in chunks of this size.
 pub const SHOVEL_WRITE_BYTES: usize = 64 << 10;
 
-/// Time for which a shovel has to wait without moving a message until its state is `blocked`.
+/// How long a shovel must go without progress before it is reported as `blocked`.
 pub(crate) const SHOVEL_BLOCKED_TIME: Duration = Duration::from_secs(3);
 
-/// Memory of the parsed settings of a shovel. Only deeply nested arguments or headers need more, and get status 400.
+/// Maximum memory for a shovel's parsed settings. Only deeply nested arguments or headers exceed it, and get status
+/// 400.
 pub(crate) const SHOVEL_SETTINGS_BYTES: u64 = 128 << 10;
 
-/// Bytes of one read of a shovel.
+/// Socket read size in bytes.
 pub const SHOVEL_READ_BYTES: usize = 64 << 10;
 
-/// Time after which a shovel that cannot run is a problem of the node. A restart of the other broker takes less.
+/// How long a shovel must keep failing before it becomes a health issue. Long enough to ride out a restart of the
+/// remote broker.
 pub const SHOVEL_FAILURE_TIME: Duration = Duration::from_secs(20);
 
-/// Time for which a shovel has to run to end its failure. It can connect, and then fail at its first message.
+/// How long a shovel must run to count as recovered. Connecting isn't enough, as it may still fail on the first
+/// message.
 pub(crate) const SHOVEL_RECOVERY_TIME: Duration = Duration::from_secs(5);

@@ -31,7 +31,7 @@ fn publish(connection: &mut Connection, queue: &str, body: &[u8]) -> Result<()> 
 fn wait_for_blocked_shovel(broker: &Broker) -> Result<()> {
     let is_it = |shovel: &Value| {
         let reason = shovel["reason"].as_str().unwrap_or_default();
-        shovel["state"] == "blocked" && reason.starts_with("other shovels of this virtual host")
+        shovel["state"] == "blocked" && reason.starts_with("other shovels in this virtual host")
     };
     wait_until("a shovel waits for memory", || {
         let shovels = broker.api("/api/shovels")?;

@@ -476,7 +476,7 @@ fn failed_shovel_shows_its_ends_and_is_on_the_overview() -> Result<()> {
     ui.browser
         .wait_at("//tr[contains(., 'Failed') and contains(., 'queue orders')]")?;
     ui.go("#/")?;
-    ui.browser.wait_for("moves no messages")
+    ui.browser.wait_for("is not moving messages")
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn of_vhost(request: &ApiRequest) -> ApiResult {
     show(request, [request.vhost()?].into_iter())
 }
 
-/// Like RabbitMQ, shows the shovels of a virtual host only to users with a permission there, also to administrators.
+/// Lists shovels. As in RabbitMQ, even administrators need permissions in the virtual host to see them.
 fn show<'a>(request: &ApiRequest, vhosts: impl Iterator<Item = &'a Vhost>) -> ApiResult {
     let topology = &request.topology;
     let caller = &request.caller.identity;
@@ -99,7 +99,7 @@ async fn restart(request: ApiRequest) -> ApiResult {
 /// Converts the status of a shovel to JSON with RabbitMQ's names.
 fn to_json(request: &ApiRequest, shovel: &Shovel) -> Json {
     let status = request.handles.shovels.status(shovel);
-    let set_aside = status.as_ref().and_then(|status| status.set_aside());
+    let quarantined = status.as_ref().and_then(|status| status.quarantined());
     let (state, since) = status.map_or_else(
         || (state_without_task(request, shovel), SystemTime::now()),
         |status| status.get(),
@@ -111,8 +111,8 @@ fn to_json(request: &ApiRequest, shovel: &Shovel) -> Json {
     put("name", (*shovel.name).into());
     put("vhost", (*shovel.vhost).into());
     put("type", "dynamic".into());
-    if let Some(set_aside) = set_aside {
-        put("set_aside", json!(set_aside));
+    if let Some(quarantined) = quarantined {
+        put("set_aside", json!(quarantined));
     }
     if request.query.flag("definitions") {
         let mut definition = shovel::definition(shovel);

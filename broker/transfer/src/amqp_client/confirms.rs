@@ -1,27 +1,27 @@
-//! The answers of a broker to the publishes of a client.
+//! Tracks publisher confirms.
 
 use std::collections::BTreeSet;
 
 use warren_amqp::ToClient;
 
-/// The state of a series of publishes on a channel in confirm mode.
+/// Tracks one batch of publishes at a time on a channel in confirm mode.
 #[derive(Debug, Default)]
 pub(super) struct Confirms {
-    /// Number of all publishes of the channel.
+    /// Total publishes on the channel.
     published: u64,
-    /// Number of publishes before this series.
+    /// Publishes before the current batch.
     earlier: u64,
-    /// Numbers of the publishes without an answer. The first one of a channel has the number 1.
+    /// Sequence numbers not yet acked or nacked. They start at 1.
     unanswered: BTreeSet<u64>,
     refusals: Refusals,
 }
 
-/// The messages of a series that no queue has accepted.
+/// The messages in a batch that were not accepted.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Refusals {
-    /// Positions of the messages with `basic.nack`. The first message of the series has the position 0.
+    /// Zero-based positions of the nacked messages within the batch.
     pub rejected: BTreeSet<u64>,
-    /// Number of messages without a queue. `basic.return` does not identify them.
+    /// Number of unroutable messages. `basic.return` doesn't say which ones they were.
     pub returned: u64,
 }
 
@@ -38,7 +38,7 @@ impl Confirms {
         self.unanswered.insert(self.published);
     }
 
-    /// Records a method if it answers a publish.
+    /// Records an ack, nack or return, and ignores any other method.
     pub(super) fn record_method(&mut self, method: &ToClient<'_>) {
         match method {
             ToClient::BasicAck(ack) => {
@@ -54,7 +54,7 @@ impl Confirms {
         }
     }
 
-    /// Ends the series if all its publishes have an answer.
+    /// Ends the batch if every publish has been acked or nacked.
     pub(super) fn finish(&mut self) -> Option<Refusals> {
         if !self.unanswered.is_empty() {
             return None;
@@ -63,7 +63,7 @@ impl Confirms {
         Some(std::mem::take(&mut self.refusals))
     }
 
-    /// Returns the numbers of the publishes that get their first answer.
+    /// Marks publishes as answered, and returns the sequence numbers that were still outstanding.
     fn answer(&mut self, number: u64, multiple: bool) -> Vec<u64> {
         let first = if multiple { 0 } else { number };
         self.unanswered

@@ -1,7 +1,7 @@
-//! An AMQP client with one channel, for other brokers and for this one.
+//! A single-channel AMQP client, for both remote brokers and this one.
 //!
-//! The management API publishes and fetches messages with it, so AMQP's rules apply. Shovels and migrations prepare their
-//! connections with it, and then move the messages themselves.
+//! The management API publishes and gets messages through it, so the usual AMQP rules apply. Shovels and migrations use
+//! it to set up their connections, then drive the message flow themselves.
 
 mod confirms;
 mod properties;
@@ -16,19 +16,19 @@ use warren_amqp::{
 use confirms::{Confirms, Refusals};
 pub use properties::JsonProperties;
 
-/// The maximum frame size in bytes, as RabbitMQ and Warren propose it.
+/// Maximum frame size in bytes, the default of both RabbitMQ and Warren.
 pub const FRAME_MAX: u32 = 131_072;
 
-/// The name with which the client introduces itself to brokers.
+/// The `product` client property.
 pub const PRODUCT: &str = "Warren";
 
-/// The channel of all requests.
+/// The client's main channel.
 pub const CHANNEL: u16 = 1;
 
-/// A channel for requests that may close it.
+/// A throwaway channel for requests that may fail and close it.
 const ATTEMPT: u16 = 2;
 
-/// Bytes before a frame's payload.
+/// Size of a frame header in bytes.
 const FRAME_HEAD: usize = 7;
 
 /// A connection with one channel.
@@ -39,18 +39,18 @@ pub struct AmqpClient<S = DuplexStream> {
     /// The negotiated frame size in bytes.
     frame_max: u32,
     confirms: Confirms,
-    /// Free bytes in `received` before each read.
+    /// Capacity to reserve in `received` before each read.
     read_bytes: usize,
-    /// The broker has introduced itself as [`PRODUCT`].
+    /// Whether the peer is Warren rather than RabbitMQ.
     is_warren: bool,
 }
 
-/// The SASL mechanism of a login.
+/// A SASL mechanism.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mechanism {
     /// A user and a password.
     Plain,
-    /// The user is the name in the client's certificate.
+    /// Authentication by client certificate.
     External,
 }
 
@@ -65,18 +65,18 @@ pub struct ClientLogin<'a> {
     pub password: &'a [u8],
     /// The virtual host to open.
     pub vhost: &'a str,
-    /// The name of the connection in the broker's lists.
+    /// The `connection_name` client property.
     pub name: &'a str,
-    /// Interval of heartbeats in seconds. 0: the client sends none.
+    /// Heartbeat interval in seconds, or 0 to disable heartbeats.
     pub heartbeat: u16,
-    /// The largest frame in bytes.
+    /// Maximum frame size in bytes.
     pub frame_max: u32,
-    /// The reserved field of `channel.open`.
+    /// Sent in the reserved field of `channel.open`, where Warren looks for extensions.
     pub channel_options: &'a str,
 }
 
 impl ClientLogin<'_> {
-    /// The login of a client whose user is authenticated already.
+    /// Defaults for an in-process connection, which is already authenticated.
     pub const INSIDE: ClientLogin<'static> = ClientLogin {
         mechanism: Mechanism::Plain,
         user: "",
@@ -89,10 +89,10 @@ impl ClientLogin<'_> {
     };
 }
 
-/// An error of a request to a broker.
+/// Why a request to a broker failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
-    /// The broker has closed the channel or the connection.
+    /// The broker closed the channel or the connection.
     #[error("{text}")]
     Closed {
         /// The reply code of the close method.
@@ -100,24 +100,24 @@ pub enum ClientError {
         /// The reply text, without the leading name of the code.
         text: String,
     },
-    /// A published message was not accepted.
+    /// The broker nacked a published message.
     #[error(
-        "a queue has refused the message, because it is full or unavailable, or has seen the message before; other queues \
-         on its route may have accepted it"
+        "a queue rejected the message because it is full or unavailable, or the message is a duplicate; other queues \
+         may have accepted it"
     )]
     Refused,
-    /// The broker closes the connection without a reason if it refuses the user, and when it stops.
+    /// The connection ended without a close method, as happens on failed authentication or broker shutdown.
     #[error(
-        "the connection has ended without a reason; check the network and the broker, and for a login the user and its password"
+        "the connection closed unexpectedly; check the network, the broker and the credentials"
     )]
     Lost,
-    /// With TLS 1.3, a broker refuses the client's certificate only after the handshake.
+    /// A TLS error after the handshake. This is how TLS 1.3 reports a rejected client certificate.
     #[error(
-        "the TLS connection has failed: {0}; check that the broker trusts the client certificate, and that it has not expired"
+        "TLS error: {0}; check that the client certificate is trusted by the broker and has not expired"
     )]
     Tls(String),
     /// The broker sent a frame that is malformed or out of sequence.
-    #[error("the broker's response is invalid")]
+    #[error("invalid response from the broker")]
     Malformed,
 }
 
@@ -129,7 +129,7 @@ impl ClientError {
         }
     }
 
-    /// Returns whether the broker refuses the size, the properties or the headers of a message.
+    /// Returns whether the broker rejected a message because of its size, properties or headers.
     pub fn is_about_content(&self) -> bool {
         use ReplyCode::{ContentTooLarge, FrameError, PreconditionFailed, SyntaxError};
         matches!(
@@ -141,13 +141,13 @@ impl ClientError {
         )
     }
 
-    /// Returns whether the broker refuses the request itself, and does not merely stop.
+    /// Returns whether the broker rejected the request, as opposed to shutting down or losing the connection.
     pub fn is_about_request(&self) -> bool {
         matches!(self, Self::Closed { code, .. } if *code != ReplyCode::ConnectionForced)
     }
 }
 
-/// A frame from the broker, without its envelope.
+/// The payload of a received frame.
 #[derive(Debug)]
 pub enum ReceivedFrame {
     /// A method frame.
@@ -178,25 +178,25 @@ pub struct FetchedMessage {
 }
 
 impl FetchedMessage {
-    /// Returns the size of the body in bytes, as the header announces it.
+    /// Returns the body size declared in the content header, in bytes.
     pub fn body_size(&self) -> Result<usize, ClientError> {
         let size = warren_amqp::Header::decode(&self.header)?.body_size;
         usize::try_from(size).map_err(|_| ClientError::Malformed)
     }
 }
 
-/// The fate of fetched messages.
+/// What to do with fetched messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SettleMode {
     /// Acknowledge them.
     Ack,
-    /// Put them back into the queue.
+    /// Requeue them.
     Requeue,
     /// Drop or dead-letter them.
     Reject,
 }
 
-/// Connects, and opens the channel.
+/// Connection setup and teardown.
 impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
     /// Performs the AMQP handshake on `stream` and opens [`CHANNEL`].
     pub async fn open(stream: S, login: &ClientLogin<'_>) -> Result<Self, ClientError> {
@@ -213,7 +213,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
             .answer(|answer| matches!(answer, ToClient::ConnectionStart(_)))
             .await?;
         if let ToClient::ConnectionStart(start) = decode(&start)? {
-            // Both brokers name RabbitMQ as their product.
+            // Warren also reports its product as RabbitMQ, so look for its own version property.
             client.is_warren = matches!(start.server_properties.get("warren_version"), Ok(Some(_)));
         }
         client.log_in(login).await?;
@@ -229,7 +229,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
         Ok(client)
     }
 
-    /// Sends the credentials, and accepts the broker's limits.
+    /// Authenticates and negotiates connection limits.
     async fn log_in(&mut self, login: &ClientLogin<'_>) -> Result<(), ClientError> {
         let properties = client_properties(login.name);
         let (mechanism, response) = match login.mechanism {
@@ -276,7 +276,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
         .map(drop)
     }
 
-    /// Closes the connection after the broker has handled all earlier requests.
+    /// Closes the connection gracefully. On success, the broker has processed all earlier requests.
     pub async fn close(mut self) -> Result<(), ClientError> {
         let close = ToServer::ConnectionClose(warren_amqp::connection::Close {
             reply_code: 200,
@@ -296,7 +296,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
         self.is_warren
     }
 
-    /// Reads up to `bytes` at once. This needs more memory, and fewer system calls for many messages.
+    /// Sets the read size. Larger reads trade memory for fewer system calls.
     pub fn set_read_bytes(&mut self, bytes: usize) {
         self.read_bytes = bytes;
     }
@@ -306,7 +306,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
         self.frame_max
     }
 
-    /// Returns the stream and the bytes that were received after the last response.
+    /// Returns the underlying stream and any buffered, unparsed input.
     pub(crate) fn into_stream(self) -> (S, BytesMut) {
         (self.stream, self.received)
     }
@@ -314,7 +314,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
 
 /// Queues.
 impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
-    /// Declares a queue on the client's channel, and returns the number of ready messages.
+    /// Declares a queue and returns its name and number of ready messages.
     pub async fn declare_queue(
         &mut self,
         declare: queue::Declare<'_>,
@@ -333,7 +333,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
         }
     }
 
-    /// Returns whether a queue exists. The question costs a channel if it does not.
+    /// Returns whether a queue exists. Uses a throwaway channel, since a failed passive declare closes it.
     pub async fn has_queue(&mut self, name: &str) -> Result<bool, ClientError> {
         self.open_channel(ATTEMPT, "").await?;
         let declare = ToServer::QueueDeclare(queue::Declare {
@@ -411,7 +411,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
             .await
     }
 
-    /// Like [`Self::publish`], with a header frame for [`CHANNEL`].
+    /// Like [`Self::publish`], but takes a header frame already encoded for [`CHANNEL`].
     pub(crate) async fn publish_with_header(
         &mut self,
         exchange: &str,
@@ -429,7 +429,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
         Ok(refusals.returned == 0)
     }
 
-    /// Sends a mandatory message with a header frame for [`CHANNEL`]. Does not wait for its confirm.
+    /// Publishes a mandatory message without waiting for the confirm. `header` is a frame encoded for [`CHANNEL`].
     ///
     /// Call [`Self::confirm_publishes`] before the first message.
     pub async fn send_message(
@@ -450,7 +450,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
         ToServer::BasicPublish(publish).encode(CHANNEL, &mut octets);
         octets.extend_from_slice(header);
         self.send(&octets).await;
-        // Frames for the whole body would double its memory.
+        // Encode in chunks to avoid holding a second copy of the body.
         for part in body.chunks(FRAME_MAX as usize / 2) {
             octets.clear();
             content::encode_body_frames(CHANNEL, part, self.frame_max, &mut octets);
@@ -458,9 +458,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
         }
     }
 
-    /// Waits for the answers to all messages since the last call, and returns those that no queue has accepted.
+    /// Waits for confirms of everything published since the last call, and returns what was not accepted.
     ///
-    /// Make no other request between a publish and this call, because it would skip the answers.
+    /// Don't make other requests between publishing and calling this, as they would discard the confirms.
     pub async fn receive_confirms(&mut self) -> Result<Refusals, ClientError> {
         loop {
             if let Some(refusals) = self.confirms.finish() {
@@ -472,9 +472,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
         }
     }
 
-    /// Fetches the next message of a queue without its body. `None`: the queue is empty.
+    /// Fetches the header of a queue's next message, or `None` if the queue is empty.
     ///
-    /// The caller reserves memory, and then calls [`Self::receive_body`]. Any other request skips the body.
+    /// This lets the caller reserve memory before calling [`Self::receive_body`]. Any other request discards the body.
     pub async fn get_header(&mut self, queue: &str) -> Result<Option<FetchedMessage>, ClientError> {
         let get = ToServer::BasicGet(basic::Get {
             queue,
@@ -532,7 +532,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
             .map(drop)
     }
 
-    /// Acknowledges the messages with these delivery tags, and no others.
+    /// Acknowledges exactly these delivery tags.
     pub async fn acknowledge(&mut self, delivery_tags: &[u64]) {
         let mut octets = Vec::new();
         for &delivery_tag in delivery_tags {
@@ -568,7 +568,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
 
 /// Frames.
 impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
-    /// Sends a method and returns the payload of its answer.
+    /// Sends a method and returns the payload of the first reply matching `is_answer`, discarding other frames.
     pub async fn request(
         &mut self,
         channel: u16,
@@ -588,7 +588,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
 
     /// Sends encoded frames. A write failure surfaces on the next read.
     pub async fn send(&mut self, octets: &[u8]) {
-        // If the broker has closed the connection, its reason can still be read.
+        // Ignore write errors: if the broker closed the connection, the next read yields its reason.
         let _ = self.stream.write_all(octets).await;
         let _ = self.stream.flush().await;
     }
@@ -606,7 +606,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
         }
     }
 
-    /// Receives the next frame. A frame that closes the channel or the connection is an error. The caller may cancel the wait.
+    /// Receives the next frame, turning a channel or connection close into an error. Cancel safe.
     pub async fn receive(&mut self) -> Result<ReceivedFrame, ClientError> {
         loop {
             let found = decode_frame(&self.received, self.frame_max);
@@ -656,14 +656,14 @@ pub const fn durable_queue<'a>(name: &'a str, arguments: Table<'a>) -> queue::De
     }
 }
 
-/// Returns an error if the broker closes the channel or the connection.
+/// Turns `channel.close` and `connection.close` into errors.
 pub(crate) fn refuse_close(method: &ToClient<'_>) -> Result<(), ClientError> {
     let (code, text) = match method {
         ToClient::ChannelClose(close) => (close.reply_code, close.reply_text),
         ToClient::ConnectionClose(close) => (close.reply_code, close.reply_text),
         _ => return Ok(()),
     };
-    // The text begins with the name of the code.
+    // Strip the prefix, as in "NOT_FOUND - no queue".
     let text = text.split_once(" - ").map_or(text, |(_, text)| text);
     Err(ClientError::Closed {
         code: ReplyCode::from_code(code).unwrap_or(ReplyCode::InternalError),
@@ -675,7 +675,7 @@ fn decode(payload: &Bytes) -> Result<ToClient<'_>, ClientError> {
     Ok(ToClient::decode(payload)?)
 }
 
-/// Returns the properties with which a client introduces itself.
+/// Encodes the client properties for `connection.start-ok`.
 fn client_properties(name: &str) -> Vec<u8> {
     const CAPABILITIES: [&str; 5] = [
         "authentication_failure_close",

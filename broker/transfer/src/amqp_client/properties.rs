@@ -1,4 +1,4 @@
-//! Properties of messages in JSON, with RabbitMQ's names.
+//! Message properties in RabbitMQ's JSON format.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 use warren_amqp::{BasicProperties, Table};
 use warren_json::fields;
 
-/// The properties of a message by RabbitMQ's names. Other names are ignored.
+/// Message properties, under RabbitMQ's field names. Unknown fields are ignored.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct JsonProperties {
@@ -49,7 +49,7 @@ impl JsonProperties {
         "cluster_id",
     ];
 
-    /// Returns an error if a text is too long for AMQP.
+    /// Checks that every string property fits in an AMQP short string.
     pub fn check(&self) -> Result<(), String> {
         let texts = [
             ("content_type", &self.content_type),
@@ -73,12 +73,12 @@ impl JsonProperties {
         }
     }
 
-    /// Returns whether no property but the headers is set.
+    /// Returns whether all properties other than `headers` are unset.
     pub fn is_empty(&self) -> bool {
         self.over(BasicProperties::default()) == BasicProperties::default()
     }
 
-    /// Returns the properties with these headers, which are an encoded field table.
+    /// Converts to AMQP properties. `headers` is an encoded field table.
     pub fn encoded<'a>(&'a self, headers: &'a [u8]) -> BasicProperties<'a> {
         self.over(BasicProperties {
             headers: (!headers.is_empty()).then(|| Table::new(headers)),
@@ -86,7 +86,7 @@ impl JsonProperties {
         })
     }
 
-    /// Returns the properties of a message with these values instead of its own. The message keeps its headers.
+    /// Overlays these properties on a message's own, leaving its headers untouched.
     pub fn over<'a>(&'a self, message: BasicProperties<'a>) -> BasicProperties<'a> {
         BasicProperties {
             content_type: self.content_type.as_deref().or(message.content_type),

@@ -19,41 +19,41 @@ use super::ShovelHandles;
 use super::uri::{BrokerUri, Server};
 use crate::amqp_client::{AmqpClient, ClientLogin};
 
-/// The connection to a broker: TCP, TLS, or a pipe to this one.
+/// A transport to a broker: TCP, TLS or an in-process pipe.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// A connected broker.
+/// An open connection to a source or destination.
 pub(super) struct Connected<'a> {
     pub(super) client: AmqpClient<Box<dyn Stream>>,
     pub(super) uri: &'a BrokerUri,
-    /// The connection, if it leads to this broker.
+    /// Set for in-process connections.
     inside: Option<ConnectionId>,
     /// See [`Self::close_when_dropped`].
     pub(super) guard: Option<CloseGuard>,
 }
 
-/// Closes a connection of this broker when it is dropped.
+/// Closes an in-process connection on drop.
 pub struct CloseGuard(pub Arc<Connections>, pub ConnectionId);
 
 impl Drop for CloseGuard {
     fn drop(&mut self) {
-        let close = ConnectionCommand::Close("the shovel or the migration has ended it".to_owned());
+        let close = ConnectionCommand::Close("the shovel or migration stopped".to_owned());
         self.0.command(self.1, close);
     }
 }
 
 impl Connected<'_> {
-    /// Lets this broker drop the unread publishes when the shovel leaves. A blocked connection would publish them after the
-    /// alarm, as repetitions without a flag.
+    /// Makes the local broker discard unread publishes when the shovel goes away. Otherwise a blocked connection would
+    /// publish them once the alarm clears, creating duplicates that aren't flagged as redelivered.
     pub(super) fn close_when_dropped(&mut self, handles: &ShovelHandles) {
         self.guard = self
             .inside
             .map(|id| CloseGuard(Arc::clone(&handles.connections), id));
     }
 
-    /// Returns the interval of heartbeats in seconds. 0: there are none.
+    /// Returns the heartbeat interval in seconds, or 0 if heartbeats are off.
     pub(super) fn heartbeat(&self) -> u16 {
         self.uri
             .server
@@ -62,10 +62,10 @@ impl Connected<'_> {
     }
 }
 
-/// Connects to one of the addresses of a broker, in random order. `channel_options`: see [`ClientLogin::channel_options`].
+/// Tries each URI in turn, starting at a random one. See [`ClientLogin::channel_options`] for `channel_options`.
 ///
 /// # Errors
-/// No address works. The text is the error of the last one, and has no password.
+/// Returns the last URI's error if none works. The message never contains a password.
 pub(super) async fn connect<'a>(
     handles: &ShovelHandles,
     shovel: &Shovel,
@@ -114,7 +114,7 @@ async fn connect_here(
     Ok((client, Some(id)))
 }
 
-/// Opens a connection with this `name` to this broker.
+/// Opens an in-process connection to this broker.
 pub async fn open_here(
     amqp: &Arc<AmqpServer>,
     identity: Identity,
@@ -141,7 +141,7 @@ pub async fn open_here(
     Ok((client.map_err(|error| error.to_string())?, id))
 }
 
-/// Returns a user who may use everything in a virtual host of this broker, and publish messages of all users.
+/// Returns an identity with full access to a local virtual host, including publishing under any `user_id`.
 pub fn full_access(user: &str, vhost: &str) -> Result<TokenIdentity, String> {
     let vhost = utf8_percent_encode(vhost, NON_ALPHANUMERIC);
     let scopes = [
@@ -161,7 +161,7 @@ async fn connect_to(
     channel_options: &str,
 ) -> Result<AmqpClient<Box<dyn Stream>>, String> {
     if shovel.user.is_some() {
-        return Err("only shovels of administrators may connect to other hosts".to_owned());
+        return Err("only an administrator's shovel may connect to other hosts".to_owned());
     }
     open_remote(
         server,
@@ -173,7 +173,7 @@ async fn connect_to(
     .map_err(|error| error.to_string())
 }
 
-/// Opens a connection with this `name` to another broker. If the broker refuses it, the error is a `ClientError`.
+/// Connects to a remote broker. If the broker rejects the connection, the error downcasts to `ClientError`.
 pub async fn open_remote(
     server: &Server,
     vhost: &str,
@@ -196,14 +196,14 @@ pub async fn open_remote(
     };
     let limit = server.connect_timeout;
     let client = timeout(limit, connecting).await;
-    client.unwrap_or_else(|_| Err(anyhow!("no answer within {} s", limit.as_secs_f32())))
+    client.unwrap_or_else(|_| Err(anyhow!("timed out after {} s", limit.as_secs_f32())))
 }
 
 async fn open_stream(server: &Server) -> Result<Box<dyn Stream>, String> {
     let stream = TcpStream::connect((server.host.as_str(), server.port))
         .await
         .map_err(|error| format!("cannot connect: {error}"))?;
-    // Small frames must not wait for the acknowledgement of earlier ones.
+    // Disable Nagle's algorithm so that small frames aren't delayed.
     let _ = stream.set_nodelay(true);
     Ok(match &server.tls {
         Some(tls) => Box::new(tls.connect(stream).await?),

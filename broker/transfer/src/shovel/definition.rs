@@ -1,4 +1,4 @@
-//! The definition of a shovel: the value of RabbitMQ's runtime parameter `shovel`.
+//! Parses shovel definitions, which are values of RabbitMQ's `shovel` runtime parameter.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use super::uri::BrokerUri;
 use crate::amqp_client::JsonProperties;
 use crate::limits::SHOVEL_SETTINGS_BYTES;
 
-/// Unacknowledged messages of a shovel, as in RabbitMQ.
+/// Default prefetch count, as in RabbitMQ.
 const PREFETCH: u16 = 1_000;
 
-/// Pause before a shovel connects again, as in RabbitMQ.
+/// Default reconnect delay in seconds, as in RabbitMQ.
 const RECONNECT_DELAY: f64 = 5.0;
 
-/// Shorter pauses would use much CPU time and space in the log.
+/// Lower bound on the reconnect delay, so that a failing shovel can't spin or flood the logs.
 const RECONNECT_DELAY_MIN: Duration = Duration::from_secs(1);
 
 /// The settings of a shovel.
@@ -31,33 +31,33 @@ pub struct Definition {
     pub(super) source: Source,
     pub(super) destination: Destination,
     pub(super) ack_mode: AckMode,
-    /// Pause before the shovel connects again. `None`: it does not.
+    /// How long to wait before reconnecting, or `None` to never reconnect.
     pub(super) reconnect_delay: Option<Duration>,
 }
 
-/// The broker and the queue or exchange whose messages move.
+/// Where a shovel consumes from.
 #[derive(Debug, Clone)]
 pub(super) struct Source {
-    /// Addresses of the same broker. The shovel uses one of them.
+    /// Alternative addresses of one broker.
     pub(super) uris: Vec<BrokerUri>,
     pub(super) place: Place,
-    /// Encoded arguments of the consumer.
+    /// Consumer arguments, as an encoded field table.
     pub(super) consumer_arguments: Bytes,
     pub(super) prefetch: u16,
     pub(super) delete_after: DeleteAfter,
 }
 
-/// The broker and the queue or exchange that receive the messages.
+/// Where a shovel publishes to.
 #[derive(Debug, Clone)]
 pub(super) struct Destination {
-    /// Addresses of the same broker. The shovel uses one of them.
+    /// Alternative addresses of one broker.
     pub(super) uris: Vec<BrokerUri>,
     pub(super) place: Place,
-    /// Properties that replace those of the messages.
+    /// Property overrides for every message.
     pub(super) properties: JsonProperties,
     pub(super) adds_forward_headers: bool,
     pub(super) adds_timestamp: bool,
-    /// Consumers see the exchange and the routing key with which a message was first published.
+    /// Whether consumers should see each message's original exchange and routing key.
     pub(super) keeps_addresses: bool,
 }
 
@@ -66,19 +66,19 @@ pub(super) struct Destination {
 pub(super) enum Place {
     Queue {
         name: String,
-        /// Encoded arguments for the declaration.
+        /// Queue arguments, as an encoded field table.
         arguments: Bytes,
         /// The shovel must not declare the queue.
         is_predeclared: bool,
     },
-    /// `None`: the exchange or the routing key of each message.
+    /// A `None` field means to reuse each message's own exchange or routing key.
     Exchange {
         name: Option<String>,
         key: Option<String>,
     },
 }
 
-/// When the source may forget a message.
+/// When to acknowledge a message at the source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum AckMode {
@@ -87,7 +87,7 @@ pub(super) enum AckMode {
     OnConfirm,
     /// After it was sent to the destination.
     OnPublish,
-    /// When it leaves the source.
+    /// Never: the source forgets it on delivery.
     NoAck,
 }
 
@@ -95,13 +95,13 @@ pub(super) enum AckMode {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DeleteAfter {
     Never,
-    /// After the messages that the queue has at the start.
+    /// After moving as many messages as the queue held when the shovel started.
     QueueLength,
     /// After this number of messages.
     Messages(u64),
 }
 
-/// The parameter with RabbitMQ's names. Those without `src-` and `dest-` are from before RabbitMQ 3.7.
+/// The parameter's JSON form. The aliases without `src-` or `dest-` predate RabbitMQ 3.7.
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 struct Parameter {
@@ -142,16 +142,16 @@ struct Parameter {
     dest_publish_properties: JsonProperties,
     #[serde(default)]
     dest_predeclared: bool,
-    // The following settings are Warren's.
+    // The remaining settings are Warren extensions.
     #[serde(default)]
     dest_keep_addresses: bool,
-    /// The CAs for `src-uri` in PEM, instead of a file in `cacertfile`.
+    /// Inline PEM CA certificates for `src-uri`, as an alternative to `cacertfile`.
     src_ca_certificates: Option<String>,
-    /// The CAs for `dest-uri` in PEM.
+    /// Inline PEM CA certificates for `dest-uri`.
     dest_ca_certificates: Option<String>,
 }
 
-/// Refuses unknown names, as RabbitMQ does here. An empty list stands for an empty object.
+/// Deserializes properties, rejecting unknown names as RabbitMQ does for shovels. Accepts `[]` as an empty object.
 fn known_properties<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<JsonProperties, D::Error> {
@@ -171,12 +171,12 @@ enum Uris {
 }
 
 impl Definition {
-    /// Reads the value of the parameter.
+    /// Parses and validates the parameter's value.
     ///
     /// # Errors
-    /// A field is unknown, missing or invalid, or two fields exclude each other.
+    /// Fails if a field is unknown, missing or invalid, or conflicts with another.
     pub fn read(value: Map<String, Json>) -> Result<Self, String> {
-        // A running shovel keeps some settings as trees.
+        // A running shovel keeps some settings as JSON values, so bound their size.
         let bytes: u64 = value.values().map(rendered_bytes).sum();
         if bytes > SHOVEL_SETTINGS_BYTES {
             return Err(format!(
@@ -200,7 +200,7 @@ impl Definition {
         })
     }
 
-    /// Returns the virtual hosts of this broker to which the shovel can publish.
+    /// Returns the local virtual hosts this shovel may publish to.
     pub fn local_destinations(&self) -> impl Iterator<Item = &str> {
         self.destination
             .uris
@@ -306,10 +306,10 @@ impl Uris {
 
 fn check_protocol(field: &str, protocol: Option<&str>) -> Result<(), String> {
     match protocol {
-        // `local` is how RabbitMQ 4.2 names its own queues.
+        // RabbitMQ 4.2 uses `local` for queues on the same broker.
         None | Some("amqp091" | "local") => Ok(()),
         Some(other) => Err(format!(
-            "{field}: '{other:.16}' is not supported; write amqp091, which all RabbitMQ brokers have"
+            "{field}: '{other:.16}' is not supported; use amqp091, which every RabbitMQ broker supports"
         )),
     }
 }
@@ -387,7 +387,7 @@ mod tests {
                 "Cannot specify 'dest-exchange' and 'dest-queue'",
             ),
             (json!({"src-uri": null}), "missing field `src-uri`"),
-            (json!({"dest-uri": "x"}), "dest-uri: write amqp://"),
+            (json!({"dest-uri": "x"}), "dest-uri: expected amqp://"),
             (json!({"dest-uri": []}), "dest-uri: the list is empty"),
             (json!({"badger": true}), "unknown field `badger`"),
             (
@@ -402,7 +402,7 @@ mod tests {
                 json!({"src-delete-after": 1, "ack-mode": "no-ack"}),
                 "'no-ack'",
             ),
-            (json!({"src-protocol": "amqp10"}), "write amqp091"),
+            (json!({"src-protocol": "amqp10"}), "use amqp091"),
             (json!({"reconnect-delay": -1}), "reconnect-delay: -1"),
             (
                 json!({"dest-publish-properties": {"app_id": "x".repeat(256)}}),

@@ -1,4 +1,4 @@
-//! The two connections of a running shovel. They move bytes between the sockets and the [`Transfer`].
+//! Drives a [`Transfer`] over the source and destination sockets.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -18,55 +18,55 @@ use super::transfer::Transfer;
 use crate::amqp_client::ClientError;
 use crate::limits::{SHOVEL_BLOCKED_TIME, SHOVEL_READ_BYTES};
 
-/// Pause after the destination has refused a message.
+/// Backoff after the destination nacks a message.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 
-/// Interval in which a blocked shovel checks for memory. A thousand of them may wait.
+/// How often a blocked shovel polls for memory. Kept slow because a thousand may be waiting.
 const BLOCKED_PAUSE: Duration = Duration::from_millis(100);
 
-/// Time without a delivery after which a shovel that ends with an empty source asks for its length.
+/// How long a `queue-length` shovel idles before checking whether its source is empty.
 const SOURCE_LENGTH_PAUSE: Duration = Duration::from_secs(1);
 
 /// The connections of a running shovel.
 pub(super) struct Link {
     pub(super) transfer: Transfer,
     source: Side,
-    /// `None` while the shovel connects to it again.
+    /// `None` while reconnecting.
     destination: Option<Side>,
     /// The current wait for memory or for the destination.
     wait: Option<Wait>,
-    /// The time at which a refused message is published again.
+    /// When to republish a nacked message.
     resume_at: Option<Instant>,
-    /// The time of the next request for the length of the source.
+    /// When to next check the source queue's depth.
     source_length_at: Option<Instant>,
-    /// True if the link has once left deliveries unread, because it had no memory for them.
+    /// Whether the link ever had to stop reading deliveries for lack of memory.
     pub(super) has_stalled: bool,
     timer: Timer,
 }
 
-/// A time in which a link has messages and moves none.
+/// A period in which the link has messages but makes no progress.
 #[derive(Debug, Clone, Copy)]
 struct Wait {
-    /// Number of messages that had been moved before.
+    /// Messages moved when the wait began.
     moved: u64,
-    /// The time from which the shovel counts as blocked.
+    /// When the shovel starts to count as blocked.
     blocked_at: Instant,
-    /// Whether the destination has refused a message in this time. Each further attempt would otherwise look like a slow one.
+    /// Whether the destination nacked during this wait. Without it, each retry would look like a slow destination.
     is_refused: bool,
 }
 
-/// A connection has ended. Contains the reason.
+/// Which connection failed, and why.
 #[derive(Debug)]
 pub(super) enum LinkError {
     Source(String),
-    /// The link still has the source and its messages.
+    /// The source connection and its messages are unaffected.
     Destination(String),
 }
 
-/// One of both connections.
+/// The source or the destination connection.
 struct Side {
     peer: Peer<Box<dyn Stream>>,
-    /// Half of the interval of heartbeats. `None`: there are no heartbeats.
+    /// Half the heartbeat interval, or `None` if heartbeats are off.
     heartbeat: Option<Duration>,
     next_beat: Instant,
     heard_at: Instant,
@@ -81,10 +81,10 @@ enum Event {
 }
 
 impl Link {
-    /// Returns a link that needs [`Self::set_destination`].
+    /// Creates a link with no destination yet; call [`Self::set_destination`] next.
     ///
     /// # Errors
-    /// The first bytes of the source are invalid.
+    /// Fails if input already buffered from the source is invalid.
     pub(super) fn new(mut transfer: Transfer, source: Connected<'_>) -> Result<Self, ClientError> {
         Ok(Self {
             source: Side::new(source, "source", |bytes| transfer.read_source(bytes))?,
@@ -98,10 +98,10 @@ impl Link {
         })
     }
 
-    /// Continues with a new connection to the destination.
+    /// Attaches a new destination connection.
     ///
     /// # Errors
-    /// Its first bytes are invalid.
+    /// Fails if input already buffered from it is invalid.
     pub(super) fn set_destination(&mut self, to: Connected<'_>) -> Result<(), ClientError> {
         let transfer = &mut self.transfer;
         transfer.connect_destination(to.client.frame_max());
@@ -110,7 +110,8 @@ impl Link {
         Ok(())
     }
 
-    /// Returns the reason why the shovel waits. Short waits for memory or for the destination are usual, and do not count.
+    /// Returns why the shovel is blocked, if it is. Brief waits for memory or the destination are normal and don't
+    /// count.
     pub(super) fn blockage(&self) -> Option<Blockage> {
         if self.transfer.is_blocked() {
             return Some(Blockage::Alarm);
@@ -149,7 +150,7 @@ impl Link {
         }
     }
 
-    /// Returns the time at which a waiting link asks for memory again, or becomes blocked.
+    /// Returns when a waiting link should next retry for memory or report itself blocked.
     fn check_at(&self, now: Instant) -> Option<Instant> {
         let blocked_at = self.wait?.blocked_at;
         match (self.transfer.shortage(), now < blocked_at) {
@@ -160,7 +161,7 @@ impl Link {
         }
     }
 
-    /// Passes the frames to the transfer again that it had no memory for. Returns whether it has consumed some.
+    /// Retries frames that were held back for lack of memory. Returns whether any were consumed.
     fn read_held_frames(&mut self) -> Result<bool, ClientError> {
         if self.transfer.shortage().is_none() {
             return Ok(false);
@@ -171,10 +172,10 @@ impl Link {
         Ok(consumed > 0)
     }
 
-    /// Handles the next event. The caller may cancel the wait. `level`: the last measurement of the node's memory.
+    /// Waits for and handles one event. `level` is the node's latest memory reading. Cancel safe.
     ///
     /// # Errors
-    /// A connection has ended.
+    /// Fails if either connection ends.
     pub(super) async fn step(&mut self, level: MemoryLevel) -> Result<(), LinkError> {
         let invalid = |error: ClientError| LinkError::Source(format!("source: {error}"));
         self.handle_timers()?;
@@ -215,7 +216,7 @@ impl Link {
         LinkError::Destination(reason)
     }
 
-    /// Sends heartbeats and requests for the length of the source, and ends the pause after a refused message.
+    /// Runs whatever is due: heartbeats, the source depth check, and the retry after a nack.
     fn handle_timers(&mut self) -> Result<(), LinkError> {
         let now = Instant::now();
         let transfer = &mut self.transfer;
@@ -252,7 +253,7 @@ impl Link {
         let transfer = &self.transfer;
         let reads_source = transfer.shortage().is_none() && transfer.has_space();
         if !reads_source {
-            // Its heartbeats wait, too.
+            // We aren't reading the source's heartbeats either, so don't time it out.
             self.source.heard_at = now;
             self.has_stalled = true;
         }
@@ -329,7 +330,7 @@ impl Side {
             SocketEvent::Read(length) => length,
             SocketEvent::Wrote(_) => return Ok(()),
             SocketEvent::Lost(error) => {
-                return Err(format!("the connection to the {name} has ended: {error}"));
+                return Err(format!("lost the connection to the {name}: {error}"));
             }
         };
         self.heard_at = Instant::now();
@@ -347,7 +348,7 @@ impl Side {
         self.heartbeat.map(|_| self.next_beat)
     }
 
-    /// Sends a heartbeat if one is due and nothing else waits, and checks that the other end is alive.
+    /// Sends a heartbeat if one is due and the output is idle, and checks that the peer is still alive.
     fn beat(&mut self, now: Instant, output: &mut Vec<u8>) -> Result<(), String> {
         let Some(half) = self.heartbeat else {
             return Ok(());
@@ -357,10 +358,10 @@ impl Side {
         }
         self.next_beat = now + half;
         let name = self.name;
-        // The peer may be silent for two whole heartbeat intervals.
+        // Allow two full heartbeat intervals of silence.
         let limit = half * 4;
         if now.saturating_duration_since(self.heard_at) > limit {
-            return Err(format!("the {name} has sent no heartbeat for {limit:?}"));
+            return Err(format!("no heartbeat from the {name} for {limit:?}"));
         }
         if output.is_empty() {
             Frame::Heartbeat { channel: 0 }.encode(output);

@@ -1,7 +1,7 @@
-//! The memory for the messages of shovels.
+//! Memory accounting for messages held by shovels.
 //!
-//! A shovel reserves a message when its header arrives, before it allocates the body. Each shovel has a few bytes of its own,
-//! so that small messages always move. Beyond them, the shovels of a virtual host use its share of the memory limit.
+//! A shovel reserves memory when a content header arrives, before allocating the body. Each shovel has a small private
+//! allowance so that small messages always make progress. Anything beyond that comes out of its virtual host's budget.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,39 +14,39 @@ use crate::limits::{
     SHOVEL_MEMORY_CEILING_PERCENT, SHOVEL_MEMORY_SHARE, SHOVEL_OWN_BYTES, SHOVEL_SHARES,
 };
 
-/// Reservations are multiples of this number of bytes, so that few small messages need the lock.
+/// Reservation granularity, so that most small messages don't take the lock.
 const STEP_BYTES: u64 = 32 << 10;
 
-/// The memory that all shovels of a node have reserved.
+/// Reservations of all shovels on the node.
 #[derive(Debug, Default)]
 pub(super) struct SharedMemory {
-    /// Reserved bytes by virtual host, without those that have none.
+    /// Reserved bytes per virtual host. Entries are removed when they reach zero.
     by_vhost: Mutex<BTreeMap<Arc<str>, u64>>,
     /// Number of [`Reservation`]s.
     shovels: AtomicU64,
 }
 
-/// The part of one shovel. Dropping the value releases it.
+/// One shovel's reservation, released on drop.
 #[derive(Debug)]
 pub(super) struct Reservation {
     all: Arc<SharedMemory>,
     vhost: Arc<str>,
-    /// The last measurement of the node's memory.
+    /// The node's latest memory reading.
     pub(super) level: MemoryLevel,
-    /// Bytes beyond the shovel's own.
+    /// Bytes reserved beyond the private allowance.
     bytes: u64,
 }
 
-/// The reason why a shovel gets no memory for its next message.
+/// Which memory budget is exhausted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Shortage {
     #[error(
-        "other shovels of this virtual host hold its memory for messages; \
+        "other shovels in this virtual host have used up its memory budget; \
          unblock their destinations, delete them, or increase the memory limit"
     )]
     Vhost,
     #[error(
-        "shovels of several virtual hosts hold all memory for messages; \
+        "shovels have used up their memory budget on this node; \
          unblock their destinations, delete them, or increase the memory limit"
     )]
     Shovels,
@@ -68,10 +68,10 @@ impl Reservation {
         }
     }
 
-    /// Reserves memory, so that the shovel may hold `held` bytes in total.
+    /// Grows the reservation to cover `held` bytes in total.
     ///
     /// # Errors
-    /// The shovel has to wait. The reservation is unchanged.
+    /// Fails, leaving the reservation unchanged, if the shovel must wait for memory.
     pub(super) fn grow_to(&mut self, held: usize) -> Result<(), Shortage> {
         let needed = self.beyond_own(held);
         if needed <= self.bytes {
@@ -101,8 +101,8 @@ impl Reservation {
         self.bytes = needed;
     }
 
-    /// Checks whether there is memory for `more` bytes. The last message may exceed a share, because small messages would
-    /// otherwise keep a large one waiting for ever.
+    /// Checks whether `more` bytes can be reserved. A budget may be overshot by one message, or a stream of small
+    /// messages could starve a large one.
     fn check(&self, by_vhost: &BTreeMap<Arc<str>, u64>, more: u64) -> Result<(), Shortage> {
         // The limit is 0 before the first measurement.
         if self.level.limit == 0 {
@@ -112,14 +112,15 @@ impl Reservation {
         if by_vhost.get(&self.vhost).is_some_and(|own| *own >= share) {
             return Err(Shortage::Vhost);
         }
-        // One very large message must not use the shares of other virtual hosts.
+        // Count at most one budget per vhost, so that a huge message doesn't lock out the other vhosts.
         let shares: u64 = by_vhost.values().map(|bytes| share.min(*bytes)).sum();
         if shares >= SHOVEL_SHARES * share {
             return Err(Shortage::Shovels);
         }
-        // The measurement lacks the bodies that have not arrived yet.
+        // The memory reading doesn't include bodies that have yet to arrive.
         let reserved: u64 = by_vhost.values().sum();
-        // A blocked shovel keeps its message. At the hard stop, it would block light publishers for as long.
+        // Stay below the hard stop. A blocked shovel holds its message indefinitely, and would block even low-volume
+        // publishers for all that time.
         let ceiling = self.level.limit / 100 * SHOVEL_MEMORY_CEILING_PERCENT;
         if self.level.used + self.level.backlog_reserve + reserved + more > ceiling {
             return Err(Shortage::Node);
@@ -131,7 +132,8 @@ impl Reservation {
         self.level.limit / SHOVEL_MEMORY_SHARE
     }
 
-    /// Returns the part of `held` bytes that needs a reservation. The own bytes of all shovels are at most two shares.
+    /// Returns how much of `held` exceeds the private allowance. All allowances together are capped at two vhost
+    /// budgets.
     fn beyond_own(&self, held: usize) -> u64 {
         let shovels = self.all.shovels.load(Ordering::Relaxed).max(1);
         let own = SHOVEL_OWN_BYTES.min(2 * self.share() / shovels);

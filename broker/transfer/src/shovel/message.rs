@@ -1,4 +1,4 @@
-//! A message that a shovel keeps until the destination has confirmed it.
+//! A message held by a shovel until the destination confirms it.
 
 use warren_amqp::{Frame, Header, ToServer, basic, content, decode_frame};
 
@@ -7,7 +7,7 @@ use super::message_changes::MessageChanges;
 use crate::amqp_client::{CHANNEL, ClientError, FRAME_MAX};
 use crate::limits::SHOVEL_WRITE_BYTES;
 
-/// The settings for publishes to the destination.
+/// How to publish to the destination.
 #[derive(Debug)]
 pub(super) struct Publishing {
     pub(super) place: Place,
@@ -17,24 +17,24 @@ pub(super) struct Publishing {
     pub(super) ack_mode: AckMode,
 }
 
-/// A delivery of the source.
+/// A delivery from the source.
 #[derive(Debug)]
 pub(super) struct Message {
     pub(super) delivery_tag: u64,
-    /// The destination may have this message already.
+    /// Whether the destination may already have this message.
     pub(super) is_redelivered: bool,
     /// The header `x-stream-offset`.
     pub(super) offset: Option<i64>,
-    /// The frame `basic.publish`.
+    /// The encoded `basic.publish` frame.
     method: Vec<u8>,
     /// The payload of the header frame, followed by the body.
     content: Vec<u8>,
-    /// Lengths of header and body in bytes. `None`: the header has not arrived.
+    /// Header and body lengths in bytes, once the header has arrived.
     lengths: Option<(usize, usize)>,
 }
 
 impl Message {
-    /// Returns a message without header and body.
+    /// Starts a message from `basic.deliver`. The header and body follow.
     pub(super) fn new(deliver: &basic::Deliver<'_>, publishing: &Publishing) -> Self {
         let (exchange, routing_key) = match &publishing.place {
             Place::Queue { .. } if publishing.keeps_addresses => {
@@ -49,7 +49,7 @@ impl Message {
         let publish = ToServer::BasicPublish(basic::Publish {
             exchange,
             routing_key,
-            // Without its queue, the destination would drop the message.
+            // Without `mandatory`, messages would be silently dropped if the queue were deleted.
             mandatory: matches!(publishing.place, Place::Queue { .. }),
             immediate: false,
         });
@@ -66,10 +66,10 @@ impl Message {
         }
     }
 
-    /// Adds the payload of the header frame, and allocates the body.
+    /// Adds the content header and allocates space for the body.
     ///
     /// # Errors
-    /// The header is invalid, or the message has one already.
+    /// Fails if the header is invalid or a duplicate.
     pub(super) fn add_header(&mut self, payload: &[u8]) -> Result<(), ClientError> {
         let header = Header::decode(payload)?;
         let has_header = self.lengths.is_some();
@@ -83,10 +83,10 @@ impl Message {
         Ok(())
     }
 
-    /// Adds the payload of a body frame.
+    /// Appends a body frame's payload.
     ///
     /// # Errors
-    /// The header is missing, or has announced a shorter body.
+    /// Fails if the header hasn't arrived or the body exceeds the declared size.
     pub(super) fn add_body(&mut self, payload: &[u8]) -> Result<(), ClientError> {
         let Some(missing) = self.missing_bytes() else {
             return Err(ClientError::Malformed);
@@ -98,19 +98,19 @@ impl Message {
         Ok(())
     }
 
-    /// Returns the bytes of the body that have not arrived. `None`: the header is missing.
+    /// Returns how many body bytes are still to come, or `None` before the header arrives.
     pub(super) fn missing_bytes(&self) -> Option<usize> {
         let (header, body) = self.lengths?;
         Some(body - (self.content.len() - header))
     }
 
-    /// Returns the memory of the message in bytes, including the part of the body that has not arrived.
+    /// Returns the memory used in bytes, including space allocated for the rest of the body.
     pub(super) fn memory_bytes(&self) -> usize {
-        // The list that holds the message may be half empty.
+        // Count the struct twice, since the deque holding it may be half empty.
         2 * size_of::<Self>() + self.method.capacity() + self.content.capacity()
     }
 
-    /// Returns the address at the destination, the payload of the header frame, and the body of a complete message.
+    /// Splits a complete message into its publish method, header payload and body.
     pub(super) fn parts(&self) -> Result<(basic::Publish<'_>, &[u8], &[u8]), ClientError> {
         let (header, _) = self.lengths.ok_or(ClientError::Malformed)?;
         let (header, body) = self.content.split_at(header);
@@ -122,10 +122,10 @@ impl Message {
         Err(ClientError::Malformed)
     }
 
-    /// Appends the method and the header that publish the complete message.
+    /// Encodes the publish method and content header of a complete message.
     ///
     /// # Errors
-    /// The properties are invalid.
+    /// Fails if the properties are invalid.
     pub(super) fn encode_head(
         &self,
         changes: &MessageChanges,
@@ -136,8 +136,8 @@ impl Message {
         changes.encode(&self.content[..header], self.is_redelivered, out)
     }
 
-    /// Appends the frames for up to [`SHOVEL_WRITE_BYTES`] of the body, from `offset` on. Returns the offset of the next part,
-    /// or `None` after the last one.
+    /// Encodes up to [`SHOVEL_WRITE_BYTES`] of the body, starting at `offset`. Returns the next offset, or `None` when
+    /// done.
     pub(super) fn encode_body(
         &self,
         offset: usize,
@@ -152,5 +152,5 @@ impl Message {
     }
 }
 
-/// Length of the frame `basic.publish` without its two names.
+/// Size of a `basic.publish` frame, excluding the exchange and routing key.
 const PUBLISH_FRAME_BYTES: usize = 17;

@@ -1,4 +1,4 @@
-//! The header of a moved message.
+//! Rewrites the properties and headers of shovelled messages.
 
 use std::time::SystemTime;
 
@@ -8,10 +8,10 @@ use warren_core::session::REDELIVERED_HEADER;
 use super::definition::{Definition, Place};
 use crate::amqp_client::{CHANNEL, ClientError, JsonProperties};
 
-/// The header with one entry for each shovel that has moved a message, newest first.
+/// Header listing each shovel the message has passed through, newest first.
 const SHOVELLED: &str = "x-shovelled";
 
-/// The header with the time of the last move, in seconds since 1970-01-01 UTC.
+/// Header recording when the message was last shovelled, in Unix seconds.
 const TIMESTAMP: &str = "x-shovelled-timestamp";
 
 /// The changes to the header of each message.
@@ -21,17 +21,17 @@ pub(super) struct MessageChanges {
     /// The entry for [`SHOVELLED`], as an encoded table.
     forwarded: Option<Vec<u8>>,
     adds_timestamp: bool,
-    /// Other brokers accept only the name of the user who publishes.
+    /// Whether to strip `user_id`, which brokers only accept if it matches the publishing user.
     removes_user: bool,
 }
 
-/// The names in the header [`SHOVELLED`].
+/// Identifies a shovel in the [`SHOVELLED`] header.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ShovelNames<'a> {
     pub(super) cluster: &'a str,
     pub(super) vhost: &'a str,
     pub(super) name: &'a str,
-    /// The addresses that the shovel uses, without passwords.
+    /// Source and destination URIs, without credentials.
     pub(super) uris: [&'a str; 2],
 }
 
@@ -48,7 +48,7 @@ impl MessageChanges {
         }
     }
 
-    /// Appends the header frame of a message. `is_redelivered`: the destination may have it already.
+    /// Encodes the rewritten header frame. Set `is_redelivered` if the destination may already have the message.
     pub(super) fn encode(
         &self,
         payload: &[u8],
@@ -110,7 +110,7 @@ impl MessageChanges {
     }
 }
 
-/// Returns the entry of a shovel in the header [`SHOVELLED`], with RabbitMQ's names.
+/// Encodes this shovel's [`SHOVELLED`] entry in RabbitMQ's format.
 fn describe(definition: &Definition, names: ShovelNames<'_>) -> Vec<u8> {
     let [source, destination] = names.uris;
     TableBuilder::build(|table| {

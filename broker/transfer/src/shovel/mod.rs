@@ -1,15 +1,15 @@
-//! Dynamic shovels: they move messages between queues and exchanges of this broker and others.
+//! Dynamic shovels, which move messages between queues and exchanges on this broker or remote ones.
 //!
-//! The topology stores their definitions, so that they run again after a restart, and in a cluster on the next leader. Each
-//! shovel has a task of its own:
+//! Shovel definitions are stored in the topology, so shovels resume after a restart or a leader change. [`Shovels::run`] keeps
+//! one task running for each:
 //!
 //! ```text
 //! definition ─▶ worker ─▶ connect ─▶ link ─▶ transfer ─▶ status
 //! ```
 //!
-//! [`definition`](mod@definition) has the settings, [`uri`] the addresses, [`worker`] the reactions to errors, [`link`] the sockets, and
-//! [`transfer`] the rules for each message. [`memory`] limits the messages that shovels hold, [`set_aside`] removes
-//! those that cannot move, and [`source_length`] ends a move whose messages are gone.
+//! `definition` and `uri` parse the settings, `worker` handles errors and reconnects, `link` drives the sockets, and `transfer`
+//! is the state machine for each message. `memory` bounds the messages held, `quarantine` gets undeliverable ones out of the
+//! way, and `source_length` finishes a shovel whose source has run dry.
 
 mod connect;
 mod definition;
@@ -18,7 +18,7 @@ mod memory;
 mod message;
 mod message_changes;
 mod progress;
-mod set_aside;
+mod quarantine;
 mod source_length;
 mod status;
 #[cfg(test)]
@@ -52,7 +52,7 @@ use warren_platform::sync::Mutex;
 
 use crate::limits::SHOVEL_FAILURE_TIME;
 use memory::SharedMemory;
-use status::SetAside;
+use status::Quarantined;
 use worker::Worker;
 
 pub use connect::{CloseGuard, Stream, full_access, open_here, open_remote};
@@ -67,11 +67,11 @@ const CONSUMER_TAG: &str = "warren-shovel";
 pub struct ShovelHandles {
     /// The current topology, which holds the shovel definitions.
     pub topology: Arc<ArcSwap<Topology>>,
-    /// Changes whenever the topology may have other shovels.
+    /// Signalled whenever the set of shovels may have changed.
     pub changes: watch::Sender<()>,
-    /// Deletes a shovel that has finished.
+    /// Used to delete shovels that have finished.
     pub metadata: MetadataHandle,
-    /// Serves the ends of shovels that are in this broker.
+    /// Serves in-process connections for local sources and destinations.
     pub amqp: Arc<AmqpServer>,
     /// Used to close in-process connections when a shovel stops.
     pub connections: Arc<Connections>,
@@ -96,7 +96,8 @@ type Key = (Arc<str>, Arc<str>);
 #[derive(Debug)]
 struct RunningShovel {
     shovel: Arc<Shovel>,
-    /// The permissions of its user at its start. An open consumer would outlast their loss.
+    /// The owner's permissions when the shovel started. We restart it when they change, since revoking a permission
+    /// doesn't cancel an open consumer.
     permissions: Vec<Arc<PermissionsRecord>>,
     status: Arc<Status>,
     _task: AbortOnDropHandle<()>,
@@ -129,7 +130,7 @@ impl Shovels {
         self.running.lock().clear();
     }
 
-    /// Reports the first shovel with a lasting failure or with refused messages as a problem of the node.
+    /// Raises a health issue for the first shovel that keeps failing or has quarantined messages.
     fn report_failures(&self) {
         let problems = &self.handles.problems;
         let mut failures = Vec::new();
@@ -144,14 +145,14 @@ impl Shovels {
                 count => format!(" Other failing shovels: {count}."),
             };
             let message = format!(
-                "the shovel '{name}' in virtual host '{vhost}' moves no messages.{others} Remove the cause, or delete the shovel; `rabbitmqctl shovel_status` lists all shovels. Reason: {reason}"
+                "shovel '{name}' in virtual host '{vhost}' is not moving messages.{others} Fix the cause or delete the shovel; `rabbitmqctl shovel_status` lists all shovels. Reason: {reason}"
             );
             return problems.set(ProblemKind::ShovelFailed, message);
         }
         for ((vhost, name), shovel) in self.running.lock().iter() {
-            if let Some(SetAside { queue, reason, .. }) = shovel.status.set_aside() {
+            if let Some(Quarantined { queue, reason, .. }) = shovel.status.quarantined() {
                 let message = format!(
-                    "the shovel '{name}' in virtual host '{vhost}' has set messages aside in the queue '{queue}' of its source. Move or delete them, and restart the shovel. Reason: {reason}"
+                    "shovel '{name}' in virtual host '{vhost}' has quarantined messages in queue '{queue}' on the source broker. Move or delete them, then restart the shovel. Reason: {reason}"
                 );
                 return problems.set(ProblemKind::ShovelFailed, message);
             }
@@ -159,20 +160,20 @@ impl Shovels {
         problems.clear(ProblemKind::ShovelFailed);
     }
 
-    /// Returns the status of a shovel. `None`: it has not started yet.
+    /// Returns a shovel's status, or `None` if it hasn't started yet.
     pub fn status(&self, shovel: &Shovel) -> Option<Arc<Status>> {
         let shovels = self.running.lock();
         let running = shovels.get(&key(shovel))?;
         Some(Arc::clone(&running.status))
     }
 
-    /// Ends the task of a shovel, and lets [`Self::run`] start another one.
+    /// Aborts a shovel's task, which [`Self::run`] then starts afresh.
     pub fn restart(&self, shovel: &Shovel) {
         self.running.lock().remove(&key(shovel));
         self.handles.changes.send_replace(());
     }
 
-    /// Ends the tasks of deleted and changed shovels, and starts those of new ones.
+    /// Reconciles the running tasks with the topology.
     fn update(&self, topology: &Topology) {
         let mut running = self.running.lock();
         let parameters = &self.handles.parameters;
@@ -193,7 +194,7 @@ impl Shovels {
     }
 }
 
-/// Returns the permissions of a shovel's user. An administrator's shovel needs none.
+/// Returns the permissions of a shovel's owner. Empty for an administrator's shovel, which needs none.
 fn permissions(topology: &Topology, shovel: &Shovel) -> Vec<Arc<PermissionsRecord>> {
     let Some(user) = &shovel.user else {
         return Vec::new();
@@ -208,11 +209,11 @@ fn key(shovel: &Shovel) -> Key {
 
 /// Reads the definition of a stored shovel.
 pub fn definition(shovel: &Shovel) -> Map<String, Json> {
-    // Only objects are stored.
+    // The definition was validated as a JSON object before it was stored.
     serde_json::from_str(&shovel.definition.0).unwrap_or_default()
 }
 
-/// Removes users and passwords from the URIs of a definition.
+/// Strips credentials from the URIs in a definition.
 pub fn remove_passwords(definition: &mut Map<String, Json>) {
     let remove = |uri: &mut Json| {
         if let Json::String(text) = uri {
@@ -268,11 +269,7 @@ fn start(
 async fn delete(handles: &ShovelHandles, shovel: &Shovel) {
     let vhost = &*shovel.vhost;
     let name = &*shovel.name;
-    info!(
-        vhost,
-        shovel = name,
-        "the shovel has moved all messages and is deleted"
-    );
+    info!(vhost, shovel = name, "shovel finished; deleting it");
     let request = Request {
         connection: ConnectionId::NODE,
         identity: Identity::Node(Arc::from("shovel")),
@@ -282,6 +279,6 @@ async fn delete(handles: &ShovelHandles, shovel: &Shovel) {
             definition: Some(shovel.definition.clone()),
         }),
     };
-    // The task of this shovel ends with the change, so nobody waits for the answer.
+    // Deleting the shovel aborts this task, so don't wait for the reply.
     drop(handles.metadata.request(MetadataRequest::Topology(request)));
 }

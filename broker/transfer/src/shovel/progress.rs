@@ -1,4 +1,4 @@
-//! The state of a shovel that outlasts its connection to the source.
+//! Shovel state that survives reconnecting to the source.
 
 use std::time::{Duration, Instant};
 
@@ -10,19 +10,19 @@ use super::status::Blockage;
 use super::transfer::StreamPlace;
 use crate::limits::SHOVEL_PENDING_BYTES;
 
-/// The consumer argument with the first message of a stream.
+/// The consumer argument that selects where to start reading a stream.
 const STREAM_OFFSET: &str = "x-stream-offset";
 
-/// Minimum time between two log lines of a shovel with the same reason for the state `blocked`.
+/// Minimum interval between log lines repeating the same reason for being blocked.
 const LOG_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The settings for the next consumer of a shovel.
+/// Where and how to resume consuming after a reconnect.
 pub(super) struct Progress {
     /// Messages to move, if `src-delete-after` is a number.
     pub(super) remaining: Option<u64>,
     pub(super) stream: Option<StreamPlace>,
     pub(super) prefetch: u16,
-    /// The last reason for the state `blocked` in the log, and the time of its line.
+    /// The last blockage that was logged, and when.
     logged: Option<(Blockage, Instant)>,
 }
 
@@ -41,7 +41,7 @@ impl Progress {
         }
     }
 
-    /// Returns whether a blockage gets a log line. A slow destination can block a shovel again after each message.
+    /// Rate-limits blockage logging, since a slow destination can block the shovel again after every message.
     pub(super) fn should_log(&mut self, blockage: Blockage, now: Instant) -> bool {
         if let Some((logged, at)) = self.logged
             && logged == blockage
@@ -53,16 +53,16 @@ impl Progress {
         true
     }
 
-    /// Records where a link has ended.
+    /// Saves the position of a link that has ended.
     pub(super) fn record(&mut self, link: &Link) {
         let transfer = &link.transfer;
-        // The source delivers the unconfirmed messages again.
+        // Unconfirmed messages will be redelivered, so count them as remaining.
         let left = self.remaining.and_then(|_| transfer.remaining());
         self.remaining = left.map(|left| left + transfer.pending() as u64);
         self.stream = transfer.stream_place();
         if link.has_stalled && transfer.pending() > 0 {
-            // A source disconnects a consumer that does not read, and counts that towards its delivery limit. From now on, it
-            // sends no more than the shovel can read while its destination accepts nothing.
+            // A source disconnects a consumer that stops reading, which counts towards the messages' delivery limit.
+            // Shrink the prefetch so that we can buffer everything it sends even while the destination is stuck.
             let fitting = SHOVEL_PENDING_BYTES / 2 / transfer.largest_bytes().max(1);
             let fitting = u16::try_from(fitting).unwrap_or(u16::MAX).max(1);
             self.prefetch = match self.prefetch {
@@ -72,7 +72,7 @@ impl Progress {
         }
     }
 
-    /// Returns the consumer arguments of the definition, with the offset at which a stream continues.
+    /// Returns the configured consumer arguments, with the stream offset advanced to the resume point.
     pub(super) fn consumer_arguments(&self, source: &Source) -> Vec<u8> {
         let next = self.stream.and_then(|place| place.next);
         TableBuilder::build(|table| {

@@ -1,6 +1,6 @@
-//! Messages that the destination will never accept, for example because of their size.
+//! Quarantines messages that the destination will never accept, such as oversized ones.
 //!
-//! The shovel publishes such a message to a queue beside its source, and goes on with the next one.
+//! The shovel publishes such a message to a separate queue on the source broker and carries on with the next.
 
 use warren_amqp::{BasicProperties, Header, Table, TableBuilder, Value, content};
 use warren_contract::names::set_aside_queue;
@@ -10,13 +10,14 @@ use super::definition::Place;
 use super::message::Message;
 use crate::amqp_client::{AmqpClient, CHANNEL, ClientError, durable_queue};
 
-/// The header with the reason, and with the exchange and the routing key that the message had for the destination.
+/// Header recording why the message was rejected, and the exchange and routing key it was destined for.
 const HEADER: &str = "x-set-aside";
 
-/// The longest expiration in milliseconds, which is ten years. The queue has no dead-letter exchange for expired messages.
+/// The maximum expiration (ten years, in milliseconds). The quarantine queue has no dead-letter exchange, so an expired
+/// message would be lost.
 const NEVER: &str = "315360000000";
 
-/// Returns the name of the queue for the refused messages of a shovel.
+/// Returns the name of a shovel's quarantine queue.
 pub(super) fn queue_name(source: &Place, shovel: &str) -> String {
     match source {
         Place::Queue { name, .. } => set_aside_queue(name),
@@ -24,7 +25,7 @@ pub(super) fn queue_name(source: &Place, shovel: &str) -> String {
     }
 }
 
-/// Publishes a message to this queue of the source, and waits for the confirm.
+/// Publishes a message to the quarantine queue, declaring it if necessary, and waits for the confirm.
 pub(super) async fn publish(
     mut source: AmqpClient<Box<dyn Stream>>,
     queue: &str,
@@ -41,7 +42,7 @@ pub(super) async fn publish(
     let headers = original.properties.headers()?.unwrap_or_default();
     let expiration = original.properties.expiration()?;
     let headers = TableBuilder::build(|table| {
-        // With `CC`, the source would copy the message to further queues again.
+        // Drop `CC`, or the source would route the message to those queues a second time.
         table.copy(headers, |name| name != "CC" && name != HEADER);
         table.table(HEADER, |fields| {
             fields.put("reason", reason);
@@ -54,7 +55,7 @@ pub(super) async fn publish(
     });
     let changed = BasicProperties {
         headers: Some(Table::new(&headers)),
-        // A quorum queue or a stream has kept even a transient message on disk.
+        // Always persist: a quorum queue or stream would have kept even a transient message on disk.
         delivery_mode: Some(2),
         expiration: expiration.and(Some(NEVER)),
         ..BasicProperties::default()

@@ -1,18 +1,18 @@
-//! Notices that the source of a shovel with `src-delete-after: queue-length` has no ready messages. Without IO.
+//! Detects when the source of a `src-delete-after: queue-length` shovel has run dry. Does no IO.
 //!
-//! Consumers, a purge or a TTL can remove messages that the shovel has counted at its start. It would otherwise stay, and
-//! take later messages in their place.
+//! Other consumers, a purge or a TTL can remove messages that the shovel counted when it started. Without this check it
+//! would linger and move newer messages in their place.
 
 use warren_amqp::{Table, ToServer, queue};
 
 use crate::amqp_client::{CHANNEL, durable_queue};
 
-/// The requests of an idle shovel for the length of its source queue.
+/// Polls the source queue's depth while the shovel is idle.
 #[derive(Debug)]
 pub(super) struct SourceLength {
     queue: String,
     awaits_answer: bool,
-    /// Number of deliveries before the last answer, if the queue was empty.
+    /// The delivery count at the last poll, if that poll found the queue empty.
     empty_after: Option<u64>,
 }
 
@@ -29,7 +29,7 @@ impl SourceLength {
         self.awaits_answer
     }
 
-    /// Appends a request to the bytes for the source.
+    /// Encodes a passive declare into `output`.
     pub(super) fn request(&mut self, output: &mut Vec<u8>) {
         let declare = queue::Declare {
             passive: true,
@@ -39,15 +39,16 @@ impl SourceLength {
         self.awaits_answer = true;
     }
 
-    /// Records an answer with the number of `ready` messages, after this number of `deliveries`. Returns whether the source
-    /// has no further message for the shovel.
+    /// Records a poll result of `ready` messages, seen after `deliveries` deliveries. Returns whether the source is
+    /// exhausted.
     pub(super) fn record(&mut self, ready: u32, deliveries: u64) -> bool {
         self.awaits_answer = false;
         if ready > 0 {
             self.empty_after = None;
             return false;
         }
-        // An answer can overtake the last deliveries, which no longer count as ready. So a second one has to confirm it.
+        // A reply can overtake deliveries that no longer count as ready, so require two empty polls with no delivery in
+        // between.
         self.empty_after.replace(deliveries) == Some(deliveries)
     }
 }

@@ -1,4 +1,4 @@
-//! The state of a shovel, for the management API.
+//! Shovel status, as shown by the management API.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -12,31 +12,31 @@ use super::transfer::Transfer;
 use super::uri::BrokerUri;
 use crate::limits::SHOVEL_RECOVERY_TIME;
 
-/// The state of a shovel, which its task updates.
+/// A shovel's status, updated by its task.
 #[derive(Debug)]
 pub struct Status {
     state: Mutex<(State, SystemTime)>,
     failure: Mutex<Option<Failure>>,
     stall: Mutex<Option<Stall>>,
-    set_aside: Mutex<Option<SetAside>>,
+    quarantined: Mutex<Option<Quarantined>>,
 }
 
-/// The messages that a shovel has set aside since its start.
+/// Summary of the messages a shovel has quarantined since it started.
 #[derive(Debug, Clone, Serialize)]
-pub struct SetAside {
+pub struct Quarantined {
     messages: u64,
-    /// Their queue at the source.
+    /// The quarantine queue on the source broker.
     pub(super) queue: String,
-    /// The destination's reason for refusing the last one.
+    /// Why the destination rejected the most recent one.
     pub(super) reason: String,
 }
 
-/// A blockage since which the destination has confirmed no message. It outlasts the retries of a refused message.
+/// A blockage with no confirms since it began. Retrying a nacked message doesn't reset it.
 #[derive(Debug, Clone, Copy)]
 struct Stall {
     blockage: Blockage,
     since: Instant,
-    /// Number of confirmed messages before it.
+    /// Messages confirmed before the stall.
     confirmed: u64,
 }
 
@@ -46,7 +46,7 @@ struct Failure {
     /// Reason of the last failed attempt.
     reason: String,
     since: Instant,
-    /// Start of the current attempt, if it runs.
+    /// When the current attempt started running, if it has.
     running_since: Option<Instant>,
 }
 
@@ -60,36 +60,36 @@ impl Failure {
 /// The phase of a shovel.
 #[derive(Debug, Clone)]
 pub enum State {
-    /// It connects.
+    /// Connecting.
     Starting,
     /// Connected to both ends.
     Running(Running),
-    /// It has stopped, or waits before it connects again. Contains the reason.
+    /// Stopped, or waiting to reconnect, for the given reason.
     Terminated(String),
 }
 
-/// The addresses and numbers of a running shovel.
+/// Endpoints and counters of a running shovel.
 #[derive(Debug, Clone)]
 pub struct Running {
-    /// Without user and password.
+    /// The source URI, without credentials.
     pub source_uri: Arc<str>,
-    /// Without user and password.
+    /// The destination URI, without credentials.
     pub destination_uri: Arc<str>,
-    /// Messages that were taken from the source since the shovel connected.
+    /// Messages received from the source on the current connection.
     pub forwarded: u64,
-    /// Those of them that the destination has not confirmed.
+    /// Messages received but not yet confirmed by the destination.
     pub pending: usize,
-    /// Messages that are still to be published. `None`: the shovel does not end.
+    /// Messages left to move, or `None` if the shovel runs indefinitely.
     pub remaining: Option<u64>,
-    /// The reason why the shovel waits.
+    /// Why the shovel is blocked, if it is.
     pub blockage: Option<Blockage>,
 }
 
-/// The reason for the state `blocked`.
+/// Why a shovel is in the `blocked` state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Blockage {
     /// The destination has sent `connection.blocked`.
-    #[error("the destination blocks publishers because of an alarm or of max-stored-bytes")]
+    #[error("the destination blocks publishers because of a resource alarm or max-stored-bytes")]
     Alarm,
     /// The destination keeps nacking the next message.
     #[error("the destination refuses the next message, for example because its queue is full")]
@@ -110,11 +110,11 @@ impl Status {
             state: Mutex::new((State::Starting, SystemTime::now())),
             failure: Mutex::default(),
             stall: Mutex::default(),
-            set_aside: Mutex::default(),
+            quarantined: Mutex::default(),
         }
     }
 
-    /// Returns the reason if the shovel has been blocked, or its attempts have failed, for at least `duration`.
+    /// Returns the reason if the shovel has been blocked or failing for at least `duration`.
     pub(super) fn lasting_failure(&self, duration: Duration) -> Option<String> {
         if let Some(stall) = *self.stall.lock()
             && stall.since.elapsed() >= duration
@@ -126,20 +126,20 @@ impl Status {
         (!failure.has_ended() && until - failure.since >= duration).then_some(failure.reason)
     }
 
-    /// Returns the state, and the time since which the shovel is in it.
+    /// Returns the current state and when it was entered.
     pub fn get(&self) -> (State, SystemTime) {
         self.state.lock().clone()
     }
 
     /// Returns what the shovel has quarantined since it started, if anything.
-    pub fn set_aside(&self) -> Option<SetAside> {
-        self.set_aside.lock().clone()
+    pub fn quarantined(&self) -> Option<Quarantined> {
+        self.quarantined.lock().clone()
     }
 
-    pub(super) fn count_set_aside(&self, queue: String, reason: String) {
-        let mut set_aside = self.set_aside.lock();
-        let messages = set_aside.as_ref().map_or(0, |it| it.messages) + 1;
-        *set_aside = Some(SetAside {
+    pub(super) fn count_quarantined(&self, queue: String, reason: String) {
+        let mut quarantined = self.quarantined.lock();
+        let messages = quarantined.as_ref().map_or(0, |it| it.messages) + 1;
+        *quarantined = Some(Quarantined {
             messages,
             queue,
             reason,
@@ -215,7 +215,7 @@ impl Running {
         }
     }
 
-    /// Returns the current numbers.
+    /// Returns a copy with up-to-date counters.
     pub(super) fn progress(&self, transfer: &Transfer, blockage: Option<Blockage>) -> Self {
         Self {
             source_uri: Arc::clone(&self.source_uri),

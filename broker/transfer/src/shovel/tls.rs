@@ -1,4 +1,4 @@
-//! TLS for the connections of a shovel, with the parameters of RabbitMQ's URIs.
+//! Client TLS for shovels, configured through RabbitMQ's URI query parameters.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,22 +16,22 @@ use warren_node::network::tls::certified_key;
 use warren_platform::blocking;
 use warren_platform::https_client::{AUTHORITY_READS, Authorities, trusted_roots};
 
-/// Maximum size of a file with a certificate chain or a key, in bytes.
+/// Maximum size of a certificate or key file, in bytes.
 const PEM_BYTES: u64 = 1 << 20;
 
-/// The settings of a TLS client. Files are read for each connection, so a renewed certificate needs no restart.
+/// TLS client settings. Files are re-read on every connect, so renewed certificates are picked up without a restart.
 #[derive(Debug, Clone)]
 pub struct Tls {
-    /// The CAs that may have signed the server's certificate.
+    /// The CAs trusted to sign the server's certificate.
     pub authorities: Authorities,
-    /// The name that the server's certificate must have.
+    /// The name to verify the server's certificate against.
     name: String,
-    /// False if the handshake does not contain that name.
+    /// Whether to send that name via SNI.
     sends_name: bool,
     versions: Vec<&'static SupportedProtocolVersion>,
     /// The PEM file with the client's certificate chain.
     certificate: Option<PathBuf>,
-    /// The PEM file with its key. `None`: the same file.
+    /// The PEM file with the private key. Defaults to the certificate file.
     key: Option<PathBuf>,
 }
 
@@ -47,10 +47,10 @@ impl Tls {
         }
     }
 
-    /// Applies a parameter of a URI. Returns false if it is not about TLS.
+    /// Applies a URI parameter. Returns false if it is not a TLS parameter.
     ///
     /// # Errors
-    /// The value is invalid, or would make the connection insecure.
+    /// Fails if the value is invalid or would make the connection insecure.
     pub(super) fn set(&mut self, name: &str, value: &str) -> Result<bool, String> {
         match name {
             "cacertfile" => self.authorities = Authorities::File(value.into()),
@@ -61,8 +61,8 @@ impl Tls {
             "versions" => self.versions = versions(value)?,
             "verify" if value == "verify_peer" => {}
             "verify" => {
-                let reason = "verify must be verify_peer, or another host could pretend to be the broker; name its CA \
-                              with cacertfile=/path/ca.pem";
+                let reason = "verify must be verify_peer, or any host could impersonate the broker; to trust a private CA, \
+                              set cacertfile=/path/ca.pem";
                 return Err(reason.to_owned());
             }
             _ => return Ok(false),
@@ -70,10 +70,10 @@ impl Tls {
         Ok(true)
     }
 
-    /// Returns whether the client shows a certificate.
+    /// Returns whether a client certificate is configured.
     ///
     /// # Errors
-    /// It has only a key.
+    /// Fails if there is a key but no certificate.
     pub(super) fn has_certificate(&self) -> Result<bool, String> {
         if self.key.is_some() && self.certificate.is_none() {
             return Err("keyfile needs a certfile".to_owned());
@@ -81,10 +81,10 @@ impl Tls {
         Ok(self.certificate.is_some())
     }
 
-    /// Performs the handshake.
+    /// Performs the TLS handshake.
     ///
     /// # Errors
-    /// A file is unusable, or the handshake fails.
+    /// Fails if a certificate or key file is unusable, or the handshake fails.
     pub(super) async fn connect(&self, stream: TcpStream) -> Result<TlsStream<TcpStream>, String> {
         let name = ServerName::try_from(self.name.clone())
             .map_err(|_| format!("'{}' is not a valid host name", self.name))?;
@@ -99,7 +99,7 @@ impl Tls {
             .map_err(|error| format!("the TLS handshake failed: {error}"))
     }
 
-    /// Blocks the thread.
+    /// Builds the rustls configuration. Does blocking file IO.
     fn config(&self) -> Result<ClientConfig, String> {
         let roots = trusted_roots(&self.authorities).map_err(|error| error.to_string())?;
         let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
@@ -153,23 +153,23 @@ fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let text = read_pem(path)?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
     let chain = chain.ok().filter(|chain| !chain.is_empty());
-    chain.ok_or_else(|| format!("{} has no certificate in PEM", path.display()))
+    chain.ok_or_else(|| format!("{} contains no PEM certificate", path.display()))
 }
 
 fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
-    // The parser's error could contain a part of the key.
+    // Discard the parser's error, which could quote part of the key.
     PrivateKeyDer::from_pem_slice(&read_pem(path)?)
-        .map_err(|_| format!("{} has no unencrypted key in PEM", path.display()))
+        .map_err(|_| format!("{} contains no unencrypted PEM key", path.display()))
 }
 
 fn read_pem(path: &Path) -> Result<Vec<u8>, String> {
     let shown = path.display();
     let unreadable = |error| format!("cannot read {shown}: {error}");
     let file = std::fs::metadata(path).map_err(unreadable)?;
-    // A device or a pipe may never end.
+    // Reading a device or a pipe might never finish.
     if !file.is_file() || file.len() > PEM_BYTES {
         return Err(format!(
-            "{shown} is not a file of at most {PEM_BYTES} bytes"
+            "{shown} must be a regular file of at most {PEM_BYTES} bytes"
         ));
     }
     std::fs::read(path).map_err(unreadable)

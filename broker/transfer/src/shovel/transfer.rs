@@ -1,4 +1,4 @@
-//! Moves messages from the channel of one broker to that of another. Without IO.
+//! Forwards messages from a source channel to a destination channel. Does no IO.
 //!
 //! The caller passes received bytes to [`Transfer::read_source`] and [`Transfer::read_destination`], calls
 //! [`Transfer::publish`] and [`Transfer::write_acks`], and sends the bytes in [`Transfer::to_source`] and [`Transfer::to_destination`].
@@ -6,11 +6,11 @@
 //! ```text
 //! source ─▶ incoming ─▶ waiting ─▶ outgoing ─▶ in flight ── confirmed ─▶ basic.ack to the source
 //!                          ▲                       │
-//!                          └───────────────────────┘ refused, or the destination's connection has ended
+//!                          └───────────────────────┘ nacked, or the destination disconnected
 //! ```
 //!
-//! The transfer publishes a message again itself, and does not return it to the source. A quorum queue counts each return,
-//! and drops the message at its delivery limit. A stream would not deliver it again.
+//! Failed publishes are retried from memory rather than requeued at the source. A quorum queue would count each requeue
+//! towards its delivery limit and eventually drop the message, and a stream would never redeliver it.
 
 use std::collections::VecDeque;
 
@@ -24,32 +24,32 @@ use super::source_length::SourceLength;
 use crate::amqp_client::{CHANNEL, ClientError, refuse_close};
 use crate::limits::{SHOVEL_PENDING_BYTES, SHOVEL_WRITE_BYTES};
 
-/// Entries for which a list keeps its memory when it becomes empty.
+/// Capacity that a deque may keep when it empties.
 const KEPT_ENTRIES: usize = 32;
 
 /// The limits of a transfer.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TransferLimits {
-    /// Number of messages to move. `None`: all.
+    /// Messages to move, or `None` for no limit.
     pub(super) messages: Option<u64>,
     /// Maximum size of a body in bytes.
     pub(super) body_bytes: u64,
     /// Negotiated frame size of the source in bytes.
     pub(super) source_frame_max: u32,
-    /// The place in the source, if that is a stream with the consumer argument `x-stream-offset`.
+    /// The stream position, if the consumer uses `x-stream-offset`.
     pub(super) stream: Option<StreamPlace>,
 }
 
-/// The place of a shovel in a stream, which outlasts its connections.
+/// A shovel's position in a stream, preserved across reconnects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct StreamPlace {
-    /// Offset of the first message that the destination has not confirmed. `None`: no message has arrived.
+    /// Offset of the first unconfirmed message, or `None` if nothing has arrived yet.
     pub(super) next: Option<i64>,
-    /// Offset of the newest message that has arrived. The destination may have all messages up to it.
+    /// Highest offset received. The destination may already have everything up to here.
     newest: Option<i64>,
 }
 
-/// The state of a shovel between two channels.
+/// The state machine that forwards messages from the source channel to the destination channel.
 #[derive(Debug)]
 pub(super) struct Transfer {
     publishing: Publishing,
@@ -60,24 +60,24 @@ pub(super) struct Transfer {
     pub(super) to_source: Vec<u8>,
     /// Bytes for the destination.
     pub(super) to_destination: Vec<u8>,
-    /// The message whose frames have not all arrived.
+    /// The message currently being received.
     incoming: Option<Message>,
-    /// Messages to publish, by delivery tag.
+    /// Messages to publish, ordered by delivery tag.
     waiting: VecDeque<Message>,
-    /// The message that is partly in `to_destination`, with the offset of the rest of its body.
+    /// A partly encoded message, and the body offset to continue from.
     outgoing: Option<(Message, usize)>,
-    /// Acknowledgements that wait until the source has read `to_source`.
+    /// Acks held back until `to_source` has been flushed.
     acks: VecDeque<basic::Ack>,
     memory: Reservation,
-    /// The reason why the transfer has not consumed the header of `incoming`.
+    /// Set if the header of `incoming` was left unconsumed for lack of memory.
     shortage: Option<Shortage>,
-    /// Published messages in order, with the answer of the destination.
+    /// Published messages in order, each with the destination's ack or nack once it arrives.
     in_flight: VecDeque<(Message, Option<Answer>)>,
     /// Number of publishes on the destination's channel that have left `in_flight`.
     answered: u64,
     /// Memory of the messages in `waiting`, `outgoing` and `in_flight`, in bytes.
     complete_bytes: usize,
-    /// Messages up to this delivery tag are published one at a time, so that none overtakes a refused one.
+    /// Up to this delivery tag, publish one message at a time so that none overtakes a nacked one.
     one_at_a_time_until: u64,
     /// Delivery tag of the last complete message.
     newest: u64,
@@ -85,15 +85,15 @@ pub(super) struct Transfer {
     largest_bytes: usize,
     forwarded: u64,
     is_blocked: bool,
-    /// The destination has refused a message, and [`Self::resume`] has not been called since.
+    /// Set by a nack, and cleared by [`Self::resume`].
     is_paused: bool,
-    /// The destination has closed its channel because of the content of a message.
+    /// Whether the destination closed the channel over a message's content.
     has_invalid_message: bool,
     /// Size of the next message in bytes, if it exceeds the limit.
     oversized: Option<u64>,
-    /// Present if the transfer also ends when its source is empty.
+    /// Set if the transfer should also finish when the source queue is empty.
     source_length: Option<SourceLength>,
-    /// The connections that have ended after [`Self::close`].
+    /// Whether the source connection has ended, through [`Self::close`] or [`Self::lose_source`].
     pub(super) source_is_closed: bool,
     pub(super) destination_is_closed: bool,
 }
@@ -104,9 +104,9 @@ enum Answer {
     Refused,
 }
 
-/// The state.
+/// Lifecycle and accessors.
 impl Transfer {
-    /// Returns a transfer that needs [`Self::connect_destination`] before it publishes.
+    /// Creates a transfer. Call [`Self::connect_destination`] before publishing.
     pub(super) fn new(publishing: Publishing, limits: TransferLimits, memory: Reservation) -> Self {
         Self {
             publishing,
@@ -147,7 +147,7 @@ impl Transfer {
         self.waiting.len() + usize::from(self.outgoing.is_some()) + self.in_flight.len()
     }
 
-    /// Returns whether the source has delivered one of the unconfirmed messages before.
+    /// Returns whether any unconfirmed message is a redelivery.
     pub(super) fn has_redelivered(&self) -> bool {
         let outgoing = self.outgoing.iter().map(|(message, _)| message);
         let in_flight = self.in_flight.iter().map(|(message, _)| message);
@@ -155,26 +155,26 @@ impl Transfer {
         pending.any(|message| message.is_redelivered)
     }
 
-    /// Returns the number of messages that have left the transfer.
+    /// Returns the number of messages fully dealt with.
     pub(super) fn moved(&self) -> u64 {
         self.forwarded - self.pending() as u64
     }
 
-    /// Returns the number of messages that are still to be taken from the source. `None`: the shovel does not end.
+    /// Returns the number of messages left to consume, or `None` if there is no limit.
     pub(super) fn remaining(&self) -> Option<u64> {
         self.limits.messages
     }
 
-    /// Returns the memory of all messages and of the output in bytes.
+    /// Returns the memory held by messages and output buffers, in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         let incoming = self.incoming.as_ref().map_or(0, Message::memory_bytes);
         let output = self.to_destination.capacity() + self.to_source.capacity();
         self.complete_bytes + incoming + output
     }
 
-    /// Frees unused buffers, and releases their reservation. `level`: the last measurement of the node's memory.
+    /// Frees unused buffers and shrinks the reservation to match. `level` is the node's latest memory reading.
     pub(super) fn release_memory(&mut self, level: MemoryLevel) {
-        // Most shovels are idle.
+        // Most shovels are idle, so don't keep buffers around.
         if self.pending() == 0 && self.to_destination.is_empty() {
             self.to_destination = Vec::new();
         }
@@ -188,7 +188,8 @@ impl Transfer {
         self.memory.shrink_to(self.memory_bytes());
     }
 
-    /// Returns the reason why [`Self::read_source`] has stopped before a message. The caller has to pass its bytes again.
+    /// Returns why [`Self::read_source`] stopped short, if it did. The caller must pass the unconsumed bytes again
+    /// later.
     pub(super) fn shortage(&self) -> Option<Shortage> {
         self.shortage
     }
@@ -198,7 +199,7 @@ impl Transfer {
         self.largest_bytes
     }
 
-    /// Returns the place at which another transfer continues a stream.
+    /// Returns the stream position from which a new transfer should resume.
     pub(super) fn stream_place(&self) -> Option<StreamPlace> {
         let place = self.limits.stream?;
         let in_flight = self.in_flight.front().map(|(message, _)| message);
@@ -214,17 +215,17 @@ impl Transfer {
         })
     }
 
-    /// Returns whether to read more messages. A slow destination slows down the source.
+    /// Returns whether to keep reading from the source. This is how a slow destination applies backpressure.
     pub(super) fn has_space(&self) -> bool {
         self.complete_bytes < SHOVEL_PENDING_BYTES
     }
 
-    /// Returns whether the destination has no memory or disk space for messages.
+    /// Returns whether the destination has sent `connection.blocked`.
     pub(super) fn is_blocked(&self) -> bool {
         self.is_blocked
     }
 
-    /// Returns whether the transfer waits for [`Self::resume`], because the destination has refused a message.
+    /// Returns whether the transfer is waiting for [`Self::resume`] after a nack.
     pub(super) fn is_paused(&self) -> bool {
         self.is_paused && self.outgoing.is_none() && self.in_flight.is_empty()
     }
@@ -238,12 +239,12 @@ impl Transfer {
         Some(bytes)
     }
 
-    /// Returns whether all messages have arrived that the shovel had to move.
+    /// Returns whether all the requested messages have been moved.
     pub(super) fn is_finished(&self) -> bool {
         self.remaining() == Some(0) && self.pending() == 0
     }
 
-    /// Goes on without the source, until the destination has confirmed the messages that have arrived.
+    /// Detaches from the source. The transfer finishes once the messages it already holds are confirmed.
     pub(super) fn lose_source(&mut self) {
         self.incoming = None;
         self.oversized = None;
@@ -252,7 +253,7 @@ impl Transfer {
         self.source_is_closed = true;
     }
 
-    /// Closes both connections. The source keeps the messages that are not confirmed.
+    /// Starts closing both connections. Unconfirmed messages stay at the source.
     pub(super) fn close(&mut self) {
         let close = ToServer::ConnectionClose(connection::Close {
             reply_code: 200,
@@ -271,14 +272,14 @@ impl Transfer {
     }
 }
 
-/// The source.
+/// Source side.
 impl Transfer {
-    /// Lets the transfer end before its number of messages if the source `queue` is empty.
+    /// Makes the transfer finish early if the source `queue` runs empty.
     pub(super) fn end_when_empty(&mut self, queue: String) {
         self.source_length = Some(SourceLength::new(queue));
     }
 
-    /// Returns whether the transfer waits for messages that its source may no longer have.
+    /// Returns whether the transfer is idle, waiting for messages that may no longer exist.
     pub(super) fn needs_source_length(&self) -> bool {
         let Some(length) = &self.source_length else {
             return false;
@@ -294,11 +295,11 @@ impl Transfer {
         }
     }
 
-    /// Handles the whole frames at the start of `bytes`, and returns their length. Stops before a message for which there is
-    /// no memory: see [`Self::shortage`].
+    /// Processes the complete frames at the start of `bytes` and returns how many bytes were consumed. Stops early if
+    /// there is no memory for a message; see [`Self::shortage`].
     ///
     /// # Errors
-    /// The source has closed the channel, or its bytes are invalid.
+    /// Fails if the source closes the channel or sends invalid frames.
     pub(super) fn read_source(&mut self, bytes: &[u8]) -> Result<usize, ClientError> {
         let mut consumed = 0;
         self.shortage = None;
@@ -321,8 +322,8 @@ impl Transfer {
         Ok(consumed)
     }
 
-    /// Returns whether the source keeps all further messages. The transfer still reads them, because a source disconnects
-    /// consumers that do not read.
+    /// Returns whether further deliveries are discarded unacknowledged, which leaves them at the source. We keep
+    /// reading because a source disconnects consumers that don't.
     fn ignores_deliveries(&self) -> bool {
         self.remaining() == Some(0) || self.oversized.is_some()
     }
@@ -330,11 +331,11 @@ impl Transfer {
     fn source_method(&mut self, method: &ToClient<'_>) -> Result<(), ClientError> {
         refuse_close(method)?;
         match method {
-            // A later acknowledgement would include the incomplete message.
+            // The previous message is incomplete, and a later multiple ack would cover it.
             ToClient::BasicDeliver(_) if self.incoming.is_some() => {
                 return Err(ClientError::Malformed);
             }
-            // An acknowledgement could not replace earlier ones.
+            // Delivery tags must increase, or acks couldn't be coalesced.
             ToClient::BasicDeliver(deliver) if deliver.delivery_tag <= self.newest => {
                 return Err(ClientError::Malformed);
             }
@@ -403,7 +404,7 @@ impl Transfer {
     /// Acknowledges a message. `multiple` includes all earlier ones.
     fn acknowledge(&mut self, delivery_tag: u64, multiple: bool) {
         if multiple {
-            // The list therefore stays short while the source does not read.
+            // Coalesce, so that the list stays short even if the source stops reading.
             self.acks.retain(|ack| ack.delivery_tag > delivery_tag);
         }
         self.acks.push_back(basic::Ack {
@@ -412,7 +413,7 @@ impl Transfer {
         });
     }
 
-    /// Encodes the acknowledgements, if the source has read the earlier ones.
+    /// Encodes pending acks, once earlier output to the source has been flushed.
     pub(super) fn write_acks(&mut self) {
         if self.to_source.is_empty() {
             self.encode_acks();
@@ -426,9 +427,9 @@ impl Transfer {
     }
 }
 
-/// The destination.
+/// Destination side.
 impl Transfer {
-    /// Begins with a new channel. Unconfirmed messages are published again, flagged as redelivered.
+    /// Switches to a new destination channel. Unconfirmed messages are republished, flagged as redelivered.
     pub(super) fn connect_destination(&mut self, frame_max: u32) {
         while let Some((mut message, _)) = self.in_flight.pop_front() {
             message.is_redelivered = true;
@@ -445,13 +446,15 @@ impl Transfer {
         self.is_paused = false;
     }
 
-    /// Returns whether the destination has closed its channel because of one of the unconfirmed messages.
+    /// Returns whether the destination closed the channel because of an unconfirmed message.
     pub(super) fn has_invalid_message(&self) -> bool {
         self.has_invalid_message && (self.outgoing.is_some() || !self.in_flight.is_empty())
     }
 
-    /// Lends that message to the caller, who has to pass it to [`Self::end_loan`]. `None`: it is one of several. The next channel
-    /// publishes them one at a time.
+    /// Lends out the offending message, which the caller must hand back through [`Self::end_loan`].
+    ///
+    /// Returns `None` if there are several candidates. The next channel then publishes them one at a time to find the
+    /// culprit.
     pub(super) fn lend_invalid_message(&mut self) -> Option<Message> {
         match (self.in_flight.len(), &self.outgoing) {
             (0, Some(_)) => self.outgoing.take().map(|(message, _)| message),
@@ -460,9 +463,9 @@ impl Transfer {
         }
     }
 
-    /// Acknowledges a lent message if it is set aside, and otherwise publishes it again.
-    pub(super) fn end_loan(&mut self, message: Message, is_set_aside: bool) {
-        if is_set_aside {
+    /// Takes back a lent message: acks it if it was quarantined, and republishes it otherwise.
+    pub(super) fn end_loan(&mut self, message: Message, is_quarantined: bool) {
+        if is_quarantined {
             self.complete_bytes -= message.memory_bytes();
             self.acknowledge(message.delivery_tag, false);
         } else {
@@ -470,15 +473,15 @@ impl Transfer {
         }
     }
 
-    /// Continues after the destination has refused a message.
+    /// Resumes publishing after a nack.
     pub(super) fn resume(&mut self) {
         self.is_paused = false;
     }
 
-    /// Encodes waiting messages, as far as the destination reads and confirms.
+    /// Encodes as many waiting messages as flow control allows.
     ///
     /// # Errors
-    /// The source has sent invalid properties.
+    /// Fails if the source sent invalid properties.
     pub(super) fn publish(&mut self) -> Result<(), ClientError> {
         while self.to_destination.len() < SHOVEL_WRITE_BYTES {
             if let Some((message, offset)) = self.outgoing.take() {
@@ -495,7 +498,7 @@ impl Transfer {
         Ok(())
     }
 
-    /// Encodes the next part of a body. A whole copy would double the memory of a large message.
+    /// Encodes the next chunk of a body. Chunking avoids holding a second copy of a large message.
     fn publish_body(&mut self, message: Message, offset: usize) {
         let frame_max = self.destination_frame_max;
         if let Some(next) = message.encode_body(offset, frame_max, &mut self.to_destination) {
@@ -528,12 +531,12 @@ impl Transfer {
     /// Like [`Self::read_source`], for the destination.
     ///
     /// # Errors
-    /// The destination has closed the channel or has lost its queue, or its bytes are invalid.
+    /// Fails if the destination closes the channel, loses its queue or sends invalid frames.
     pub(super) fn read_destination(&mut self, bytes: &[u8]) -> Result<usize, ClientError> {
         let consumed = self.destination_frames(bytes);
         self.has_invalid_message = self.publishing.ack_mode == AckMode::OnConfirm
             && consumed.as_ref().is_err_and(ClientError::is_about_content);
-        // Confirms before an error count, too.
+        // Settle even on error: confirms that arrived before it are still valid.
         self.settle();
         consumed
     }
@@ -543,7 +546,7 @@ impl Transfer {
         let frame_max = self.destination_frame_max;
         while let Some((frame, length)) = next_frame(&bytes[consumed..], frame_max)? {
             consumed += length;
-            // Headers and bodies belong to returned messages.
+            // Content frames can only belong to returned messages, so skip them.
             if let Frame::Method { payload, .. } = frame {
                 self.destination_method(&ToClient::decode(payload)?)?;
             }
@@ -569,7 +572,7 @@ impl Transfer {
         Ok(())
     }
 
-    /// Records the answer to a publish, or to all up to it.
+    /// Records an ack or nack for one publish, or with `multiple` for all up to it.
     fn answer(&mut self, number: u64, multiple: bool, answer: Answer) -> Result<(), ClientError> {
         // Publish numbers start at 1, so `in_flight` starts with the number `answered + 1`.
         let last = number
@@ -587,7 +590,7 @@ impl Transfer {
         Ok(())
     }
 
-    /// Acknowledges confirmed messages at the source, and keeps refused ones.
+    /// Acks confirmed messages at the source, and queues nacked ones for republishing.
     fn settle(&mut self) {
         let mut all_confirmed_until = None;
         while let Some((message, answer)) = self.in_flight.pop_front_if(|(_, it)| it.is_some()) {
@@ -611,7 +614,7 @@ impl Transfer {
     }
 }
 
-/// Frees the memory of a list that has become much shorter.
+/// Releases the excess capacity of a deque.
 fn shrink<T>(list: &mut VecDeque<T>) {
     let needed = list.len().max(KEPT_ENTRIES);
     if list.capacity() > 4 * needed {

@@ -1,4 +1,4 @@
-//! Addresses of brokers: RabbitMQ's AMQP URIs with their query parameters.
+//! Parses AMQP URIs, including RabbitMQ's query parameters.
 
 use std::time::Duration;
 
@@ -10,24 +10,24 @@ use warren_node::network::http::query_pairs;
 use super::tls::Tls;
 use crate::amqp_client::{FRAME_MAX, Mechanism};
 
-/// Interval of heartbeats in seconds, as RabbitMQ's shovels have it.
+/// Default heartbeat interval in seconds, as for RabbitMQ's shovels.
 const HEARTBEAT: u16 = 10;
 
-/// Time to connect, as RabbitMQ's shovels have it.
+/// Default connect timeout, as for RabbitMQ's shovels.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The address of a broker with the login.
+/// A parsed AMQP URI.
 #[derive(Debug, Clone)]
 pub struct BrokerUri {
-    /// The URI without user, password and query.
+    /// The URI without credentials or query, safe to display.
     pub shown: String,
-    /// `None`: this broker.
+    /// The remote broker, or `None` for this one.
     pub server: Option<Server>,
     /// The percent-decoded virtual host. Defaults to `/`.
     pub vhost: String,
 }
 
-/// Another broker.
+/// How to reach and authenticate with a remote broker.
 #[derive(Debug, Clone)]
 pub struct Server {
     /// Host name or IP address, without brackets.
@@ -38,7 +38,7 @@ pub struct Server {
     pub tls: Option<Tls>,
     /// SASL mechanism to authenticate with.
     pub mechanism: Mechanism,
-    /// The largest frame in bytes.
+    /// Maximum frame size in bytes.
     pub frame_max: u32,
     /// User name. Defaults to `guest`.
     pub user: String,
@@ -54,9 +54,9 @@ impl BrokerUri {
     /// Parses `amqp[s]://[user[:password]@][host[:port]][/vhost][?parameters]`.
     ///
     /// # Errors
-    /// The text has another form, or a parameter that this broker does not have. The error contains no password.
+    /// Fails if the URI is malformed or uses an unsupported parameter. The message never contains the password.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let form = || "write amqp://user:password@host:port/vhost, or amqp:// for this broker";
+        let form = || "expected amqp://user:password@host:port/vhost, or amqp:// for this broker";
         let (scheme, rest) = text.split_once("://").ok_or_else(form)?;
         let has_tls = match scheme {
             "amqp" => false,
@@ -75,7 +75,7 @@ impl BrokerUri {
         };
         let unencoded =
             "the virtual host and the password must be percent-encoded, such as %2F for /";
-        // With `@`, the path is probably the rest of a password, which must not be shown.
+        // An `@` suggests that the "path" is the tail of an unencoded password, so don't echo it.
         if path.contains(['/', '@']) {
             return Err(unencoded.into());
         }
@@ -114,7 +114,7 @@ impl Server {
             None => 5672,
             Some(port) => {
                 let parsed = port.parse().ok().filter(|port| *port > 0);
-                // The text may be a part of a password with a slash.
+                // Don't echo the port: it may be part of a password containing a slash.
                 let reason =
                     "the port is not a number; percent-encode special characters in the password";
                 parsed.ok_or_else(|| reason.to_owned())?
@@ -157,13 +157,13 @@ impl Server {
                         bytes => u32::clamp(bytes, FRAME_MIN_SIZE, FRAME_MAX),
                     };
                 }
-                // These have no effect on a client with one channel that checks certificates.
+                // Accepted but irrelevant: we use one channel and always verify certificates.
                 "channel_max" | "depth" | "fail_if_no_peer_cert" => {}
                 "auth_mechanism" => {
                     self.mechanism = match value.to_ascii_lowercase().as_str() {
                         "plain" => Mechanism::Plain,
                         "external" => Mechanism::External,
-                        _ => return Err(invalid() + "; write plain or external"),
+                        _ => return Err(invalid() + "; expected plain or external"),
                     };
                 }
                 _ => self.set_tls_parameter(name, value)?,
@@ -179,10 +179,10 @@ impl Server {
 
     fn set_tls_parameter(&mut self, name: &str, value: &str) -> Result<(), String> {
         let mut tls = self.tls.clone().unwrap_or_else(|| Tls::new(&self.host));
-        // The value may be the password of a key.
+        // Don't echo the value, which may be a key's passphrase.
         if !tls.set(name, value)? {
             return Err(format!(
-                "the parameter '{name:.32}' is not supported; the known ones are heartbeat, connection_timeout, frame_max, \
+                "the parameter '{name:.32}' is not supported; supported parameters are heartbeat, connection_timeout, frame_max, \
                  auth_mechanism, cacertfile, certfile, keyfile, verify, versions and server_name_indication"
             ));
         }
@@ -243,7 +243,7 @@ mod tests {
     #[test]
     fn invalid_uri_is_explained_without_its_password() {
         for (text, expected) in [
-            ("old:5672", "write amqp://"),
+            ("old:5672", "expected amqp://"),
             ("amqp://a:123/canary@old", "must be percent-encoded"),
             ("http://old", "'http' is neither"),
             ("amqp://a:canary@old:none", "the port is not a number"),

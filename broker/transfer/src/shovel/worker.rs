@@ -1,4 +1,4 @@
-//! The task of a shovel: connects to both brokers and moves messages until the source's connection ends.
+//! A shovel's task: connects to both ends, runs the transfer, and reconnects after errors.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,17 +20,17 @@ use super::progress::Progress;
 use super::status::{Blockage, Running, State, Status};
 use super::transfer::{Transfer, TransferLimits};
 use super::uri::BrokerUri;
-use super::{CONSUMER_TAG, ShovelHandles, set_aside};
+use super::{CONSUMER_TAG, ShovelHandles, quarantine};
 use crate::amqp_client::{CHANNEL, ClientError, durable_queue};
 use crate::limits::SHOVEL_MESSAGE_SHARE;
 
-/// Time in which a broker has to answer before messages move.
+/// Time limit for each setup step, such as declaring a queue.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Pause after a message is set aside. Each one needs two new connections, and a destination may refuse all.
-const SET_ASIDE_PAUSE: Duration = Duration::from_millis(200);
+/// Pause after quarantining a message. Each one costs two new connections, and the destination may reject them all.
+const QUARANTINE_PAUSE: Duration = Duration::from_millis(200);
 
-/// One shovel.
+/// Runs one shovel.
 pub(super) struct Worker {
     pub(super) handles: Arc<ShovelHandles>,
     pub(super) memory: Arc<SharedMemory>,
@@ -40,8 +40,7 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// Moves messages, and connects again after an error. Returns true when the shovel has moved all messages that it had to,
-    /// and false if it has stopped before.
+    /// Moves messages, reconnecting after errors. Returns true if the shovel completed, and false if it gave up.
     pub(super) async fn run(self) -> bool {
         let vhost = &*self.shovel.vhost;
         let shovel = &*self.shovel.name;
@@ -54,25 +53,22 @@ impl Worker {
             let Some(delay) = self.definition.reconnect_delay else {
                 warn!(
                     vhost,
-                    shovel, reason, "the shovel has stopped, because its reconnect-delay is 0"
+                    shovel, reason, "shovel stopped; not reconnecting because reconnect-delay is 0"
                 );
                 self.status.set(State::Terminated(reason));
                 return false;
             };
-            info!(
-                vhost,
-                shovel, reason, "the shovel connects again after a pause"
-            );
+            info!(vhost, shovel, reason, "shovel failed; will reconnect");
             self.status.set(State::Terminated(reason));
             sleep(delay).await;
         }
     }
 
-    /// Returns when all messages have been moved.
+    /// Makes one attempt. Returns `Ok` once all messages have been moved.
     async fn move_messages(&self, progress: &mut Progress) -> Result<(), String> {
         let from = self.connect(&self.definition.source.uris, "").await?;
-        // Each delivery that a shovel returns to another broker counts towards the delivery limit there. The destination
-        // therefore comes first.
+        // Open the destination before consuming. If it is down, we would only requeue deliveries, which counts towards
+        // their delivery limit.
         let to = self.open_destination().await?;
         let running = Running::new(from.uri, to.uri);
         let mut link = in_time(from.uri, self.prepare_source(from, to, progress)).await?;
@@ -86,8 +82,8 @@ impl Worker {
         refusal.map_or(Ok(()), Err)
     }
 
-    /// Moves messages until all have arrived, and connects to the destination again if its connection ends. Returns the reason
-    /// if a message cannot be moved, and the shovel does not try again.
+    /// Runs the link to completion, reconnecting the destination as needed. Returns `Ok(Some(reason))` if a message
+    /// can't be moved and retries are disabled.
     async fn run_link(
         &self,
         link: &mut Link,
@@ -129,10 +125,10 @@ impl Worker {
         Ok(None)
     }
 
-    /// Passes the messages of a link without a source to the destination. The source delivers them once more.
+    /// After losing the source, forwards the messages we still hold, even though the source will redeliver them.
     ///
-    /// Each connection that ends counts towards the source's delivery limit. Messages that have come back before therefore
-    /// reach the destination before the shovel takes them again.
+    /// Every lost connection counts towards the source's delivery limit. Flushing messages that were already
+    /// redeliveries gets them to the destination before the source can drop them.
     async fn flush_link(
         &self,
         link: &mut Link,
@@ -157,7 +153,7 @@ impl Worker {
     }
 
     fn is_finished(&self, transfer: &Transfer) -> bool {
-        // As in RabbitMQ, a number in `src-delete-after` includes refused messages.
+        // As in RabbitMQ, nacked messages count towards a numeric `src-delete-after`.
         let has_number = matches!(
             self.definition.source.delete_after,
             DeleteAfter::Messages(_)
@@ -166,12 +162,12 @@ impl Worker {
             || has_number && transfer.is_paused() && transfer.remaining() == Some(0)
     }
 
-    /// Explains why the shovel does not take the next message.
+    /// Returns an error message if the next message is too large for the shovel.
     fn oversized(&self, transfer: &Transfer) -> Option<String> {
         let size = transfer.oversized()?;
         let limit = self.largest_body();
         Some(format!(
-            "the next message has {size} bytes, and a shovel of this broker can hold {limit}; raise its memory limit"
+            "the next message is {size} bytes, but shovels on this broker can hold at most {limit}; increase the broker's memory limit"
         ))
     }
 
@@ -181,11 +177,12 @@ impl Worker {
         self.handles.amqp.message_limits.body_bytes.max(share)
     }
 
-    /// Sets the message aside for which the destination has closed its channel, as soon as it is known, and opens another channel.
+    /// Handles a channel closed over an invalid message: quarantines the culprit if it is known, and reopens the
+    /// destination.
     async fn pass_invalid_message(&self, link: &mut Link, reason: String) -> Result<(), LinkError> {
         if let Some(message) = link.transfer.lend_invalid_message() {
             let result = self
-                .serve_source_during(link, self.set_aside(&message, &reason))
+                .serve_source_during(link, self.quarantine(&message, &reason))
                 .await;
             link.transfer.end_loan(message, result.is_ok());
             result?;
@@ -197,37 +194,37 @@ impl Worker {
             .map_err(|error| LinkError::Destination(error.to_string()))
     }
 
-    async fn set_aside(&self, message: &Message, reason: &str) -> Result<(), String> {
+    async fn quarantine(&self, message: &Message, reason: &str) -> Result<(), String> {
         let vhost = &*self.shovel.vhost;
         let shovel = &*self.shovel.name;
-        let queue = set_aside::queue_name(&self.definition.source.place, shovel);
+        let queue = quarantine::queue_name(&self.definition.source.place, shovel);
         let failed =
-            |error| format!("{reason}; the message cannot be set aside in '{queue}': {error}");
+            |error| format!("{reason}; failed to quarantine the message in '{queue}': {error}");
         let source = self
             .connect(&self.definition.source.uris, "")
             .await
             .map_err(failed)?;
         in_time(
             source.uri,
-            set_aside::publish(source.client, &queue, message, reason),
+            quarantine::publish(source.client, &queue, message, reason),
         )
         .await
         .map_err(failed)?;
-        if self.status.set_aside().is_none() {
+        if self.status.quarantined().is_none() {
             warn!(
                 vhost,
                 shovel,
                 queue,
                 reason,
-                "the shovel sets messages aside that its destination refuses"
+                "shovel is quarantining messages that the destination rejects"
             );
         }
-        self.status.count_set_aside(queue, reason.to_owned());
-        sleep(SET_ASIDE_PAUSE).await;
+        self.status.count_quarantined(queue, reason.to_owned());
+        sleep(QUARANTINE_PAUSE).await;
         Ok(())
     }
 
-    /// Keeps the source's connection alive while a link without a destination waits for `work`.
+    /// Keeps the source connection alive while awaiting `work`.
     async fn serve_source_during<T>(
         &self,
         link: &mut Link,
@@ -239,7 +236,7 @@ impl Worker {
         }
     }
 
-    /// Returns the reason when the source's connection ends.
+    /// Services the source connection until it fails, and returns the reason.
     async fn serve_source(&self, link: &mut Link) -> String {
         loop {
             if let Err(LinkError::Source(reason)) = link.step(self.handles.alarms.memory()).await {
@@ -248,7 +245,7 @@ impl Worker {
         }
     }
 
-    /// Replaces the destination's connection, and keeps that of the source with its unconfirmed messages.
+    /// Reconnects the destination while keeping the source connection and its unconfirmed messages.
     async fn reconnect_destination(
         &self,
         link: &mut Link,
@@ -259,7 +256,7 @@ impl Worker {
         let shovel = &*self.shovel.name;
         info!(
             vhost,
-            shovel, reason, "the shovel connects to its destination again after a pause"
+            shovel, reason, "shovel lost its destination; will reconnect"
         );
         self.status.set(State::Terminated(reason));
         let connect = async {
@@ -279,7 +276,8 @@ impl Worker {
         link.set_destination(to).map_err(|error| error.to_string())
     }
 
-    /// Returns whether another broker serves the virtual host of the shovel or of its destination. A shovel there needs the messages.
+    /// Returns whether a migration has handed the shovel's virtual host, or its destination's, to another broker. The
+    /// messages must then be left for the shovel there.
     fn is_closed_by_migration(&self) -> bool {
         let topology = self.handles.topology.load();
         let is_closed =
@@ -287,7 +285,7 @@ impl Worker {
         is_closed(&self.shovel.vhost) || self.definition.local_destinations().any(is_closed)
     }
 
-    /// Closes both connections, so that the source has handled all acknowledgements.
+    /// Closes both connections gracefully, which guarantees that the source has processed all acks.
     async fn close(&self, link: &mut Link) -> Result<(), String> {
         link.transfer.close();
         while !(link.transfer.source_is_closed && link.transfer.destination_is_closed) {
@@ -331,7 +329,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Begins to consume from the source.
+    /// Starts consuming from the source.
     async fn prepare_source<'a>(
         &self,
         mut from: Connected<'a>,
@@ -344,7 +342,7 @@ impl Worker {
             DeleteAfter::QueueLength => Some(ready.into()),
             DeleteAfter::Never | DeleteAfter::Messages(_) => progress.remaining,
         };
-        // Without acknowledgements, the messages beyond the last one would be lost.
+        // With `no-ack`, deliveries beyond the requested count would be lost.
         let ack_mode = match self.definition.ack_mode {
             AckMode::NoAck if remaining.is_some() => AckMode::OnPublish,
             mode => mode,
@@ -384,7 +382,7 @@ impl Worker {
             name: &self.shovel.name,
             uris: [&from.uri.shown, &to.uri.shown],
         };
-        // This broker lets an administrator's shovel publish messages of all users.
+        // Only an administrator's shovel to the local broker may publish under another user's ID.
         let removes_user = to.uri.server.is_some() || self.shovel.user.is_some();
         Publishing {
             place: destination.place.clone(),
@@ -395,9 +393,9 @@ impl Worker {
     }
 }
 
-/// Returns the prefetch of a consumer that moves `remaining` messages. 0 stands for no limit.
+/// Caps the prefetch count (0 means unlimited) at the number of messages left to move.
 ///
-/// The source gets the surplus back, which counts towards its delivery limit. The next run of the same shovel moves all of it.
+/// Surplus deliveries would be requeued, which counts towards their delivery limit.
 fn prefetch(configured: u16, remaining: Option<u64>) -> u16 {
     match remaining.and_then(|remaining| u16::try_from(remaining).ok()) {
         Some(remaining) if configured == 0 || remaining < configured => remaining,
@@ -424,7 +422,7 @@ async fn consume(
     from.client.consume(prefetch_count, consume).await
 }
 
-/// Gives up if a broker does not answer.
+/// Runs a setup step with a timeout, prefixing errors with the broker's URI.
 async fn in_time<T>(
     uri: &BrokerUri,
     step: impl Future<Output = Result<T, ClientError>>,
@@ -433,14 +431,14 @@ async fn in_time<T>(
     match timeout(PREPARE_TIMEOUT, step).await {
         Ok(result) => result.map_err(|error| format!("{shown}: {error}")),
         Err(_) => Err(format!(
-            "{shown}: no answer within {} s",
+            "{shown}: timed out after {} s",
             PREPARE_TIMEOUT.as_secs()
         )),
     }
 }
 
-/// Declares the queue of a place if it is missing, and returns its name and its number of ready messages. The messages of a
-/// source exchange go through a queue of the connection.
+/// Declares the queue if it is missing, and returns its name and number of ready messages. For an exchange, declares
+/// and binds an exclusive queue instead.
 async fn open_queue(
     broker: &mut Connected<'_>,
     place: &Place,
