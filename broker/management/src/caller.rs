@@ -1,4 +1,4 @@
-//! The caller of the management API, with its permissions to see objects.
+//! Authenticates API requests and decides what the caller may see.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -21,31 +21,31 @@ use crate::handles::ApiHandles;
 use crate::response::ApiError;
 use crate::sessions::{SessionId, Sessions};
 
-/// The header with a random number for each change that a session requests.
+/// Header carrying a random ID for each change a session makes, used to detect replays.
 const REQUEST_ID: &str = "warren-request-id";
 
 /// An authenticated user.
 #[derive(Debug, Clone)]
 pub(crate) struct Caller {
     pub(crate) identity: Identity,
-    /// RabbitMQ's tags, at the time of the request.
+    /// The user's tags at the time of the request.
     pub(crate) tags: Vec<Arc<str>>,
-    /// The expiry of the credentials. `None`: they do not expire.
+    /// When the credentials expire, if ever.
     pub(crate) expires: Option<SystemTime>,
     pub(crate) proof: Proof,
 }
 
-/// The content of a request's header `Authorization`.
+/// What the `Authorization` header contained.
 #[derive(Debug, Clone)]
 pub(crate) enum Proof {
-    /// The whole value, which has a password or an access token.
+    /// A password or access token, kept as the raw header value.
     Credentials(Secret),
-    /// The token of a session.
+    /// A session token.
     Session(SessionId),
 }
 
 impl Caller {
-    /// Authenticates the credentials of a request, or returns 401. Returns 503 if those of a session cannot be checked.
+    /// Authenticates a request. Fails with 401, or with 503 if a session's credentials can't be verified right now.
     pub(crate) async fn authenticate(
         headers: &HeaderMap,
         peer: IpAddr,
@@ -63,16 +63,17 @@ impl Caller {
         let authentication = &handles.authentication;
         let login = authentication.authenticate(&credentials, LoginProtocol::Http, peer);
         let authenticated = match slot {
-            // Each forged token waits for the issuer's keys. The throttle limits the passwords that wait.
+            // Forged tokens can each wait on the issuer's keys, so let the server evict this request. Passwords are
+            // already throttled.
             Some(slot) if authentication.has_token(&credentials) => {
                 slot.replaceable_during(login).await
             }
             _ => login.await,
         };
         match (&proof, &authenticated) {
-            // Otherwise the session would continue if the user gets the old password back.
+            // End the session, or it would come back to life if the old password were restored.
             (Proof::Session(id), Err(LoginError::Credentials)) => handles.sessions.close(*id),
-            // After a 401, the management UI forgets its token.
+            // Don't return 401 for a transient failure: the UI would discard its token.
             (Proof::Session(_), Err(error)) if error.is_unchecked() => {
                 return Err(ApiError::new(
                     StatusCode::SERVICE_UNAVAILABLE,
@@ -82,7 +83,7 @@ impl Caller {
             }
             _ => {}
         }
-        // The log has the reason. The response must not reveal it.
+        // The reason is logged but must not be revealed to the client.
         let Authenticated {
             identity, expires, ..
         } = authenticated.map_err(|_| ApiError::not_authenticated())?;
@@ -95,13 +96,13 @@ impl Caller {
         })
     }
 
-    /// Refuses a user without a tag that the route requires.
+    /// Checks that the user has one of the tags the route requires.
     pub(crate) fn check_access(&self, access: Access) -> Result<(), ApiError> {
         let tags = access.tags();
         if tags.is_empty() || tags.iter().any(|tag| self.has_tag(tag)) {
             return Ok(());
         }
-        // RabbitMQ checks this tag first.
+        // RabbitMQ checks for management access first, which determines the error text.
         let managers = Access::Management;
         let is_manager = managers.tags().iter().any(|tag| self.has_tag(tag));
         Err(ApiError::not_authorised(
@@ -109,8 +110,8 @@ impl Caller {
         ))
     }
 
-    /// Returns the key under which the caller shares limits. A team can create any number of ServiceAccounts, so those
-    /// of a namespace have one key.
+    /// Returns the key that limits are accounted to. All ServiceAccounts in a namespace share one, since a tenant can
+    /// create any number of them.
     pub(crate) fn tenant(&self) -> Arc<str> {
         tenant_of(self.identity.name())
     }
@@ -129,8 +130,8 @@ impl Caller {
         self.has_tag("monitoring") || self.is_administrator()
     }
 
-    /// Returns whether the caller may see the objects of a virtual host. This takes a permission or the tag
-    /// `administrator`.
+    /// Returns whether the caller may see a virtual host's objects, which requires permissions there or the
+    /// `administrator` tag.
     pub(crate) fn sees(&self, topology: &Topology, vhost: &str) -> bool {
         self.is_administrator() || topology.may_access_vhost(&self.identity, vhost)
     }
@@ -146,8 +147,10 @@ fn read_authorization(headers: &HeaderMap, sessions: &Sessions) -> Option<(Crede
     Some((credentials(authorization.expose())?, Proof::Session(id)))
 }
 
-/// Refuses the second request with an id. If a reused connection ends without a response, browsers send the request again,
-/// also a `POST`. That would discard, move or publish messages twice.
+/// Rejects a request whose ID has been seen before.
+///
+/// Browsers silently retry even a `POST` when a reused connection closes without a response, which would discard, move
+/// or publish messages twice.
 fn refuse_repetition(
     headers: &HeaderMap,
     proof: &Proof,
@@ -172,7 +175,7 @@ fn refuse_repetition(
     ))
 }
 
-/// Parses the value of a header `Authorization`: `Basic` (RFC 7617) or `Bearer` (RFC 6750).
+/// Parses a `Basic` (RFC 7617) or `Bearer` (RFC 6750) authorization header.
 fn credentials(value: &[u8]) -> Option<Credentials> {
     let (scheme, shown) = std::str::from_utf8(value).ok()?.split_once(' ')?;
     match scheme.to_ascii_lowercase().as_str() {
@@ -182,7 +185,7 @@ fn credentials(value: &[u8]) -> Option<Credentials> {
     }
 }
 
-/// Returns whether these are the credentials of a new RabbitMQ or Warren.
+/// Returns whether these are the default `guest`/`guest` credentials.
 fn is_known_to_everybody(credentials: &Credentials) -> bool {
     match credentials {
         Credentials::Password(login) => {
@@ -212,7 +215,7 @@ fn tenant_of(user: &Arc<str>) -> Arc<str> {
 
 /// The user tag that a route requires, as in RabbitMQ.
 ///
-/// A path with `{vhost}` also requires that the caller may see the virtual host. To others the response is 404.
+/// If the path contains `{vhost}`, the caller must also be able to see that virtual host, or gets a 404.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
     /// Any authenticated user.
@@ -228,7 +231,7 @@ pub(crate) enum Access {
 }
 
 impl Access {
-    /// Returns the tags of which a user needs one. [`Self::Login`] needs none.
+    /// Returns the tags that grant this access. Empty for [`Self::Login`], which needs none.
     pub(crate) const fn tags(self) -> &'static [&'static str] {
         match self {
             Self::Login => &[],
@@ -239,7 +242,7 @@ impl Access {
         }
     }
 
-    /// Returns RabbitMQ's text for a user without these tags.
+    /// Returns RabbitMQ's error text for a user lacking this access.
     pub(crate) const fn refusal(self) -> &'static str {
         match self {
             Self::Login | Self::Management => "Not management user",

@@ -1,4 +1,4 @@
-//! The way of a request from the router to its handler.
+//! Takes a request from the router to its handler: authentication, authorization, limits and timeouts.
 
 use std::sync::Arc;
 
@@ -35,22 +35,22 @@ use crate::response::{
 };
 use crate::route_types::{Access, Handler, Method, ResponseSize, Route};
 
-/// Serves requests within the limits that all of them share.
+/// Runs handlers, enforcing the limits shared by all requests.
 pub(crate) struct Dispatcher {
     handles: Arc<ApiHandles>,
     config: ManagementConfig,
     request_rates: Option<RequestRates>,
-    /// Limits requests that use an AMQP client inside the broker.
+    /// Limits concurrent in-process AMQP clients.
     amqp_clients: Arc<KeyedPermits<Arc<str>>>,
     /// Limits readers of queue statistics.
     statistics_readers: Arc<Semaphore>,
     responses: ResponsePermits,
-    /// Slow readers must not keep an administrator or the operator from revoking their access.
+    /// A separate pool, so that slow readers can't stop an administrator or the operator from revoking their access.
     responses_of_administrators: ResponsePermits,
     bodies: RequestBodies,
 }
 
-/// Limits large responses: see [`ResponseSize`].
+/// Limits concurrent large responses; see [`ResponseSize`].
 struct ResponsePermits {
     lists: KeyedPermits<Arc<str>>,
     objects: KeyedPermits<Arc<str>>,
@@ -73,16 +73,16 @@ impl ResponsePermits {
     }
 }
 
-/// Limits the requests a second of each [tenant](Caller::tenant).
+/// Rate-limits requests per [tenant](Caller::tenant).
 struct RequestRates {
     per_second: u32,
     limiter: Mutex<KeyedRateLimiter<Arc<str>>>,
 }
 
-/// The parameters of the path with their values.
+/// Path parameters as `(name, value)` pairs.
 type PathParameters = Vec<(String, String)>;
 
-/// A request of an authenticated user, before its body has been read.
+/// An authenticated request whose body hasn't been read yet.
 struct ReceivedRequest {
     headers: HeaderMap,
     query: Query,
@@ -99,7 +99,7 @@ impl Dispatcher {
             config: config.clone(),
             request_rates: RequestRates::new(config.requests_per_second),
             statistics_readers: Arc::new(Semaphore::new(STATISTICS_AT_ONCE)),
-            // One tenant gets at most half of the permits, so that others do not wait for it.
+            // Cap each tenant at half the permits so that it can't starve the others.
             amqp_clients: Arc::new(KeyedPermits::new(INTERNAL_CLIENTS, INTERNAL_CLIENTS / 2)),
             responses: ResponsePermits::new(),
             responses_of_administrators: ResponsePermits::new(),
@@ -146,7 +146,7 @@ impl Dispatcher {
         let Some(origin) = request.headers.get(ORIGIN) else {
             return false;
         };
-        // A browser submits a form without a preflight request, and adds the password that it remembers.
+        // Browsers submit forms without a preflight and attach cached credentials, so with `*` only JSON may be posted.
         let content_type = request.headers.get(CONTENT_TYPE);
         let is_json = content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/json"));
         if self.config.allows_all_origins() && request.method == axum::http::Method::POST {
@@ -155,7 +155,7 @@ impl Dispatcher {
         self.config.allows_origin(origin.as_bytes())
     }
 
-    /// Handles the request of an authenticated user, and writes to the audit log if that user lacks a right.
+    /// Handles an authenticated request, recording authorization failures in the audit log.
     async fn authorize(&self, route: &'static Route, request: ReceivedRequest) -> Response {
         let user = Arc::clone(request.caller.identity.name());
         let path = request.path.clone();
@@ -196,7 +196,7 @@ impl Dispatcher {
             reason: header(&request.headers, "x-reason"),
             content_type: header(&request.headers, "content-type").unwrap_or_default(),
             body,
-            // The snapshot is taken when the whole request has arrived.
+            // Take the snapshot only now that the whole request has arrived.
             topology: self.handles.topology.load_full(),
             caller: request.caller,
             path: request.path,
@@ -236,7 +236,8 @@ impl Dispatcher {
         Ok(hold_permit(response, permit))
     }
 
-    /// Waits for the memory that a list usually needs. Its handler charges the actual objects, and cannot wait.
+    /// Waits until there is memory for a typical list of this kind. The handler charges the real objects later, but
+    /// can't wait.
     async fn reserve_list(
         &self,
         size: ResponseSize,
@@ -244,7 +245,7 @@ impl Dispatcher {
     ) -> Result<(), ApiError> {
         let alarms = &self.handles.alarms;
         let topology = self.handles.topology.load().memory_bytes();
-        // The JSON of an object is larger than the object.
+        // An object's JSON is larger than the object itself.
         let bytes = match size {
             ResponseSize::Fixed | ResponseSize::Object | ResponseSize::List => return Ok(()),
             ResponseSize::Queues => topology,
@@ -258,12 +259,12 @@ impl Dispatcher {
     }
 }
 
-/// Charges the tree of the request's body, before a handler parses it.
+/// Charges the memory needed to parse the body, before the handler does so.
 async fn charge_body(route: &Route, request: &ApiRequest) -> Result<(), ApiError> {
     let mut bytes = parsed_bytes(&request.body);
-    // Only definitions have a higher limit. They come from administrators, one document at a time.
+    // Definitions are exempt from the per-request budget: only administrators send them, one at a time.
     if route.body_limit <= BODY_BYTES {
-        // Handlers decode the values, and encode them again for AMQP.
+        // Handlers decode the values and then re-encode them for AMQP.
         bytes += 2 * request.body.len() as u64;
         request.memory.check_share(bytes)?;
     }
@@ -282,7 +283,7 @@ impl RequestRates {
         })
     }
 
-    /// Counts a request of a user, or refuses it with 429.
+    /// Counts a request, failing with 429 if the user is over the limit.
     fn count(&self, user: &Arc<str>, now: Instant) -> Result<(), ApiError> {
         if self.limiter.lock().admit(Arc::clone(user), now) {
             return Ok(());
@@ -299,7 +300,7 @@ impl RequestRates {
     }
 }
 
-/// Returns a header, if it is there and is text.
+/// Returns a header's value if it is present and valid ASCII.
 fn header(headers: &HeaderMap, name: &str) -> Option<String> {
     headers.get(name)?.to_str().ok().map(str::to_owned)
 }
@@ -337,7 +338,7 @@ fn log_denial(user: &str, route: &Route, path: &PathParameters, error: &ApiError
     audit_log::refused(user, &action, object, &error.reason);
 }
 
-/// Refuses a request for a virtual host that the caller may not see, as if it did not exist.
+/// Treats a virtual host that the caller may not see as nonexistent.
 fn check_vhost(route: &Route, request: &ApiRequest) -> Result<(), ApiError> {
     let is_read = route.method == Method::Get;
     let is_checked = is_read || matches!(route.access, Access::Management | Access::Policymaker);
@@ -353,12 +354,12 @@ fn check_vhost(route: &Route, request: &ApiRequest) -> Result<(), ApiError> {
     })
 }
 
-/// Runs the handler, and reduces its response to the columns that the request names.
+/// Runs the handler and applies the `columns` filter to its response.
 pub(crate) async fn run_handler(route: &'static Route, request: ApiRequest) -> ApiResult {
     let columns = request.columns.clone();
     let response = match route.handler {
         Handler::Async(handle) => handle(request).await,
-        // A large response takes a while to make, and this thread serves other requests too.
+        // Build large responses on the blocking pool, so that they don't stall other requests.
         Handler::Sync(handle) => match request.permit.clone() {
             Some(permit) => blocking::run_with_permit(permit, move || handle(&request))
                 .await
@@ -372,10 +373,10 @@ pub(crate) async fn run_handler(route: &'static Route, request: ApiRequest) -> A
     })
 }
 
-/// Refuses requests of another site's page, except links to this API.
+/// Rejects cross-site requests other than plain navigation (CSRF protection).
 ///
-/// A browser adds the passwords that it remembers to such requests. It names the site in `Origin`, or describes the
-/// request in `Sec-Fetch-Site`, for example if the page loads an image.
+/// Browsers attach cached credentials to such requests. We recognize them by `Origin`, or by `Sec-Fetch-Site` when
+/// there is no origin, as for an image load.
 fn refuse_cross_site(headers: &HeaderMap) -> Result<(), ApiError> {
     let value = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let is_own_origin = !headers.contains_key(ORIGIN) || {

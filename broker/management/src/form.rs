@@ -1,16 +1,16 @@
-//! Files that a browser or `curl -F` uploads as a form (`multipart/form-data`, RFC 7578).
+//! Extracts file uploads from `multipart/form-data` bodies (RFC 7578), as sent by browsers and `curl -F`.
 
 use bytes::Bytes;
 
 use crate::response::ApiError;
 
-/// The name of the field with the file, as in RabbitMQ.
+/// The form field holding the file, as in RabbitMQ.
 const FIELD: &str = "file";
 
-/// Returns the uploaded file of a form, or the whole body of any other request.
+/// Returns the uploaded file, or the whole body if the request is not a form.
 ///
 /// # Errors
-/// The form has no field `file`, or its end is missing.
+/// Fails if the form is truncated or has no `file` field.
 pub(crate) fn uploaded_file(content_type: &str, body: &Bytes) -> Result<Bytes, ApiError> {
     let Some(boundary) = boundary(content_type) else {
         return Ok(body.clone());
@@ -35,7 +35,7 @@ pub(crate) fn uploaded_file(content_type: &str, body: &Bytes) -> Result<Bytes, A
     Err(ApiError::bad_request(reason))
 }
 
-/// Returns the text that separates the fields of a form; `None` if the request is no form.
+/// Returns the multipart boundary, or `None` if the request is not a form.
 fn boundary(content_type: &str) -> Option<&str> {
     let (kind, parameters) = content_type.split_once(';')?;
     if !kind.trim().eq_ignore_ascii_case("multipart/form-data") {
@@ -47,7 +47,7 @@ fn boundary(content_type: &str) -> Option<&str> {
     Some(boundary.trim().trim_matches('"')).filter(|boundary| !boundary.is_empty())
 }
 
-/// Returns whether these headers belong to the field with the file.
+/// Returns whether a part's headers identify it as the file field.
 fn is_file(headers: &[u8]) -> bool {
     let headers = String::from_utf8_lossy(headers);
     let mut parameters = headers.split([';', '\r', '\n']).map(str::trim);

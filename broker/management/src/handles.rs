@@ -1,4 +1,4 @@
-//! The parts of the broker that handlers reach.
+//! The parts of the broker available to handlers.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ use crate::queue_restore_report::Report;
 use crate::scaling_report::ScalingReport;
 use crate::sessions::Sessions;
 
-/// The parts of the broker that the API shows or changes. No feature imports the API, so none reaches another one through it.
+/// Handles to everything the API reads or changes.
 pub(crate) struct ApiHandles {
     pub(crate) topology: Arc<ArcSwap<Topology>>,
     pub(crate) metadata: MetadataHandle,
@@ -53,15 +53,15 @@ pub(crate) struct ApiHandles {
     pub(crate) migration: Arc<Migration>,
     /// The state of a restore or a demotion.
     pub(crate) parameters: Arc<Parameters>,
-    /// `None`: the node writes no backup.
+    /// `None` if backups are not configured.
     pub(crate) backup: Option<Arc<Backup>>,
-    /// The last restore of queues from that backup.
+    /// Progress of the most recent queue restore.
     pub(crate) queue_restore: Mutex<Option<Report>>,
-    /// The consumers that the operator of Kubernetes scales.
+    /// The Kubernetes operator's latest autoscaling report.
     pub(crate) scaling: ScalingReport,
     pub(crate) sessions: Sessions,
-    /// One permit for each queue, with which a move checks the room for a batch of messages and publishes them.
+    /// One permit per destination queue, held while a move checks capacity for a batch and publishes it.
     pub(crate) move_destinations: KeyedPermits<QueueId>,
-    /// Locked between the check and the change of a parameter with `no-replace`.
+    /// Makes the check-then-create of a `no-replace` parameter atomic.
     pub(crate) parameter_creation: tokio::sync::Mutex<()>,
 }

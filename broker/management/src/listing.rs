@@ -1,4 +1,4 @@
-//! Lists with RabbitMQ's query parameters for order, pages and fields.
+//! Sorting, pagination and column selection, using RabbitMQ's query parameters.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use crate::response::ApiError;
 /// The default number of items on a page.
 const PAGE_SIZE: usize = 100;
 
-/// The list that a query asks for.
+/// How a query wants a list sorted and paginated.
 #[derive(Debug)]
 pub(crate) struct Listing<'q> {
     /// The field to sort by. Dots separate the names of nested fields.
@@ -22,21 +22,21 @@ pub(crate) struct Listing<'q> {
     page: Option<Page>,
 }
 
-/// A page of a list and the names on it.
+/// The requested page and name filter.
 #[derive(Debug)]
 pub(crate) struct Page {
     /// The page number, from 1.
     number: usize,
     size: usize,
     filter: Filter,
-    /// The fields that the filter examines in a list of JSON objects.
+    /// The fields to match the filter against.
     filter_fields: Vec<String>,
 }
 
-/// The names on the pages.
+/// Filters items by name.
 #[derive(Debug)]
 enum Filter {
-    /// Names that contain this text in lower case, regardless of their case.
+    /// Case-insensitive substring match. The needle is stored in lower case.
     Contains(String),
     Matches(Pattern),
 }
@@ -63,12 +63,12 @@ impl<'q> Listing<'q> {
         })
     }
 
-    /// Returns the field to sort by, unless that is the name.
+    /// Returns the sort field, or `None` when sorting by name.
     pub(crate) fn sorts_by(&self) -> Option<&'q str> {
         self.sort.filter(|key| *key != "name")
     }
 
-    /// Sorts the items and returns the list or one page of it. The items come sorted by name.
+    /// Filters, sorts and paginates `items`, which must already be sorted by name.
     pub(crate) fn apply(&self, mut items: Vec<Json>) -> Result<Json, ApiError> {
         let total = items.len();
         if let Some(page) = &self.page {
@@ -142,7 +142,7 @@ impl Page {
         })
     }
 
-    /// Returns whether the pages include this name.
+    /// Returns whether `name` passes the filter.
     pub(crate) fn takes(&self, name: &str) -> bool {
         self.filter.takes(name)
     }
@@ -152,8 +152,7 @@ impl Page {
         self.number.saturating_mul(self.size)
     }
 
-    /// Returns the items of this page, and an object with the numbers of items and pages.
-    /// `total`: the number of items before the selection by name.
+    /// Returns this page's items and the pagination counts. `total` is the item count before filtering.
     pub(crate) fn cut<T>(
         &self,
         items: Vec<T>,
@@ -209,7 +208,7 @@ pub(crate) fn field<'j>(item: &'j Json, key: &str) -> Option<&'j Json> {
     }
 }
 
-/// Compares two fields: missing fields come first, then numbers, then texts.
+/// Orders missing values first, then booleans, numbers and strings.
 fn compare(one: Option<&Json>, other: Option<&Json>) -> Ordering {
     match (one, other) {
         (Some(Json::Number(one)), Some(Json::Number(other))) => one
@@ -232,7 +231,7 @@ fn rank(value: Option<&Json>) -> u8 {
     }
 }
 
-/// The fields that the parameter `columns` names.
+/// The fields selected by the `columns` parameter.
 #[derive(Debug)]
 pub(crate) struct Columns(Vec<Column>);
 
@@ -244,10 +243,10 @@ struct Column {
 }
 
 impl Columns {
-    /// Parses names with commas between them. Dots separate the names of nested fields.
+    /// Parses a comma-separated list of fields, with dots for nesting.
     ///
     /// # Errors
-    /// 400 for more than [`COLUMNS`] names.
+    /// 400 if there are more than [`COLUMNS`].
     pub(crate) fn parse(text: &str) -> Result<Self, ApiError> {
         let names: BTreeSet<_> = text.split(',').map(str::trim).collect();
         if names.len() > COLUMNS {
@@ -264,7 +263,7 @@ impl Columns {
         Self(names.iter().map(|name| Column::new(name)).collect())
     }
 
-    /// Reduces a response to these fields: an object, each object of a list, or each item of a page.
+    /// Keeps only these fields in a response, whether it is an object, a list or a page.
     pub(crate) fn of_answer(&self, answer: Json) -> Json {
         match answer {
             Json::Array(items) => items.iter().map(|item| self.of(item)).collect(),
@@ -281,7 +280,7 @@ impl Columns {
         }
     }
 
-    /// Reduces an object to these fields.
+    /// Keeps only these fields of an object.
     pub(crate) fn of(&self, item: &Json) -> Json {
         let mut out = Map::new();
         for Column { name, path } in &self.0 {
@@ -296,7 +295,7 @@ impl Columns {
     }
 }
 
-/// Sets a nested field, and creates the objects around it.
+/// Sets a nested field, creating parent objects as needed.
 fn put(out: &mut Map<String, Json>, path: &[String], value: &Json) {
     match path {
         [] => {}

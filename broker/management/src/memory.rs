@@ -1,7 +1,7 @@
-//! The memory of one request: the tree of its body, its messages, and its response.
+//! Per-request memory accounting for the parsed body, messages and the response.
 //!
-//! A handler charges bytes before it allocates them. Lists are charged object by object, because only the conversion shows the
-//! size of an object. A request for which the node has no memory gets status 503.
+//! Handlers charge memory before allocating it. Lists are charged one object at a time, since an object's size is only
+//! known once it has been converted. If the node is out of memory, the request gets status 503.
 
 use std::sync::Arc;
 
@@ -19,10 +19,10 @@ use crate::limits::{
 };
 use crate::response::ApiError;
 
-/// Reservations are multiples of this number of bytes, so that a list needs few of them.
+/// Reservation granularity, so that a long list needs few reservations.
 const STEP_BYTES: u64 = 128 << 10;
 
-/// The memory of one request. Dropping the value releases it.
+/// One request's memory, released on drop.
 #[derive(Debug)]
 pub(crate) struct RequestMemory {
     alarms: Arc<Alarms>,
@@ -49,17 +49,18 @@ impl RequestMemory {
         }
     }
 
-    /// Allows `bytes` more without a reservation. Only for requests whose number a permit limits.
+    /// Allows another `bytes` without a reservation. Only use this for requests whose concurrency is bounded by a
+    /// permit.
     pub(crate) fn allow(&self, bytes: u64) {
         self.account.lock().covered += bytes;
     }
 
-    /// Returns the bytes that are charged.
+    /// Returns the total charged so far.
     pub(crate) fn charged(&self) -> u64 {
         self.account.lock().charged
     }
 
-    /// Takes back the charges since [`Self::charged`] has returned `bytes`. Later charges use their reservations.
+    /// Rolls back to an earlier value of [`Self::charged`]. The reservations are kept for later charges.
     pub(crate) fn refund_to(&self, bytes: u64) {
         self.account.lock().charged = bytes;
     }
@@ -67,7 +68,7 @@ impl RequestMemory {
     /// Charges `bytes` without waiting.
     ///
     /// # Errors
-    /// 503: the node has no memory for them.
+    /// 503 if the node is out of memory.
     pub(crate) fn try_charge(&self, bytes: u64) -> Result<(), ApiError> {
         let mut account = self.account.lock();
         let charged = account.charged + bytes;
@@ -84,10 +85,10 @@ impl RequestMemory {
         Ok(())
     }
 
-    /// Charges `bytes`, and waits up to [`REQUEST_QUEUE_TIMEOUT`] for them.
+    /// Charges `bytes`, waiting up to [`REQUEST_QUEUE_TIMEOUT`] for memory.
     ///
     /// # Errors
-    /// 503: the node has no memory for them.
+    /// 503 if the node is still out of memory.
     pub(crate) async fn charge(&self, bytes: u64) -> Result<(), ApiError> {
         let end = Instant::now() + REQUEST_QUEUE_TIMEOUT;
         loop {
@@ -99,11 +100,10 @@ impl RequestMemory {
         }
     }
 
-    /// Checks that the request stays within its share of the memory limit with `bytes` more. Without the share, the body or the
-    /// messages of one request could use all free memory.
+    /// Checks that another `bytes` fit in the per-request budget, which keeps one request from taking all free memory.
     ///
     /// # Errors
-    /// 503: it does not.
+    /// 503 if they don't.
     pub(crate) fn check_share(&self, bytes: u64) -> Result<(), ApiError> {
         let share = self.alarms.memory().limit / REQUEST_MEMORY_SHARE;
         let charged = self.charged() + bytes;
@@ -114,10 +114,10 @@ impl RequestMemory {
         Ok(())
     }
 
-    /// Collects the objects of a list, and charges each of them with its text.
+    /// Collects a list, charging for each object and its serialized form.
     ///
     /// # Errors
-    /// 503: the node has no memory for the list.
+    /// 503 if the node runs out of memory.
     pub(crate) fn collect(
         &self,
         objects: impl Iterator<Item = Json>,
@@ -130,7 +130,7 @@ impl RequestMemory {
         Ok(list)
     }
 
-    /// Keeps the reservations until a measurement of the node's memory includes the response.
+    /// Holds the reservations until the next memory reading, which will include the response.
     pub(crate) fn release_after_measurement(self: Arc<Self>) {
         tokio::spawn(async move {
             sleep(MEMORY_INTERVAL).await;

@@ -23,38 +23,38 @@ use crate::memory::RequestMemory;
 use crate::query::Query;
 use crate::response::{ApiError, ApiResponse, ApiResult};
 
-/// A request for a handler.
+/// Everything a handler needs to serve a request.
 pub(crate) struct ApiRequest {
     pub(crate) handles: Arc<ApiHandles>,
-    /// The topology when the request came.
+    /// A snapshot taken when the request arrived.
     pub(crate) topology: Arc<Topology>,
     pub(crate) caller: Caller,
     /// The decoded parameters of the path.
     pub(crate) path: Vec<(String, String)>,
     pub(crate) query: Query,
     pub(crate) body: Bytes,
-    /// The header `content-type`. Empty if it is missing.
+    /// The `content-type` header, or empty.
     pub(crate) content_type: String,
-    /// The header `x-reason`: the reason for closing a connection.
+    /// The `x-reason` header, used when closing a connection.
     pub(crate) reason: Option<String>,
-    /// The fields that the response is reduced to. `None`: all fields.
+    /// The fields to include in the response, or `None` for all.
     pub(crate) columns: Option<Arc<Columns>>,
     /// The client's address.
     pub(crate) peer: SocketAddr,
-    /// The follower that has forwarded the request.
+    /// The follower that forwarded the request, if any.
     pub(crate) via: Option<NodeId>,
-    /// Limits AMQP clients inside the broker.
+    /// Limits concurrent in-process AMQP clients.
     pub(crate) amqp_clients: Arc<KeyedPermits<Arc<str>>>,
     /// Limits readers of queue statistics.
     pub(crate) statistics_readers: Arc<Semaphore>,
-    /// The permit to make a large response. Blocking work for the request holds it too.
+    /// The large-response permit, shared with any blocking work done for this request.
     pub(crate) permit: Option<Arc<KeyedPermit>>,
     /// The memory for the body, for messages and for the response.
     pub(crate) memory: Arc<RequestMemory>,
 }
 
 impl ApiRequest {
-    /// Returns a parameter of the path. The route defines its name.
+    /// Returns the named path parameter.
     pub(crate) fn parameter(&self, parameter: &str) -> &str {
         self.path
             .iter()
@@ -62,7 +62,7 @@ impl ApiRequest {
             .map_or("", |(_, value)| value)
     }
 
-    /// Returns the exchange in the path. Paths call the default exchange `amq.default`.
+    /// Returns an exchange name from the path, mapping `amq.default` to the default exchange.
     pub(crate) fn exchange_name(&self, parameter: &str) -> &str {
         match self.parameter(parameter) {
             "amq.default" => "",
@@ -78,7 +78,7 @@ impl ApiRequest {
             .ok_or_else(ApiError::not_found)
     }
 
-    /// Returns the virtual host in the path for a change. The topology checks the caller's permissions.
+    /// Returns the virtual host that a change targets. Permissions are checked later, by the topology.
     pub(crate) fn target_vhost(&self) -> Result<&Vhost, ApiError> {
         self.topology
             .vhost(self.parameter("vhost"))
@@ -97,15 +97,14 @@ impl ApiRequest {
             .filter(|vhost| self.caller.sees(&self.topology, vhost.name()))
     }
 
-    /// Returns whether this is the name of the node's own user. That user has all permissions and is not in the
-    /// topology.
+    /// Returns whether `name` is the node's own user, who has full access and isn't stored in the topology.
     pub(crate) fn is_node_user(&self, name: &str) -> bool {
         self.node_user().is_some_and(|node| node == name)
     }
 
-    /// Stores the built-in user in the topology if it has this name. Then its permissions and password can change.
+    /// If `name` is the built-in user, stores it in the topology so that its password and permissions can be changed.
     ///
-    /// The stored user keeps its password and all permissions. A user from `[default_user]` is never stored.
+    /// It keeps its password and full access. A user configured in `[default_user]` is never stored.
     pub(crate) async fn store_node_user(&mut self, name: &str) -> Result<(), ApiError> {
         if self.is_node_user(name) && !self.handles.authentication.configures_node_user() {
             // The built-in user's password is the same as the user name.
@@ -131,7 +130,7 @@ impl ApiRequest {
             })
     }
 
-    /// Stores the built-in user before other users are created, because the first stored user replaces it.
+    /// Stores the built-in user. Call this before creating another user, which would otherwise replace it.
     pub(crate) async fn store_built_in_user(&mut self) -> Result<(), ApiError> {
         match self.node_user() {
             Some(name) => self.store_node_user(&name).await,
@@ -160,7 +159,7 @@ impl ApiRequest {
         fields::read(fields).map_err(ApiError::bad_request)
     }
 
-    /// Asks the metadata task for a change in the caller's name.
+    /// Asks the metadata task to make a change on the caller's behalf.
     pub(crate) async fn change(&self, vhost: &str, action: Action) -> Result<Outcome, ApiError> {
         let request = Request {
             connection: ConnectionId::NODE,

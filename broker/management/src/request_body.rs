@@ -1,4 +1,4 @@
-//! Reads request bodies, within the memory for all of them.
+//! Reads request bodies within a shared memory budget.
 
 use std::sync::Arc;
 
@@ -17,14 +17,14 @@ use crate::limits::{
 use crate::response::{ApiError, acquire_permit};
 use crate::route_types::{Method, Route};
 
-/// Limits the request bodies that are in memory at once.
+/// Limits how many request bodies are in memory at once.
 ///
-/// A client can announce a body and never finish it, so a permit is needed before the first byte is
-/// read. Small bodies need none.
+/// A client can start a body and never finish it, so the permit is taken before reading the first byte. Small bodies
+/// are exempt.
 pub(crate) struct RequestBodies {
     /// Bodies of up to [`BODY_BYTES`].
     usual: KeyedPermits<Arc<str>>,
-    /// Larger ones, which only definitions may have.
+    /// Larger bodies, which are only allowed for definitions.
     definitions: KeyedPermits<Arc<str>>,
 }
 
@@ -36,8 +36,9 @@ impl RequestBodies {
         }
     }
 
-    /// Reads the body of a user's request. The caller holds the permit while it uses the body.
-    /// The free memory limits the size of definitions.
+    /// Reads a request body. Hold the returned permit for as long as the body is in use.
+    ///
+    /// The size of a definitions document is further limited by the free memory.
     ///
     /// # Errors
     /// - 503: too many other bodies are in memory
@@ -55,7 +56,7 @@ impl RequestBodies {
         }
         let announced = body.size_hint().upper().unwrap_or(u64::MAX);
         let permit = self.acquire(user, announced.min(route.body_limit)).await?;
-        // A route without definitions has a smaller limit.
+        // Shrink the limit to what free memory can import, but never below the ordinary body limit.
         let fitting = (alarms.free_memory() / DEFINITIONS_MEMORY).max(BODY_BYTES);
         let limit = usize::try_from(route.body_limit.min(fitting)).unwrap_or(usize::MAX);
         let bytes = timeout(BODY_TIMEOUT, collect(body, limit))
@@ -72,7 +73,7 @@ impl RequestBodies {
         Ok((bytes, permit))
     }
 
-    /// Waits for the right to keep a body of up to `size` bytes in memory.
+    /// Waits for a permit to hold a body of up to `size` bytes.
     async fn acquire(&self, user: &Arc<str>, size: u64) -> Result<Option<KeyedPermit>, ApiError> {
         if size <= SMALL_BODY_BYTES {
             return Ok(None);
@@ -88,10 +89,10 @@ impl RequestBodies {
     }
 }
 
-/// Reads a body of up to `limit` bytes. Returns `None` if it is longer.
+/// Reads a body, or returns `None` if it exceeds `limit`.
 ///
-/// The rest of a longer body is read too, because many clients read no response before they have sent the
-/// whole request.
+/// An oversized body is still drained, because many clients don't read the response until they have sent the whole
+/// request.
 async fn collect(mut body: Body, limit: usize) -> Result<Option<Bytes>, axum::Error> {
     let discarded = usize::try_from(DEFINITIONS_BYTES).unwrap_or(usize::MAX);
     let mut bytes = Vec::new();
@@ -113,8 +114,7 @@ async fn collect(mut body: Body, limit: usize) -> Result<Option<Bytes>, axum::Er
     Ok(Some(bytes.into()))
 }
 
-/// Returns the response to a body of more than `limit` bytes. `is_memory_low`: the limit depends on the
-/// free memory.
+/// Builds the 413 response. `is_memory_low` means that `limit` was lowered for lack of free memory.
 fn too_large(limit: usize, is_memory_low: bool) -> ApiError {
     let mut reason = format!("the body is larger than {limit} bytes");
     if is_memory_low {

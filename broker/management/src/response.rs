@@ -33,11 +33,11 @@ pub(crate) type ApiResult = Result<ApiResponse, ApiError>;
 pub(crate) enum ApiResponse {
     /// 200 with a JSON body.
     Json(Json),
-    /// 200 with a JSON body that is created while the client reads.
+    /// 200 with a streamed JSON body.
     Stream(Body),
     /// 200 with an endless stream of JSON lines.
     Lines(Body),
-    /// 200 with metrics in Prometheus' text format, which are written while the client reads.
+    /// 200 with streamed metrics in the Prometheus text format.
     Metrics(Body),
     /// 201: the object is new.
     Created,
@@ -84,7 +84,7 @@ impl ApiError {
         Self::new(StatusCode::NOT_FOUND, "Object Not Found", "Not Found")
     }
 
-    /// 404 for another object that the request needs.
+    /// 404 for an object that the request refers to, other than the one in the path.
     pub(crate) fn missing(reason: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, "not_found", reason)
     }
@@ -99,7 +99,7 @@ impl ApiError {
         Self::new(StatusCode::UNAUTHORIZED, "not_authorized", "Not_Authorized")
     }
 
-    /// 500 for a defect of the broker.
+    /// 500 for a bug in the broker.
     pub(crate) fn defect() -> Self {
         Self::new(
             StatusCode::INTERNAL_SERVER_ERROR,
@@ -113,7 +113,7 @@ impl ApiError {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "timeout", reason)
     }
 
-    /// 503 while the node stops.
+    /// 503 during shutdown.
     pub(crate) fn stopping() -> Self {
         Self::new(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -123,7 +123,7 @@ impl ApiError {
     }
 }
 
-/// Converts the reply codes of AMQP to RabbitMQ's HTTP statuses.
+/// Maps AMQP reply codes to the HTTP statuses that RabbitMQ uses.
 impl From<Exception> for ApiError {
     fn from(exception: Exception) -> Self {
         let (Exception::Channel { code, text } | Exception::Connection { code, text }) = exception;
@@ -202,7 +202,8 @@ impl IntoResponse for ApiError {
             &json!({"error": self.error, "reason": self.reason}),
         );
         let header = match (self.status, self.error) {
-            // A browser asks for a user name and password when it sees this header. Nagios plugins send a password to this realm only.
+            // This header makes browsers prompt for credentials. Nagios plugins only send a password for this exact
+            // realm.
             (StatusCode::UNAUTHORIZED, "not_authorized") => Some((
                 WWW_AUTHENTICATE,
                 HeaderValue::from_static("Basic realm=\"RabbitMQ Management\""),
@@ -217,8 +218,8 @@ impl IntoResponse for ApiError {
     }
 }
 
-/// Waits for a permit to keep a large response or request in memory. Refuses the request with 503
-/// after [`REQUEST_QUEUE_TIMEOUT`]. `what`: the plural for the error, such as `responses`.
+/// Waits up to [`REQUEST_QUEUE_TIMEOUT`] for a permit to hold a large request or response, then fails with 503. `what`
+/// is a plural noun for the error message, such as `responses`.
 pub(crate) async fn acquire_permit(
     permits: &KeyedPermits<Arc<str>>,
     user: &Arc<str>,
@@ -255,7 +256,7 @@ pub(crate) fn hold_permit(response: Response, permit: Option<Arc<KeyedPermit>>) 
     })
 }
 
-/// A response body that the server gets in small chunks, as fast as the client reads.
+/// A response body handed to the server in small chunks, so that the permit is held until the client has read it.
 struct HeldBody {
     chunks: BodyDataStream,
     /// The unsent part of the last chunk.
@@ -288,7 +289,7 @@ fn with_json(status: StatusCode, body: &Json) -> Response {
     (status, headers, Body::from(text_of(body))).into_response()
 }
 
-/// Returns the text of a tree. It measures the text first, because a growing buffer would need twice its memory.
+/// Serializes JSON into an exactly sized buffer. Measuring first avoids the doubled memory of a growing buffer.
 fn text_of(json: &Json) -> Vec<u8> {
     const INFALLIBLE: &str = "a tree is valid JSON, and both writers accept all bytes";
     let mut length = Length(0);

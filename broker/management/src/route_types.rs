@@ -1,7 +1,6 @@
-//! Routes of the management API.
+//! Types for describing routes.
 //!
-//! The router, the table in `docs/management.md` and the test of access rights are all made from
-//! the tables of routes.
+//! The router, the table in `docs/management.md` and the access control test are all generated from the route tables.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -28,9 +27,9 @@ pub(crate) struct Route {
     pub(crate) summary: &'static str,
     pub(crate) handler: Handler,
     pub(crate) response_size: ResponseSize,
-    /// Time limit of the handler. Beyond it, the response is 503.
+    /// Handler timeout, after which the response is 503.
     pub(crate) timeout: Duration,
-    /// The maximum size of the request body in bytes. A larger one is refused with 413.
+    /// Maximum request body size in bytes, beyond which the response is 413.
     pub(crate) body_limit: u64,
 }
 
@@ -43,7 +42,7 @@ pub(crate) enum Handler {
     Async(fn(ApiRequest) -> HandlerFuture),
 }
 
-/// The size of a response. The node limits concurrent large responses, in total and for each user.
+/// How large a response can get. Concurrent large responses are limited, both in total and per tenant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ResponseSize {
     /// A constant size. Such responses are not limited.
@@ -52,7 +51,7 @@ pub(crate) enum ResponseSize {
     Object,
     /// All objects, or the messages of a queue.
     List,
-    /// A list of queues, which is converted to JSON while the client reads.
+    /// A list of queues, streamed as the client reads.
     Queues,
     /// A list of exchanges or bindings, or all definitions.
     Topology,
@@ -126,7 +125,7 @@ impl Route {
     }
 }
 
-/// Creates a route for `GET`. The size of its response is a parameter, because it is easily forgotten.
+/// Creates a `GET` route. The response size is a required parameter so that it can't be forgotten.
 pub(crate) const fn get(
     path: &'static str,
     access: Access,

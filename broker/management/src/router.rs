@@ -27,7 +27,7 @@ pub(crate) fn router(handles: Arc<ApiHandles>, config: &ManagementConfig) -> Rou
     let routes = api.merge(page);
     let prefix: Arc<str> = config.normalized_prefix().into();
     Router::new().fallback(async move |mut request: Request<Body>| {
-        // The page has relative links, which need the slash.
+        // The UI uses relative links, which only resolve with a trailing slash.
         if request.uri().path() == &*prefix && !prefix.is_empty() {
             return Ok(Redirect::temporary(&format!("{prefix}/")).into_response());
         }
@@ -36,9 +36,9 @@ pub(crate) fn router(handles: Arc<ApiHandles>, config: &ManagementConfig) -> Rou
     })
 }
 
-/// Answers preflight requests, and lets the pages of the allowed origins read responses.
+/// Answers preflight requests and lets the allowed origins read responses.
 fn cors(config: ManagementConfig) -> CorsLayer {
-    // With `*`, a page has to know the password. It can't read with the one that the browser remembers.
+    // With `*`, don't allow the browser's cached credentials: a page must supply the password itself.
     let is_public = config.allows_all_origins();
     CorsLayer::new()
         .allow_origin(AllowOrigin::predicate(move |origin, _| {
@@ -59,9 +59,9 @@ fn router_by_path(dispatcher: &Arc<Dispatcher>) -> Router {
     router.fallback(async || ApiError::not_found())
 }
 
-/// Removes `prefix` from the path, and slashes at its end, which some clients add.
+/// Strips `prefix` from the path, along with the trailing slashes that some clients add.
 ///
-/// Paths without the prefix work too, because the broker's own commands and the operator use them.
+/// The prefix is optional, because our own CLI and the operator don't use it.
 fn normalize_path(uri: &mut Uri, prefix: &str) {
     let below = uri.path().strip_prefix(prefix);
     let path = below.filter(|path| path.starts_with('/'));

@@ -1,4 +1,4 @@
-//! The consumers that the operator of Kubernetes scales, as it reports them.
+//! Stores the Kubernetes operator's autoscaling report.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use warren_platform::sync::Mutex;
 
-/// The last report of the operator.
+/// The operator's latest report.
 #[derive(Debug, Default)]
 pub(crate) struct ScalingReport(Mutex<Option<(Instant, Arc<[ScaledConsumer]>)>>);
 
-/// A consumer of the report. Its fields are those of `status.consumers` in a MessageQueue.
+/// One autoscaled consumer. Mirrors `status.consumers` of a MessageQueue.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ScaledConsumer {
     name: String,
@@ -21,7 +21,7 @@ pub(crate) struct ScaledConsumer {
     current_replicas: u32,
     wanted_replicas: u32,
     pub(crate) reason: String,
-    /// A problem with its solution.
+    /// What is wrong and how to fix it, if anything.
     pub(crate) message: Option<String>,
     messages_per_second_and_pod: Option<String>,
 }

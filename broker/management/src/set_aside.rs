@@ -1,4 +1,4 @@
-//! Reads the messages in records that a node has [set aside](warren_storage::set_aside).
+//! Exports messages from [quarantined](warren_storage::set_aside) log records.
 
 use std::ops::Range;
 
@@ -12,11 +12,11 @@ use warren_transfer::amqp_client::FetchedMessage;
 
 use crate::routes::messages::to_json as message_json;
 
-/// Calls `visit` with each message in the records of this `name`, in the JSON of the management API. Returns the number of
-/// records whose messages are unreadable.
+/// Calls `visit` with each message in the quarantined records called `name`, in the management API's JSON format.
+/// Returns the number of unreadable records.
 ///
 /// # Errors
-/// The files cannot be read, or another version wrote them.
+/// Fails if the files can't be read or were written by an incompatible version.
 pub fn export_set_aside(
     files: &impl Files,
     name: &str,
@@ -64,7 +64,7 @@ fn publish_commands(tag: Tag, payload: &[u8]) -> Result<Vec<Range<usize>>, Entry
     let mut ranges = Vec::new();
     if tag.kind == Kind::Compaction {
         decode_compaction(payload, |_, range| ranges.push(range))?;
-        // A message has one reference for each of its queues.
+        // A message is referenced once per queue it was routed to.
         ranges.dedup();
     } else if tag.kind == Kind::Entry && tag.shard != ShardId::METADATA.0 {
         let mut rest = payload;
@@ -92,7 +92,7 @@ fn to_json(message: &Message) -> Value {
     };
     let mut json = message_json(&fetched, false, usize::MAX);
     if let Some(fields) = json.as_object_mut() {
-        // These describe a delivery from a queue.
+        // These fields only make sense for a delivery from a queue.
         fields.remove("redelivered");
         fields.remove("message_count");
     }

@@ -1,4 +1,4 @@
-//! Gives each feature its handles, and starts it.
+//! Wires the management API, shovels and migration to a node.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ pub struct Admin {
 }
 
 impl Admin {
-    /// Connects the features with a node. None of them runs yet. `backup`: `None` if the node writes none.
+    /// Attaches to a node without starting anything. `backup` is `None` if backups are not configured.
     pub fn new(node: &Handles, parameters: Arc<Parameters>, backup: Option<Arc<Backup>>) -> Self {
         let importer = Importer {
             topology: Arc::clone(&node.topology),
@@ -83,7 +83,7 @@ impl Admin {
         Self { api }
     }
 
-    /// Creates the virtual host of `config`, and applies `definitions`. Entries that cannot be applied are logged and skipped.
+    /// Creates the configured virtual host and user, and applies `definitions`. Invalid entries are logged and skipped.
     pub async fn create_configured(&self, definitions: Definitions, config: &Config) {
         warren_definitions::create_configured(
             definitions,

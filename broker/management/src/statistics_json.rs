@@ -1,4 +1,4 @@
-//! Statistics as JSON with RabbitMQ's names. Each count has an object `…_details` with its rate per second.
+//! Renders statistics in RabbitMQ's JSON format, where each count has a `…_details` object with its rate per second.
 
 use serde_json::{Map, Value as Json, json};
 use warren_amqp::Table;
@@ -32,7 +32,7 @@ pub(crate) struct Count {
     pub(crate) recent: u64,
 }
 
-/// Counters by RabbitMQ's names.
+/// The counters of `message_stats`, keyed by RabbitMQ's names.
 #[derive(Debug, Default)]
 pub(crate) struct MessageStats(Vec<(&'static str, Count)>);
 
@@ -100,7 +100,7 @@ impl MessageStats {
         self
     }
 
-    /// Adds the object `message_stats`. RabbitMQ leaves it out while all counters are 0.
+    /// Adds `message_stats` to `out`. Like RabbitMQ, omits it while all counters are 0.
     pub(crate) fn put_into(self, out: &mut Fields, rates: &Rates) {
         if self.0.iter().all(|(_, count)| count.total == 0) {
             return;
@@ -121,7 +121,7 @@ fn sent_on(counters: &ChannelCounters) -> u64 {
     counters.delivered + counters.delivered_no_ack + counters.got + counters.got_no_ack
 }
 
-/// The change of the numbers of messages in the last interval, of one queue or several.
+/// The change in queue depth over the last interval, for one or more queues.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Growth {
     total: i128,
@@ -137,7 +137,7 @@ impl Growth {
     }
 }
 
-/// Adds the numbers of messages by state, with rates.
+/// Adds the total, ready and unacknowledged message counts, with rates.
 pub(crate) fn put_depth(out: &mut Fields, messages: Contents, growth: Growth, rates: &Rates) {
     rated(out, "messages", messages.total(), growth.total, rates);
     rated(out, "messages_ready", messages.ready, growth.ready, rates);
@@ -209,7 +209,7 @@ pub(crate) fn put_queue(out: &mut Fields, report: &QueueReport, rates: &Rates) {
         out.insert("idle_since".to_owned(), date_time(last_active_ms).into());
     }
     if record.queue_type() != "classic" {
-        // With one node, that node leads every queue.
+        // This node leads every queue.
         out.insert("leader".to_owned(), node::name().into());
         out.insert("members".to_owned(), json!([node::name()]));
         out.insert("online".to_owned(), json!([node::name()]));
@@ -217,7 +217,7 @@ pub(crate) fn put_queue(out: &mut Fields, report: &QueueReport, rates: &Rates) {
     MessageStats::of_queue(&of.counters, &sample.counters).put_into(out, rates);
 }
 
-/// Converts a connection to JSON. Before the login, only its socket is known.
+/// Converts a connection to JSON. Until it has authenticated, only socket details are available.
 pub(crate) fn connection(report: &ConnectionReport, rates: &Rates) -> Fields {
     let ConnectionReport {
         facts,
@@ -285,7 +285,7 @@ fn network(facts: &ConnectionInfo) -> Fields {
         .collect()
 }
 
-/// Adds the traffic of sockets.
+/// Adds socket traffic counters.
 pub(crate) fn put_octets(out: &mut Fields, all: &MeterReading, more: &MeterReading, rates: &Rates) {
     rated(
         out,

@@ -1,4 +1,4 @@
-//! States of a virtual host in which its applications fail or miss messages, although the node is healthy.
+//! Per-vhost warnings: conditions that make applications fail or lose messages even though the node is healthy.
 
 use serde::Serialize;
 use warren_core::limits::SUBSCRIBER_ROUTING_COST;
@@ -16,7 +16,8 @@ const UNDELIVERABLE_WARNINGS_MAX: usize = 32;
 pub(crate) struct VhostWarning {
     #[serde(flatten)]
     kind: WarningKind,
-    /// The cause and the remedy. The operator copies it to statuses, so it has no number that changes by itself.
+    /// The cause and the fix. The operator copies this into resource statuses, so it must not contain fast-changing
+    /// numbers.
     message: String,
 }
 
@@ -32,7 +33,7 @@ enum WarningKind {
     DeclarationsNotReady,
 }
 
-/// Returns the warnings of a virtual host, the most severe one first. `undeliverable`: the queues with such dead letters.
+/// Returns a virtual host's warnings, most severe first. `undeliverable` lists the queues with stuck dead letters.
 pub(crate) fn warnings(
     vhost: &Vhost,
     handles: &ApiHandles,

@@ -1,8 +1,8 @@
 //! Bindings.
 //!
-//! A path names a binding by source, destination and properties key. The key is the percent-encoded routing key. If
-//! the binding has arguments, `~` and a digest of them follow. A binding without both has the key `~`. RabbitMQ has
-//! the same form with another digest.
+//! A path identifies a binding by source, destination and properties key. The key is the percent-encoded routing key,
+//! followed by `~` and a digest if the binding has arguments. With neither, it is just `~`. RabbitMQ uses the same
+//! format with a different digest.
 
 use std::collections::BTreeMap;
 
@@ -118,10 +118,10 @@ pub(super) const ROUTES: &[Route] = &[
 const BETWEEN: &str = "The bindings between source and destination.";
 const BIND: &str = "Create a binding. The response header `location` ends with its properties key.";
 
-/// The characters that a properties key does not encode.
+/// Percent-encoding set for properties keys.
 const PLAIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
-/// A binding with the name of its destination.
+/// A binding with its destination resolved to a name.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct BindingView {
     pub(super) source: String,
@@ -132,7 +132,7 @@ pub(super) struct BindingView {
 }
 
 impl BindingView {
-    /// Returns `None` for a binding to the store of a delayed exchange, or to a deleted destination.
+    /// Returns `None` if the destination is deleted or is a delayed exchange's internal queue.
     fn of(record: &BindingRecord, topology: &Topology) -> Option<Self> {
         let (destination, to_queue) = match &record.destination {
             Destination::Queue(id) => (topology.queue_by_id(*id)?.name.to_string(), true),
@@ -210,7 +210,7 @@ pub(super) fn explicit(vhost: &Vhost, topology: &Topology) -> Vec<BindingView> {
     explicit_where(vhost, topology, |_| true)
 }
 
-/// Returns some of the declared bindings of a virtual host, sorted.
+/// Like [`explicit`], keeping only the selected bindings.
 pub(super) fn explicit_where(
     vhost: &Vhost,
     topology: &Topology,
@@ -256,7 +256,7 @@ fn list_of_vhost(request: &ApiRequest) -> ApiResult {
     request.sorted(to_json_list(request.vhost()?, request, |_| true)?)
 }
 
-/// The operator reads each of its bindings here, so the memory must not depend on the size of the topology.
+/// The operator calls this for each of its bindings, so memory use must not grow with the size of the topology.
 fn between(request: &ApiRequest) -> ApiResult {
     let vhost = request.vhost()?;
     let implicit = queues::records(vhost)
@@ -277,7 +277,7 @@ fn between(request: &ApiRequest) -> ApiResult {
     )
 }
 
-/// Returns whether the binding has the source and destination of the path.
+/// Returns whether the binding matches the source and destination in the path.
 fn is_between(request: &ApiRequest, shown: &BindingView) -> bool {
     let ends = BindingEnds::of(request);
     shown.source == ends.source
@@ -321,7 +321,7 @@ fn found(request: &ApiRequest) -> Result<BindingView, ApiError> {
         .filter(|shown| is_between(request, shown))
         .collect();
     let exact = all.iter().position(|shown| shown.properties_key() == key);
-    // Some clients decode the path once too often.
+    // Some clients percent-decode the key before sending it, so fall back to that form.
     let place = exact.or_else(|| all.iter().position(|shown| decoded_key(shown) == key));
     place
         .map(|place| all.swap_remove(place))
@@ -361,7 +361,7 @@ async fn bind(request: ApiRequest) -> ApiResult {
         )));
     }
     let arguments = arguments::table(&arguments).map_err(ApiError::bad_request)?;
-    // Arguments are sorted here and in the topology, so the binding gets this key.
+    // The topology sorts arguments the same way, so this is the key the stored binding will have.
     let key = properties_key(&routing_key, &arguments);
     let bind = Bind {
         source: ends.source.to_owned(),
@@ -388,7 +388,7 @@ async fn bind(request: ApiRequest) -> ApiResult {
     Ok(ApiResponse::CreatedAt(place))
 }
 
-/// Returns an argument that a headers exchange neither knows nor compares.
+/// Finds an `x-` argument that a headers exchange would silently ignore.
 fn ignored_argument(arguments: &BTreeMap<String, Json>) -> Option<&String> {
     let mode = arguments.get("x-match").and_then(Json::as_str);
     if matches!(mode, Some("all-with-x" | "any-with-x")) {
@@ -399,7 +399,7 @@ fn ignored_argument(arguments: &BTreeMap<String, Json>) -> Option<&String> {
         .find(|key| key.starts_with("x-") && *key != "x-match")
 }
 
-/// The characters that a properties key keeps in a path.
+/// Percent-encoding set for a properties key inside a URL path.
 const KEY: &AsciiSet = &PLAIN.remove(b'~');
 
 async fn unbind(request: ApiRequest) -> ApiResult {

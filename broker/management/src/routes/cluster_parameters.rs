@@ -95,8 +95,8 @@ pub(super) const ROUTES: &[Route] = &[
     ),
 ];
 
-/// Feature flags of RabbitMQ 4.3 whose features Warren has. Clients look here before they use a feature: NServiceBus needs
-/// `stream_queue`, for instance.
+/// The RabbitMQ 4.3 feature flags that Warren supports. Some clients check these first; NServiceBus requires
+/// `stream_queue`, for example.
 const FEATURE_FLAGS: [(&str, &str); 14] = [
     ("detailed_queues_endpoint", "The path /api/queues/detailed"),
     (
@@ -138,7 +138,7 @@ fn show_cluster_name(request: &ApiRequest) -> ApiResult {
     ))
 }
 
-/// Start of the global parameters in which the operator of Kubernetes lists the objects of all teams.
+/// Prefix of the global parameters in which the Kubernetes operator lists every tenant's objects.
 const OPERATOR_PREFIX: &str = "warren_";
 
 /// Returns the global parameters that the caller may see.
@@ -147,7 +147,7 @@ pub(super) fn global_parameters(request: &ApiRequest) -> Vec<Json> {
     request
         .topology
         .global_parameters()
-        // A tool that wrote an old digest back would let the next leader load the definitions again.
+        // Hide the digest. If a tool wrote an old value back, the next leader would reload the definitions.
         .filter(|(name, _)| &***name != DIGEST_PARAMETER)
         .filter(|(name, _)| sees_all || !name.starts_with(OPERATOR_PREFIX))
         .map(|(name, value)| {

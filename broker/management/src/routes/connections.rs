@@ -105,7 +105,7 @@ pub(super) const ROUTES: &[Route] = &[
 const OWN: &str = "The caller's connections, or all connections with the tag `monitoring`.";
 const OWN_CHANNELS: &str = "The caller's channels, or all channels with the tag `monitoring`.";
 
-/// RabbitMQ's reason for a connection that an administrator closes.
+/// RabbitMQ's default close reason.
 const NO_REASON: &str = "Closed via management plugin";
 
 /// Returns the connections that the caller may see.
@@ -211,7 +211,7 @@ async fn close_all(request: ApiRequest) -> ApiResult {
     Ok(ApiResponse::Done)
 }
 
-/// Refuses to close another user's connection, unless the caller is an administrator.
+/// Only administrators may close other users' connections.
 fn check_closes(request: &ApiRequest, owner: &str) -> Result<(), ApiError> {
     if request.caller.is_administrator() || **request.caller.identity.name() == *owner {
         return Ok(());

@@ -61,7 +61,8 @@ pub(super) const ROUTES: &[Route] = &[
 
 fn export(request: &ApiRequest) -> ApiResult {
     let topology = &request.topology;
-    // A container that loads definitions has no built-in guest, so they must contain it. A configured user stays in its configuration.
+    // Export the built-in guest, since a broker that loads definitions doesn't create it. Leave out a user defined in
+    // the configuration.
     let is_exported = |user: &str| !request.handles.authentication.is_reserved(user);
     let mut users: Vec<_> = topology.users().map(|user| users::to_json(user)).collect();
     if let Some(name) = request.node_user()
@@ -110,10 +111,10 @@ fn export_vhost(request: &ApiRequest) -> ApiResult {
     Ok(ApiResponse::Json(document))
 }
 
-/// Returns one kind of entries of a virtual host.
+/// Exports one kind of object from a virtual host.
 type List = fn(&ApiRequest, &Vhost) -> Result<Vec<Json>, ApiError>;
 
-/// The lists of a virtual host, with their keys.
+/// The per-vhost sections of an export, by key.
 const IN_VHOST: [(&str, List); 5] = [
     ("parameters", |request, vhost| {
         request
@@ -125,7 +126,7 @@ const IN_VHOST: [(&str, List); 5] = [
         request.memory.collect(records.map(policy))
     }),
     ("queues", |request, vhost| {
-        // Exclusive queues end with their connection.
+        // Exclusive queues don't outlive their connection, so don't export them.
         let records = queues::records(vhost)
             .into_iter()
             .filter(|queue| queue.exclusive_owner.is_none());
@@ -148,7 +149,7 @@ const IN_VHOST: [(&str, List); 5] = [
     }),
 ];
 
-/// Returns false for the broker's own exchanges, which every virtual host has.
+/// Returns false for the predeclared exchanges that every virtual host has.
 pub(super) fn is_own(exchange: &str) -> bool {
     !exchange.is_empty() && !exchange.starts_with("amq.")
 }
@@ -206,7 +207,7 @@ pub(super) fn binding(binding: &bindings::BindingView) -> Json {
     })
 }
 
-/// Applies the definitions in the body. The response names the entries that are skipped.
+/// Imports the definitions in the body, and reports any skipped entries.
 async fn import(mut request: ApiRequest) -> ApiResult {
     let body = request.body.clone();
     let content_type = request.content_type.clone();
@@ -224,10 +225,10 @@ async fn apply(
         true => None,
         false => Some(request.target_vhost()?.name().clone()),
     };
-    // Both the blocking part and the changes hold the permit and the memory, even if the client disconnects.
+    // Both parsing and applying must hold the permit and the memory, even if the client disconnects.
     let permit = request.amqp_clients.acquire(request.caller.tenant()).await;
     let permit = Arc::new((permit, Arc::clone(&request.memory)));
-    // A large document takes a while to read.
+    // Parsing a large document is slow, so do it on the blocking pool.
     let definitions = blocking::run_with_permit(Arc::clone(&permit), move || {
         let definitions = warren_definitions::read(&document()?, vhost.as_deref())?;
         match definitions.check_restrictions() {
@@ -245,15 +246,15 @@ async fn apply(
         let _permit = permit;
         warren_definitions::apply(definitions, &caller, &importer).await
     };
-    // The task applies the whole document, even if the client disconnects.
+    // Spawn a task so that the import completes even if the client disconnects.
     tokio::spawn(work.in_current_span())
         .await
         .map_err(|_| ApiError::stopping())?
         .map_err(|_| ApiError::stopping())
 }
 
-/// Returns RabbitMQ's responses: 204 for a complete import, and 400 if an entry is wrong. If Warren lacks a feature that an
-/// entry needs, the status is 200.
+/// Like RabbitMQ, responds with 204 for a complete import and 400 for an invalid entry. If entries were skipped only
+/// because Warren lacks a feature, responds with 200 and lists them.
 fn report(skipped: &[Skipped]) -> ApiResult {
     let lines = warren_definitions::report(skipped);
     for line in &lines {
@@ -268,7 +269,7 @@ fn report(skipped: &[Skipped]) -> ApiResult {
     })
 }
 
-/// Returns the entries of all virtual hosts, each with the name of its virtual host.
+/// Exports one section across all virtual hosts, adding a `vhost` field to each entry.
 fn with_vhost_names(request: &ApiRequest, list: List) -> Result<Vec<Json>, ApiError> {
     let mut entries = Vec::new();
     for vhost in request.topology.vhosts() {

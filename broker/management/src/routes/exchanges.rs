@@ -160,7 +160,7 @@ async fn declare(request: ApiRequest) -> ApiResult {
     Ok(ApiResponse::put(is_new))
 }
 
-/// Refuses arguments that would have no effect, which RabbitMQ accepts.
+/// For `strict=true`: rejects arguments that would have no effect. RabbitMQ accepts these silently.
 fn check_effect(
     arguments: &BTreeMap<String, Json>,
     name: &str,
@@ -178,7 +178,7 @@ fn check_effect(
     let Some(existing) = vhost.exchange(name) else {
         return Ok(());
     };
-    // Each declaration compares the other arguments.
+    // The usual equivalence check covers all arguments but these.
     let current = of_table(&existing.arguments);
     for key in ["hash-header", "hash-property"] {
         if arguments.get(key) != current.get(key) {
@@ -204,7 +204,7 @@ async fn remove(request: ApiRequest) -> ApiResult {
     Ok(ApiResponse::Done)
 }
 
-/// Returns the name of an exchange in paths.
+/// Returns an exchange's name as it appears in paths.
 pub(super) fn named(name: &str) -> &str {
     if name.is_empty() { "amq.default" } else { name }
 }

@@ -1,6 +1,6 @@
-//! Health checks. The status is 200 with `{"status": "ok"}`, or 503 with `failed` and a reason.
+//! Health checks. They return 200 with `{"status": "ok"}`, or 503 with `failed` and a reason.
 //!
-//! The leader answers all requests, but a client asks about the node to which it has connected.
+//! The leader serves every request, but the client is asking about the node it connected to, which may be a follower.
 
 use serde_json::json;
 use warren_contract::node;
@@ -101,7 +101,7 @@ pub(super) const ROUTES: &[Route] = &[
     check(
         "/api/healthchecks/node",
         "Checks that the node is not stopping. Probes of older Helm charts use this path.",
-        // These are also liveness probes, which would restart a follower during its copy of the log.
+        // Also used as a liveness probe, so a stricter check would restart a follower that is still catching up.
         not_stopping,
     ),
 ];
@@ -141,7 +141,7 @@ fn quorum_critical(request: &ApiRequest) -> ApiResult {
         .iter()
         .filter(|member| member.stores_messages() && Some(member.node) != request.via)
         .count();
-    // If a follower stops, the leader remains.
+    // If the node in question is a follower, count the leader as still running.
     let running = followers + usize::from(request.via.is_some());
     let cluster_size = voters.len() + 1;
     let majority = cluster_size / 2 + 1;
@@ -188,7 +188,8 @@ fn alarms(request: &ApiRequest) -> ApiResult {
     ))
 }
 
-/// A follower can lack disk space without an alarm in the cluster, because the other nodes are a majority.
+/// Also checks the contacted follower, whose full disk raises no cluster-wide alarm while the other nodes form a
+/// majority.
 fn local_alarms(request: &ApiRequest) -> ApiResult {
     if let Some((member, resources)) = contacted_follower(request)?
         && resources.has_disk_alarm()
@@ -241,7 +242,7 @@ fn not_stopping(request: &ApiRequest) -> ApiResult {
     fine(request)
 }
 
-/// Returns the ports of the node to which the client has connected.
+/// Returns the listeners of the node the client connected to.
 fn listening(request: &ApiRequest) -> Result<Vec<ListeningPort>, ApiError> {
     Ok(match contacted_follower(request)? {
         Some((_, resources)) => resources.listening,
@@ -315,7 +316,7 @@ fn certificate_expiration(request: &ApiRequest) -> ApiResult {
     ))
 }
 
-/// Returns the date of `not_after` unless it is later than `until`. It is 0 for a file that is not configured.
+/// Returns the expiry date if it is no later than `until`. `not_after` is 0 if the file is not configured.
 fn expiry_dates(not_after: i64, until: i64) -> Vec<String> {
     if not_after == 0 || not_after > until {
         return Vec::new();
@@ -323,7 +324,7 @@ fn expiry_dates(not_after: i64, until: i64) -> Vec<String> {
     vec![date(not_after)]
 }
 
-/// Formats seconds since 1970 as in RFC 2822.
+/// Formats a Unix timestamp as an RFC 2822 date.
 fn date(seconds: i64) -> String {
     ASN1Time::from_timestamp(seconds)
         .ok()

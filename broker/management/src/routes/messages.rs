@@ -1,4 +1,4 @@
-//! Messages: publish, get, purge and the aliveness test. Each request has its own AMQP client inside the broker.
+//! Publish, get, purge and the aliveness test. Each request uses its own in-process AMQP client.
 
 use std::sync::Arc;
 
@@ -59,9 +59,9 @@ pub(super) const ROUTES: &[Route] = &[
     ),
 ];
 
-/// Runs `work` with an AMQP client in the virtual host of the path, for at most [`INTERNAL_CLIENT_TIMEOUT`].
+/// Runs `work` with an AMQP client in the request's virtual host, for at most [`INTERNAL_CLIENT_TIMEOUT`].
 ///
-/// A semaphore limits the clients, and so the memory for their messages.
+/// A semaphore bounds the number of clients, and with it the memory for their messages.
 pub(super) async fn with_client<T>(
     request: &ApiRequest,
     work: impl AsyncFnOnce(&mut AmqpClient) -> Result<T, ApiError>,
@@ -69,7 +69,8 @@ pub(super) async fn with_client<T>(
     run_client(request, ClientRole::Application, work).await
 }
 
-/// Like [`with_client`], to move messages between queues. That also works in a full virtual host.
+/// Like [`with_client`], but for moving messages between queues, which is allowed even when the virtual host is over
+/// quota.
 pub(super) async fn with_mover<T>(
     request: &ApiRequest,
     work: impl AsyncFnOnce(&mut AmqpClient) -> Result<T, ApiError>,
@@ -78,7 +79,7 @@ pub(super) async fn with_mover<T>(
     run_client(request, ClientRole::Mover, work).await
 }
 
-/// The rules by which a client gets space in a full virtual host.
+/// Which quota rules apply to a client in a full virtual host.
 #[derive(Debug, Clone, Copy)]
 enum ClientRole {
     Application,
@@ -94,7 +95,7 @@ async fn run_client<T>(
         let _permit = request.amqp_clients.acquire(request.caller.tenant()).await;
         let mut client = connect(request, role).await?;
         let result = work(&mut client).await;
-        // Also after an error, so that fetched messages are back in their queue before the next request.
+        // Close even after an error, so that fetched messages are requeued before the next request.
         let closed = client.close().await;
         let result = result?;
         closed?;
@@ -184,12 +185,12 @@ async fn publish(request: ApiRequest) -> ApiResult {
     Ok(ApiResponse::Json(json!({"routed": routed})))
 }
 
-/// Refuses a publish during a resource alarm, because it would wait until the alarm ends.
+/// Fails fast during a resource alarm, since a publish would block until it clears.
 pub(super) fn refuse_during_alarm(request: &ApiRequest) -> Result<(), ApiError> {
     refuse_if_blocked(request, VhostQuota::alarm)
 }
 
-/// Like [`refuse_during_alarm`], with the rules for a move in a full virtual host.
+/// Like [`refuse_during_alarm`], but with the more lenient quota rules for moves.
 pub(super) fn refuse_move_during_alarm(request: &ApiRequest) -> Result<(), ApiError> {
     refuse_if_blocked(request, VhostQuota::move_alarm)
 }
@@ -271,7 +272,7 @@ async fn get_messages(request: ApiRequest) -> ApiResult {
         take(client, name, count, settle, format, &request.memory).await
     })
     .await?;
-    // A large response takes a while to make, and this thread serves other requests too.
+    // Build the response on the blocking pool, so that a large one doesn't stall other requests.
     let held = (request.permit.clone(), Arc::clone(&request.memory));
     let shaped = blocking::run_with_permit(held, move || {
         messages
@@ -285,8 +286,8 @@ async fn get_messages(request: ApiRequest) -> ApiResult {
         .map_err(|_| ApiError::defect())
 }
 
-/// Fetches up to `count` messages, at most [`GET_BYTES`], and settles them. Stops at a message for which there is no
-/// memory. It returns to its queue when the client closes.
+/// Fetches and settles up to `count` messages, or [`GET_BYTES`] worth. If memory runs out it stops early, and the
+/// unread message is requeued when the client closes.
 async fn take(
     client: &mut AmqpClient,
     queue: &str,
@@ -313,14 +314,14 @@ async fn take(
         octets += shown_length(&got.body) + cost(&got);
         messages.push(got);
     }
-    // A message that is requeued before the last `get` would be fetched again.
+    // Settle only at the end, or a requeued message would be fetched again.
     if let Some(last) = messages.last() {
         client.settle(last.tag, settle).await;
     }
     Ok(messages)
 }
 
-/// Charges the body of a fetched message, and receives it.
+/// Charges memory for a message's body, then receives it.
 pub(super) async fn receive_body(
     client: &mut AmqpClient,
     message: &mut FetchedMessage,
@@ -332,12 +333,12 @@ pub(super) async fn receive_body(
     Ok(client.receive_body(message).await?)
 }
 
-/// The form of payloads in a response.
+/// How to render payloads in a response.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PayloadFormat {
-    /// False: only payloads that are not UTF-8 are encoded.
+    /// Whether to always use Base64, rather than only for payloads that aren't UTF-8.
     pub(super) base64: bool,
-    /// The maximum number of bytes.
+    /// Maximum payload bytes to include.
     pub(super) truncate: usize,
 }
 
@@ -347,7 +348,7 @@ impl PayloadFormat {
     }
 }
 
-/// Charges the result of [`to_json_with_body`] and its text.
+/// Charges memory for the result of [`to_json_with_body`] and its serialized form.
 pub(super) async fn charge_json(
     got: &FetchedMessage,
     body: &[u8],
@@ -359,7 +360,7 @@ pub(super) async fn charge_json(
         Ok(text) if !format.base64 => string_bytes(text),
         _ => 2 * (shown.len() as u64).div_ceil(3) * 4,
     };
-    // The message, its properties and its headers are objects.
+    // Allow for the JSON objects of the message, its properties and its headers.
     let bytes = payload + cost(got) as u64 + got.header.len() as u64 + 4 * NODE_BYTES;
     memory.check_share(bytes)?;
     memory.charge(bytes).await
@@ -370,7 +371,7 @@ fn cost(got: &FetchedMessage) -> usize {
     let header = Header::decode(&got.header).and_then(|header| header.properties.headers());
     let routing_key = String::from_utf8_lossy(&got.routing_key);
     let names = [got.exchange.as_bytes(), routing_key.as_bytes()].map(shown_length);
-    // The properties beside the headers are few and short.
+    // Properties other than the headers are small enough to ignore.
     names.iter().sum::<usize>() + header.ok().flatten().map_or(0, cost_of_table)
 }
 
@@ -379,7 +380,7 @@ pub(crate) fn to_json(got: &FetchedMessage, base64: bool, truncate: usize) -> Js
     to_json_with_body(got, &got.body, PayloadFormat { base64, truncate })
 }
 
-/// Like [`to_json`], with a body that is not in `got`.
+/// Like [`to_json`], with the body passed separately.
 pub(super) fn to_json_with_body(got: &FetchedMessage, body: &[u8], format: PayloadFormat) -> Json {
     let shown = format.shown(body);
     let (payload, encoding) = match std::str::from_utf8(shown) {
@@ -394,13 +395,13 @@ pub(super) fn to_json_with_body(got: &FetchedMessage, body: &[u8], format: Paylo
         "message_count": got.message_count,
         "payload_encoding": encoding,
     });
-    // The macro would copy these values.
+    // Assign these separately, because `json!` would clone them.
     object["properties"] = properties(&got.header);
     object["payload"] = payload.into();
     object
 }
 
-/// Returns the properties that the message has.
+/// Converts a message's properties to JSON, omitting unset ones.
 fn properties(header: &[u8]) -> Json {
     let encoded = Header::decode(header)
         .and_then(|header| header.properties.to_utf8_lossy())

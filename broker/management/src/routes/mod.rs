@@ -1,6 +1,6 @@
-//! The routes of RabbitMQ's management API, with a file for each noun. Routes that RabbitMQ lacks are in [`warren`].
+//! RabbitMQ's management API routes, one file per resource. Warren's extensions are in [`warren`].
 //!
-//! Each file has a table `ROUTES` and its handlers. A new file needs an entry in [`all`].
+//! Each file contains a `ROUTES` table and its handlers. Register new files in [`all`].
 
 mod bindings;
 mod cluster_parameters;

@@ -1,4 +1,4 @@
-//! The node: its versions, its resources and their use.
+//! Nodes: versions, resource limits and usage.
 
 use axum::http::StatusCode;
 use serde_json::{Value as Json, json};
@@ -74,14 +74,14 @@ fn oauth(request: &ApiRequest) -> ApiResult {
 }
 
 async fn list(request: ApiRequest) -> ApiResult {
-    // Tools that expect one node read the first one.
+    // List the leader first, since tools that expect a single node read the first entry.
     let mut nodes = vec![to_json(&request).await];
     let others = request.handles.cluster.other_members();
     nodes.extend(others.iter().map(other_to_json));
     request.sorted(nodes)
 }
 
-/// Describes a follower. As in RabbitMQ, a node that does not run has no statistics.
+/// Describes a follower. As in RabbitMQ, a node that is down has no statistics.
 fn other_to_json(member: &MemberReport) -> Json {
     let mut node = match &member.resources {
         Some(resources) if member.answers => resources_to_json(resources),
@@ -122,10 +122,11 @@ async fn contacted(request: ApiRequest) -> ApiResult {
     Ok(ApiResponse::Json(node))
 }
 
-/// Returns the follower that has forwarded the request, and its last report. `None`: the client has connected to the leader.
+/// Returns the follower that forwarded the request and its latest report, or `None` if the client connected to the
+/// leader.
 ///
 /// # Errors
-/// 503 if the follower does not answer heartbeats, or has sent no report yet.
+/// 503 if the follower is unresponsive or hasn't reported yet.
 pub(super) fn contacted_follower(
     request: &ApiRequest,
 ) -> Result<Option<(MemberReport, NodeResources)>, ApiError> {
@@ -146,7 +147,7 @@ pub(super) fn contacted_follower(
     ))
 }
 
-/// Describes the ports of the node with this name.
+/// Describes a node's listeners.
 pub(super) fn listeners_to_json(node: &str, listening: &[ListeningPort]) -> Json {
     listening
         .iter()
@@ -183,7 +184,7 @@ pub(super) fn check_name(request: &ApiRequest) -> Result<(), ApiError> {
     }
 }
 
-/// Returns whether a client means this node. Nagios plugins put `rabbit@` before the name of the host.
+/// Returns whether `given` refers to `node`. Nagios plugins prefix the host name with `rabbit@`.
 fn is_name_of(given: &str, node: &str) -> bool {
     let host = node.split_once('@').map(|(_, host)| host);
     given == node
@@ -192,7 +193,8 @@ fn is_name_of(given: &str, node: &str) -> bool {
             .is_some_and(|given| Some(given) == host)
 }
 
-/// Statistics of RabbitMQ's runtime and files. They are 0, because Metricbeat drops the node if a field is missing.
+/// Erlang runtime and file statistics that Warren lacks. We report them as 0 because Metricbeat drops a node with
+/// missing fields.
 const NO_SUCH_STATISTICS: [&str; 18] = [
     "gc_bytes_reclaimed",
     "gc_num",
@@ -283,8 +285,9 @@ async fn memory(request: ApiRequest) -> ApiResult {
     Ok(ApiResponse::Json(json!({"memory": memory})))
 }
 
-/// RabbitMQ's categories of memory. Warren measures queues, exchanges and bindings (`metadata_store`), incomplete
-/// input (`connection_readers`) and unread output (`connection_writers`). It counts the rest as `other_system`, and other categories are 0.
+/// Breaks memory down into RabbitMQ's categories. Warren measures queues, the topology (`metadata_store`), and input
+/// and output buffers (`connection_readers`, `connection_writers`). The rest goes under `other_system`, and the
+/// remaining categories are 0.
 async fn memory_by_category(request: &ApiRequest) -> Fields {
     let queues = request
         .handles
@@ -355,7 +358,7 @@ const NO_SUCH_MEMORY: [&str; 16] = [
 pub(super) fn exchange_types() -> Json {
     ExchangeKind::ALL
         .iter()
-        // As in RabbitMQ, the list has no type that only a federation link declares.
+        // Like RabbitMQ, hide the type that only federation links declare.
         .filter(|kind| **kind != ExchangeKind::FederationUpstream)
         .map(|kind| exchange_type_to_json(kind.name()))
         .chain([exchange_type_to_json("x-delayed-message")])

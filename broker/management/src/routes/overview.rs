@@ -1,4 +1,4 @@
-//! The overview of the node.
+//! `GET /api/overview`: versions, rates and totals.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +36,7 @@ async fn overview(request: ApiRequest) -> ApiResult {
     } else {
         seen(&request).await
     };
-    // Some tools need this field even if it is empty.
+    // Some tools require this field even when it is empty.
     out.insert("message_stats".to_owned(), json!({}));
     stats.put_into(&mut out, &rates);
     let mut depth = Fields::new();
@@ -68,7 +68,7 @@ fn identity(request: &ApiRequest) -> Fields {
             request.topology.default_queue_type().name().into(),
         ),
         ("is_op_policy_updating_enabled", true.into()),
-        // Statistics are collected on request, without a queue of events.
+        // Statistics are collected on demand, so there is no event queue.
         ("statistics_db_event_queue", 0.into()),
         ("exchange_types", exchange_types()),
     ];
@@ -78,7 +78,7 @@ fn identity(request: &ApiRequest) -> Fields {
         .collect()
 }
 
-/// Returns the fields for monitoring users.
+/// Returns the fields that only monitoring users see.
 fn of_node(request: &ApiRequest, rates: &Rates) -> Fields {
     let listeners = listeners_to_json(node::name(), &request.handles.listening);
     let metrics = &request.handles.metrics;
@@ -97,7 +97,7 @@ fn of_node(request: &ApiRequest, rates: &Rates) -> Fields {
         0,
         rates,
     );
-    // The broker does not sample the rates of these counters.
+    // We don't sample rates for these counters.
     churn.retain(|name, _| !name.ends_with("_details"));
     [
         ("listeners".to_owned(), listeners),
@@ -107,7 +107,7 @@ fn of_node(request: &ApiRequest, rates: &Rates) -> Fields {
     .collect()
 }
 
-/// Messages and bytes in queues, with their growth.
+/// Queue depths and consumer counts, summed over several queues.
 #[derive(Debug, Default)]
 struct Totals {
     messages: Contents,
@@ -115,7 +115,7 @@ struct Totals {
     consumers: u64,
 }
 
-/// Returns the totals of all queues, and of all operations since the start.
+/// Returns node-wide queue totals, and message counters since startup.
 async fn all(request: &ApiRequest, rates: &Rates) -> (Totals, MessageStats) {
     let summary = request.handles.statistics.summary().await;
     let mut totals = Totals {

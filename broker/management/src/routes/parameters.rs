@@ -1,5 +1,5 @@
-//! Runtime parameters by component: shovels, policies, operator policies and limits of virtual hosts. RabbitMQ's plugins have
-//! further components.
+//! Runtime parameters: shovels, policies, operator policies and vhost limits. Components from other RabbitMQ plugins
+//! are not supported.
 
 use std::sync::Arc;
 
@@ -59,10 +59,10 @@ pub(super) const ROUTES: &[Route] = &[
     ),
 ];
 
-/// The components in `GET /api/parameters`. RabbitMQ lists policies only for the component `policy`.
+/// Components included in `GET /api/parameters`. As in RabbitMQ, policies only appear when asked for explicitly.
 const LISTED: [&str; 3] = ["operator_policy", "shovel", "vhost-limits"];
 
-/// The visibility of passwords in URIs.
+/// Whether to reveal passwords in shovel URIs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Passwords {
     Shown,
@@ -105,7 +105,7 @@ fn parameters(vhost: &Vhost, component: &str, passwords: Passwords) -> Vec<Json>
     parameters
 }
 
-/// Returns a shovel as a parameter that the caller may see.
+/// Renders a shovel as a parameter, hiding passwords from non-administrators.
 pub(super) fn shovel_for_caller(request: &ApiRequest, shovel: &Shovel) -> Json {
     of_shovel(shovel, Passwords::for_caller(request))
 }
@@ -117,7 +117,7 @@ fn of_shovel(shovel: &Shovel, passwords: Passwords) -> Json {
     }
     let mut parameter = to_json(&shovel.vhost, "shovel", &shovel.name, value.into());
     if let Some(user) = &shovel.user {
-        // After an import without it, the shovel would have the permissions of an administrator.
+        // Export the owner, or a re-import would give the shovel administrator access.
         parameter["user"] = (**user).into();
     }
     parameter
@@ -132,7 +132,7 @@ fn to_json(vhost: &str, component: &str, name: &str, value: Json) -> Json {
     })
 }
 
-/// Returns whether a parameter is the temporary shovel of `warren move`. An import would repeat that move.
+/// Returns whether this is the temporary shovel of `warren move`. Exporting it would repeat the move on import.
 fn is_shovel_of_move(parameter: &Json) -> bool {
     let definition = &parameter["value"];
     let Some(queue) = definition["src-queue"].as_str() else {
@@ -198,10 +198,11 @@ struct Body {
     value: Json,
 }
 
-/// Applies a parameter like an entry of a definitions document. RabbitMQ refuses unknown components with the same text.
+/// Sets a parameter by importing it as a one-entry definitions document. The error for an unknown component matches
+/// RabbitMQ's.
 async fn set(mut request: ApiRequest) -> ApiResult {
     let handles = Arc::clone(&request.handles);
-    // Other requests do not wait, because a change of a policy can take long.
+    // Only `no-replace` requests take the lock, since a policy change can be slow.
     let _turn = if request.query.flag("no-replace") {
         Some(handles.parameter_creation.lock().await)
     } else {
@@ -216,7 +217,7 @@ async fn set(mut request: ApiRequest) -> ApiResult {
     }
     let Body { value } = request.json()?;
     if component != "shovel" || leaves_broker(&value) {
-        // A shovel can reach every host that the broker reaches.
+        // A remote shovel can reach any host that the broker can, so it needs an administrator.
         request.caller.check_access(Access::Administrator)?;
     }
     let existing = one(&request);

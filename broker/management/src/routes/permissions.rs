@@ -123,7 +123,7 @@ pub(super) fn topic_to_json(record: &TopicPermissionsRecord) -> Json {
     })
 }
 
-/// Returns the permissions that `is_asked` selects by user and virtual host. The node's own user is included.
+/// Returns the permissions for which `is_asked(user, vhost)` holds, including those of the node's own user.
 pub(super) fn to_json_list(
     request: &ApiRequest,
     is_asked: impl Fn(&str, &str) -> bool,
@@ -195,8 +195,8 @@ fn of_vhost(request: &ApiRequest) -> ApiResult {
     request.sorted(to_json_list(request, |_, within| within == &**vhost))
 }
 
-/// Refuses permissions for a missing user or virtual host with RabbitMQ's status 400. The permissions of the
-/// configured default user cannot change.
+/// Checks that the user and virtual host exist (400 otherwise, as in RabbitMQ), and that the user isn't the node's own,
+/// whose permissions are fixed.
 fn check_ends(request: &ApiRequest) -> Result<(), ApiError> {
     if request.is_node_user(request.parameter("user")) {
         return Err(ApiError::bad_request(
@@ -234,7 +234,7 @@ async fn grant(mut request: ApiRequest) -> ApiResult {
             .into_iter()
             .all(|pattern| pattern == ALL)
     {
-        // The user has these permissions already. Tools set them in each virtual host that they create.
+        // A no-op, but it must succeed: tools grant these in every virtual host they create.
         return request
             .target_vhost()
             .map(|_| ApiResponse::Done)
@@ -282,7 +282,7 @@ fn topics_of_one(request: &ApiRequest) -> ApiResult {
     }
 }
 
-/// Returns the topic permissions of the user in the virtual host, both from the path.
+/// Returns the topic permissions for the user and virtual host in the path.
 fn here(request: &ApiRequest) -> Vec<Json> {
     let vhost = request.parameter("vhost");
     let user = request.parameter("user");

@@ -98,15 +98,15 @@ async fn list_of_vhost(request: ApiRequest) -> ApiResult {
     page(request, shown).await
 }
 
-/// Returns the list or the page that the query asks for.
+/// Responds with the requested page, or streams the whole list.
 ///
-/// Only the queues of a page are converted to JSON. A whole list is converted while the client reads.
+/// Sorting and filtering work on small outlines, so that only the queues actually returned are converted to full JSON.
 async fn page(request: ApiRequest, records: Vec<Arc<QueueRecord>>) -> ApiResult {
     let keys = match Listing::of(&request.query)?.sorts_by() {
         None => None,
         Some(key) => Some(sorted_by(&request, &records, key).await?),
     };
-    // A node can have 100,000 queues.
+    // Sort on the blocking pool: a node can have 100,000 queues.
     let permit = request.permit.clone();
     let sorted = blocking::run_with_permit(permit, move || {
         let outlines = keys.unwrap_or_else(|| {
@@ -139,10 +139,10 @@ async fn page(request: ApiRequest, records: Vec<Arc<QueueRecord>>) -> ApiResult 
     Ok(ApiResponse::Json(answer))
 }
 
-/// The field of an outline with the index of its queue.
+/// The outline field that holds the queue's index.
 const PLACE: &str = " place";
 
-/// Adds the index of its queue to each outline.
+/// Tags each outline with its index.
 fn with_places(mut outlines: Vec<Json>) -> Vec<Json> {
     for (place, outline) in outlines.iter_mut().enumerate() {
         outline[PLACE] = place.into();
@@ -162,7 +162,7 @@ fn in_order(outlines: &Json, records: &[Arc<QueueRecord>]) -> Vec<Arc<QueueRecor
         .collect()
 }
 
-/// Returns an outline of each queue: its name and the field to sort by.
+/// Returns an outline of each queue: just its name and the sort field.
 async fn sorted_by(
     request: &ApiRequest,
     records: &[Arc<QueueRecord>],
@@ -181,7 +181,7 @@ async fn sorted_by(
     Ok(outlines)
 }
 
-/// Converts the list to JSON in parts, while the client reads. The response is cut if there is no memory for a part.
+/// Streams the list in chunks as the client reads. The response is cut short if memory runs out.
 fn streamed(request: ApiRequest, records: Vec<Arc<QueueRecord>>) -> Body {
     let parts = stream::try_unfold(
         (request, records, 0),
@@ -214,7 +214,7 @@ fn streamed(request: ApiRequest, records: Vec<Arc<QueueRecord>>) -> Body {
     Body::from_stream(parts)
 }
 
-/// Converts queues to JSON with the statistics of their shards.
+/// Converts queues to JSON, including live statistics.
 async fn to_json_list(
     request: &ApiRequest,
     records: &[Arc<QueueRecord>],
@@ -255,7 +255,7 @@ async fn to_json_list(
             Some(report) => statistics_json::put_queue(&mut object, report, &rates),
             None => {}
         }
-        // RabbitMQ's lists have no null, and its Python `rabbitmqadmin` fails at one.
+        // RabbitMQ's lists never contain null, and the Python `rabbitmqadmin` crashes on one.
         object.retain(|_, value| !value.is_null());
         Some(Json::Object(object))
     });
@@ -277,7 +277,7 @@ pub(super) async fn consumers(request: &ApiRequest, filter: QueueFilter) -> Vec<
     statistics.consumers(&queues).await
 }
 
-/// Returns the queues of a virtual host, sorted by name, with the internal queues of delayed exchanges.
+/// Returns a virtual host's queues sorted by name, including the internal queues of delayed exchanges.
 fn sorted(vhost: &Vhost) -> Vec<&Arc<QueueRecord>> {
     let mut records: Vec<_> = vhost.queues().collect();
     records.sort_unstable_by(|one, other| one.name.cmp(&other.name));
@@ -316,7 +316,7 @@ async fn one(request: ApiRequest) -> ApiResult {
         return Ok(ApiResponse::Json(Json::Object(out)));
     };
     statistics_json::put_queue(&mut out, report, &statistics.rates());
-    // The search visits all queues, and only matters for the diagnosis of a backlog without consumers.
+    // This scans all queues, so only do it when the diagnosis needs it: for a backlog with no consumers.
     let mut collectors = BTreeSet::new();
     if report.statistics.consumer_count == 0 && report.statistics.messages.ready > 0 {
         collectors = request.topology.dead_letter_collectors(vhost);
@@ -360,9 +360,9 @@ pub(super) fn to_json(
     };
     let mut arguments = of_table(&record.arguments);
     let kind = record.queue_type();
-    // RabbitMQ shows the type of each queue in its arguments, declared or not.
+    // RabbitMQ always shows the queue type among the arguments, even if it wasn't declared.
     arguments["x-queue-type"] = kind.into();
-    // RabbitMQ shows the limit of quorum queues. NServiceBus needs it.
+    // RabbitMQ reports this for quorum queues, and NServiceBus depends on it.
     let delivery_limit = (kind == "quorum").then(|| {
         let limit = request.topology.settings(record).delivery_limit;
         limit.map_or_else(|| Json::from("unlimited"), Json::from)
@@ -420,7 +420,7 @@ fn is_unknown_argument(key: &str) -> bool {
     (key.starts_with("x-") && !is_queue_argument(key)) || is_queue_argument(&format!("x-{key}"))
 }
 
-/// Refuses the names of arguments that a queue would ignore, such as misspelt ones.
+/// Rejects arguments that the queue would silently ignore, such as misspelled ones.
 pub(crate) fn refuse_unknown_arguments<'a>(
     mut keys: impl Iterator<Item = &'a String>,
 ) -> Result<(), ApiError> {

@@ -105,10 +105,10 @@ fn one(request: &ApiRequest) -> ApiResult {
         .ok_or_else(ApiError::not_found)
 }
 
-/// Returns the hash that the API shows for the node's own user, which has none.
+/// Makes up a password hash for the node's own user, who has no stored one.
 ///
-/// Tools write back what they have read, and an empty hash would remove the password. The password of the built-in user is
-/// its name. That of a configured user stays secret, so its hash matches no password.
+/// Tools write back what they read, and an empty hash would remove the password. The built-in user's password is its
+/// name, so we can hash that. A configured user's password must stay secret, so its hash matches nothing.
 fn node_user_hash(request: &ApiRequest, name: &str) -> String {
     let salt = [0; 4];
     let digest = if request.handles.authentication.configures_node_user() {
@@ -133,7 +133,7 @@ pub(super) fn node_user_to_json(request: &ApiRequest, name: &str) -> Json {
     })
 }
 
-/// Converts a user to JSON. Unlike RabbitMQ, this shows until when the previous password is valid.
+/// Like [`to_json`], plus the expiry of the previous password (a Warren extension).
 fn shown(user: &UserRecord) -> Json {
     let mut shown = to_json(user);
     if let Some(previous) = user.previous_at(wall_clock_ms()) {
@@ -142,7 +142,7 @@ fn shown(user: &UserRecord) -> Json {
     shown
 }
 
-/// Converts a user to JSON with the hash of its password, as administrators and exports see it.
+/// Converts a user to JSON, including the password hash.
 pub(super) fn to_json(user: &UserRecord) -> Json {
     let hash = user.password.as_ref();
     // RabbitMQ shows an algorithm even without a hash.
@@ -177,22 +177,22 @@ fn whoami(request: &ApiRequest) -> ApiResult {
     })))
 }
 
-/// The body of a user. A user without password and hash cannot log in with a password.
+/// The body of `PUT /api/users/{user}`. Omitting both password and hash disables password login.
 #[derive(Deserialize)]
 struct Body {
     password: Option<String>,
     password_hash: Option<String>,
     hashing_algorithm: Option<String>,
-    /// Seconds for which the previous password stays valid. The default is 0. RabbitMQ does not have this field.
+    /// How long the previous password stays valid. Defaults to 0. A Warren extension.
     previous_password_seconds: Option<u64>,
     #[serde(deserialize_with = "fields::tags")]
     tags: Vec<String>,
-    /// The user's limits. The default keeps them.
+    /// Limits to set. Omitted limits are left unchanged.
     limits: Option<Limits>,
 }
 
 impl Body {
-    /// Returns whether this describes the node's own user as the API shows it, with this hash.
+    /// Returns whether this merely writes back the node's own user as the API showed it.
     fn repeats_node_user(&self, hash: &str) -> bool {
         let has_limits = self.limits.as_ref().is_some_and(|limits| {
             limits.max_connections.is_some() || limits.max_channels.is_some()
@@ -232,7 +232,7 @@ fn until_ms(seconds: u64) -> Result<u64, ApiError> {
     Ok(wall_clock_ms().saturating_add(seconds * 1_000))
 }
 
-/// Refuses to change a user with the tag `protected`. As in RabbitMQ, only commands on the broker's machine can do that.
+/// Rejects changes to a user tagged `protected`, except from local commands, as in RabbitMQ.
 fn check_unprotected(request: &ApiRequest, name: &str) -> Result<(), ApiError> {
     let Some(user) = request.topology.user(name) else {
         return Ok(());
@@ -292,7 +292,7 @@ async fn make(mut request: ApiRequest) -> ApiResult {
     };
     request.administer("/", put).await?;
     if let Some(named) = limits {
-        // As in RabbitMQ, the other limits stay.
+        // As in RabbitMQ, limits that aren't mentioned keep their values.
         let mut limits = request
             .topology
             .user(name)
@@ -311,7 +311,7 @@ async fn make(mut request: ApiRequest) -> ApiResult {
     Ok(ApiResponse::put(is_new))
 }
 
-/// The reason why requests cannot change the configured default user.
+/// The error for attempts to change the configured default user.
 const CONFIGURED: &str = "the broker's configuration defines this user; change it there instead";
 
 async fn remove(mut request: ApiRequest) -> ApiResult {
@@ -324,7 +324,7 @@ async fn remove(mut request: ApiRequest) -> ApiResult {
     }
 }
 
-/// Deletes a user and returns whether it existed. The built-in user is stored first, so that its deletion lasts.
+/// Deletes a user and returns whether it existed. The built-in user is stored first, or the deletion wouldn't stick.
 async fn delete_one(request: &mut ApiRequest, name: String) -> Result<bool, ApiError> {
     request.store_node_user(&name).await?;
     if request.is_node_user(&name) {
@@ -335,7 +335,7 @@ async fn delete_one(request: &mut ApiRequest, name: String) -> Result<bool, ApiE
         .administer("/", Administration::DeleteUser { name: name.clone() })
         .await?;
     let migration = Arc::clone(&request.handles.migration);
-    // The task completes even if the client disconnects.
+    // Spawn a task so that this completes even if the client disconnects.
     match tokio::spawn(async move { migration.record_deleted_user(&name).await }).await {
         Ok(Ok(())) => Ok(is_there),
         _ => Err(ApiError::stopping()),

@@ -155,7 +155,7 @@ fn to_json(request: &ApiRequest, vhost: &Vhost, undeliverable: &QueueNames) -> F
     object.as_object().cloned().unwrap_or_default()
 }
 
-/// Returns the metadata of a virtual host. `protected_from_deletion` is there only if it is true.
+/// Returns a virtual host's metadata. `protected_from_deletion` is omitted when false.
 pub(super) fn metadata(topology: &Topology, vhost: &Vhost) -> Json {
     let record = vhost.record();
     let mut metadata = json!({
@@ -169,7 +169,8 @@ pub(super) fn metadata(topology: &Topology, vhost: &Vhost) -> Json {
     metadata
 }
 
-/// The body of a virtual host. RabbitMQ ignores `protected_from_deletion` here too, because it has its own path.
+/// The body of `PUT /api/vhosts/{vhost}`. Like RabbitMQ, we ignore `protected_from_deletion`, which has its own
+/// endpoint.
 #[derive(Deserialize)]
 struct Body {
     #[serde(default)]
@@ -195,7 +196,7 @@ async fn make(mut request: ApiRequest) -> ApiResult {
             "Warren has no message tracing; remove `tracing`, or set it to false",
         ));
     }
-    // The built-in user has permissions in all virtual hosts. As a stored user, it has them only in those that exist now.
+    // The built-in user can access every virtual host. Storing it first keeps it out of the new one.
     if request.query.flag("store_guest") {
         request.store_built_in_user().await?;
     }
@@ -238,7 +239,7 @@ async fn remove(request: ApiRequest) -> ApiResult {
     let deleted = request
         .administer(vhost.name(), Administration::DeleteVhost { if_empty })
         .await;
-    // RabbitMQ has a status for protected virtual hosts.
+    // RabbitMQ responds with 412 for a protected virtual host.
     deleted.map_err(|failure| match vhost.record().protected {
         true => ApiError::new(
             StatusCode::PRECONDITION_FAILED,

@@ -1,4 +1,4 @@
-//! Pages of bindings, because one exchange can have tens of thousands.
+//! Paginated bindings, since a single exchange can have tens of thousands.
 
 use serde_json::Value as Json;
 

@@ -24,7 +24,7 @@ pub(crate) const ROUTES: &[Route] = &[post(
     Async(|request| Box::pin(uninterrupted(replay(request)))),
 )];
 
-/// Headers that a replayed message does not keep.
+/// Headers stripped from a replayed message.
 const REMOVED_HEADERS: [&str; 8] = [
     "x-death",
     "x-first-death-exchange",
@@ -36,20 +36,20 @@ const REMOVED_HEADERS: [&str; 8] = [
     "CC",
 ];
 
-/// A dead letter in the queue that a replay empties.
+/// A dead letter selected for replay.
 struct DeadLetter {
     origin: Origin,
     digest: Digest,
 }
 
-/// The queue that a dead letter has left, and its address there.
+/// The queue a dead letter came from, and the exchange and routing key it had there.
 struct Origin {
     queue: String,
     address: Address,
 }
 
 impl Origin {
-    /// Changes the name of a replaced queue that no longer exists to that of its successor.
+    /// If the origin queue was replaced and is gone, redirects to its successor.
     fn after_replacement(mut self, vhost: &Vhost) -> Self {
         if vhost.queue(&self.queue).is_none()
             && let Some((successor, id)) = self.queue.rsplit_once(REPLACED)
@@ -78,7 +78,7 @@ async fn replay(request: ApiRequest) -> ApiResult {
     let letters = first_dead_letters(&request, count).await?;
     request.memory.refund_to(charged);
     let sources: Vec<&str> = letters.iter().map(|it| it.origin.queue.as_str()).collect();
-    // Another client may have taken the expected message.
+    // Check each message against what we peeked, since another client may have taken it.
     let address = |at: usize, got: &FetchedMessage| {
         let expected = letters.get(at)?;
         if expected.digest != digest(&got.header, &got.body) {
@@ -94,10 +94,9 @@ async fn replay(request: ApiRequest) -> ApiResult {
     Ok(ApiResponse::Json(json!({"replayed": replayed})))
 }
 
-/// Returns the first messages, up to one that is not a dead letter.
+/// Peeks at the head of the queue, stopping at the first message that can't be replayed.
 ///
-/// Messages are read before they are fetched, because a fetched message that returns to its queue is flagged as
-/// redelivered.
+/// We peek first because fetching a message and putting it back would flag it as redelivered.
 async fn first_dead_letters(
     request: &ApiRequest,
     count: usize,
@@ -132,14 +131,14 @@ async fn first_dead_letters(
 
 fn digest(header: &[u8], body: &[u8]) -> Digest {
     let mut hash = Sha256::new();
-    // The header contains the size of the body, so no other message has the same bytes.
+    // The header includes the body size, so the concatenation is unambiguous.
     hash.update(header);
     hash.update(body);
     hash.finalize().into()
 }
 
-/// Reads the newest entry of `x-death`. Clients can publish this header too, and could name a queue to
-/// which they may not write.
+/// Reads the newest `x-death` entry, but only from real dead letters. A client could forge the header to target a queue
+/// it may not write to.
 fn origin(message: &Message) -> Option<Origin> {
     if !message.is_dead_letter() {
         return None;
@@ -154,7 +153,8 @@ fn origin(message: &Message) -> Option<Origin> {
     })
 }
 
-/// Returns the address in an entry that the broker has written. A repeated one can come from the publisher, with any address.
+/// Returns the address in an `x-death` entry that the broker wrote. An entry with a higher count may have come from the
+/// publisher, so it isn't trusted.
 fn address_in(death: Table<'_>) -> Option<Address> {
     if death.get("count").ok()??.as_integer()? != 1 {
         return None;

@@ -1,7 +1,7 @@
-//! The objects that the Kubernetes operator has declared. The management UI marks them.
+//! Lists the objects declared by the Kubernetes operator, so that the UI can mark them.
 //!
-//! The operator keeps its inventory in global parameters, whose format is in `operator/src/declarations/inventory.rs`.
-//! These name the objects of all teams, so this route selects those that the caller may see.
+//! The operator keeps its inventory in global parameters (see `operator/src/declarations/inventory.rs` for the format).
+//! Those cover every tenant, so this route filters them down to what the caller may see.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,13 +24,13 @@ pub(crate) const ROUTES: &[Route] = &[get(
     Sync(list),
 )];
 
-/// One parameter of an inventory.
+/// The part of an inventory stored in one global parameter.
 #[derive(Deserialize)]
 struct InventoryPart {
     objects: Vec<DeclaredObject>,
 }
 
-/// An object of an inventory. A pair is a virtual host and a name.
+/// An inventory entry. Pairs are `(vhost, name)`.
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum DeclaredObject {
@@ -49,7 +49,7 @@ fn list(request: &ApiRequest) -> ApiResult {
     Ok(ApiResponse::Json(request.memory.collect(objects)?.into()))
 }
 
-/// Returns the declarations of some queues, as the route lists them.
+/// Returns the inventory entries for the given queues, in the route's format.
 pub(super) fn of_queues(
     request: &ApiRequest,
     queues: &[Arc<QueueRecord>],
@@ -69,7 +69,7 @@ pub(super) fn of_queues(
     found
 }
 
-/// Returns the objects that the caller may see, each with the namespace of its team.
+/// Returns the objects the caller may see, each with its tenant's namespace.
 fn visible_objects(request: &ApiRequest) -> impl Iterator<Item = (DeclaredObject, Option<&str>)> {
     request
         .topology
@@ -81,7 +81,7 @@ fn visible_objects(request: &ApiRequest) -> impl Iterator<Item = (DeclaredObject
         })
 }
 
-/// Returns the objects in a global parameter, if it is a part of an inventory.
+/// Returns the objects in a global parameter, or nothing if it isn't part of an inventory.
 fn objects_of<'a>(
     request: &ApiRequest,
     parameter: &'a str,
@@ -92,7 +92,7 @@ fn objects_of<'a>(
     if namespace.is_none() && inventory != "warren_declared" {
         return Vec::new();
     }
-    // The objects of a team are in its virtual host, so the inventories of other teams need no parsing.
+    // A tenant's objects all live in its own virtual host, so skip parsing other tenants' inventories.
     if let Some(vhost) = namespace
         && !(request.caller.sees(&request.topology, vhost)
             && request.query.get("vhost").is_none_or(|it| it == vhost))
@@ -102,7 +102,7 @@ fn objects_of<'a>(
     let Ok(InventoryPart { mut objects }) = serde_json::from_str(value) else {
         return Vec::new();
     };
-    // The inventory of a team does not list its virtual host.
+    // A tenant's inventory doesn't list the virtual host itself.
     if let Some(namespace) = namespace
         && part_number == "0"
     {
@@ -137,7 +137,7 @@ impl DeclaredObject {
         }
     }
 
-    /// Returns whether the object has this name. A binding has those of its two ends.
+    /// Returns whether the object has this name. A binding matches either of its ends.
     fn has_name(&self, wanted: &str) -> bool {
         match self {
             Self::Vhost(name)

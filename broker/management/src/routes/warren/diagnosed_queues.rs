@@ -30,27 +30,27 @@ pub(crate) const ROUTES: &[Route] = &[get(
     Async(|request| Box::pin(list(request))),
 )];
 
-/// A queue with its place in a list.
+/// A queue and its sort keys.
 #[derive(Clone, Copy)]
 struct ListedQueue<'a> {
     record: &'a Arc<QueueRecord>,
-    /// The name in the record. With 100,000 queues, reading the record takes longer than the comparison.
+    /// Cached from the record: with 100,000 queues, chasing that pointer dominates the comparison.
     name: &'a str,
     severity: Severity,
-    /// The value by which the list is sorted, highest first.
+    /// The sort value, highest first.
     value: u64,
 }
 
-/// The queues of a page, with the other fields of the answer.
+/// The queues on a page, and the other fields of the response.
 struct SelectedQueues {
     records: Vec<Arc<QueueRecord>>,
     collectors: BTreeSet<QueueId>,
-    /// The declarations of the Kubernetes operator.
+    /// Inventory entries for queues that the Kubernetes operator declared.
     declared: HashMap<QueueId, Json>,
     answer: Map<String, Json>,
 }
 
-/// Returns the facts about a queue. `collectors`: the queues that collect dead letters.
+/// Gathers the facts needed to diagnose a queue. `collectors` is the set of dead-letter queues.
 pub(crate) fn facts(
     request: &ApiRequest,
     report: &QueueReport,
@@ -58,7 +58,7 @@ pub(crate) fn facts(
     collectors: &BTreeSet<QueueId>,
 ) -> QueueFacts {
     let is_empty = report.statistics.messages.total() == 0;
-    // Most queues are empty, and their settings take longer to compute than the rest.
+    // Computing settings is the expensive part, so skip it for empty queues, which most are.
     let settings = if is_empty && !request.topology.is_paused(report.record.id) {
         QueueSettings::default()
     } else {
@@ -77,7 +77,7 @@ fn mean_rates(request: &ApiRequest, report: &QueueReport, rates: &Rates) -> Mean
     let history = &request.handles.statistics.queue_history;
     let known = history.of_last(report.record.id, MEAN_INTERVALS);
     if known.is_empty() {
-        // With very many active queues, the history does not even keep the last interval.
+        // With very many active queues, the history may not hold even the last interval.
         return MeanRates::new(&[QueuePoint::new(&report.sample, rates)]);
     }
     let points: Vec<QueuePoint> = known.into_iter().map(|(_, point)| point).collect();
@@ -94,7 +94,7 @@ async fn list(request: ApiRequest) -> ApiResult {
     let sort = request.query.get("sort").unwrap_or("attention").to_owned();
     let order = Order::named(&sort)?;
     let statistics = &request.handles.statistics;
-    // A node can have 100,000 queues, most of which are usually empty and without consumers.
+    // Only ask about queues in use: a node can have 100,000, most of them idle.
     let in_use = QueueFilter {
         in_use: true,
         ..QueueFilter::default()
@@ -116,7 +116,7 @@ async fn list(request: ApiRequest) -> ApiResult {
     answer(&request, selected, &reports)
 }
 
-/// Order of a list. Equal queues are sorted by name.
+/// A sort order. Ties are broken by name.
 #[derive(Clone, Copy)]
 enum Order {
     /// The most severe condition first, then the most ready messages.
@@ -149,13 +149,13 @@ impl Order {
         })
     }
 
-    /// Returns the value by which a queue is sorted. `report`: `None` for a queue that is not in use.
+    /// Returns a queue's sort value. `report` is `None` for an idle queue.
     fn value(self, id: QueueId, report: Option<&QueueReport>, rates: &Rates) -> u64 {
         let of = |value: fn(&QueueStatistics) -> u64| {
             report.map_or(0, |report| value(&report.statistics))
         };
         match self {
-            // Queues in use come before the others, also without ready messages.
+            // Add 1 so that queues in use sort before idle ones even with no ready messages.
             Self::Attention => of(|queue| queue.messages.ready + 1),
             Self::Name => 0,
             Self::Statistics(value) => of(value),
@@ -217,7 +217,7 @@ fn select(
     })
 }
 
-/// Returns the queues that `type` and `dead_letters` select, in any order.
+/// Returns the queues matching the `type` and `dead_letters` filters, unsorted.
 fn list_all<'a>(
     request: &ApiRequest,
     vhosts: &[&'a Vhost],
@@ -257,7 +257,7 @@ fn list_all<'a>(
     listed.collect()
 }
 
-/// Moves the first `count` items of the order to the front, and sorts only them.
+/// Partial sort: puts only the first `count` items in order.
 fn sort_first<T>(items: &mut [T], count: usize, compare: impl Fn(&T, &T) -> Ordering) {
     if count < items.len() {
         items.select_nth_unstable_by(count, &compare);
@@ -280,7 +280,7 @@ fn count_severities(queues: &[ListedQueue<'_>]) -> BTreeMap<Severity, u64> {
     counts
 }
 
-/// Returns the answer with the selected queues: the fields of `/api/queues` and the diagnosis.
+/// Builds the response: each selected queue's `/api/queues` fields plus its diagnosis.
 fn answer(request: &ApiRequest, selected: SelectedQueues, reports: &[QueueReport]) -> ApiResult {
     let SelectedQueues {
         records,
@@ -291,7 +291,7 @@ fn answer(request: &ApiRequest, selected: SelectedQueues, reports: &[QueueReport
     let rates = request.handles.statistics.rates();
     let items = records.iter().filter_map(|record| {
         let mut object = queues::to_json(request, request.topology.vhost(&record.vhost)?, record);
-        // A shard may not have created a new queue yet.
+        // A new queue may not exist on its shard yet.
         let report = reports.iter().find(|report| report.record.id == record.id);
         let facts = match report {
             Some(report) => {

@@ -1,5 +1,5 @@
-//! Drains. The broker delivers no new messages to the consumers of a drained pod or address, so that the pod can be
-//! deleted without redeliveries.
+//! Drains stop new deliveries to the consumers of a pod or address, so that the pod can be deleted without causing
+//! redeliveries.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -52,7 +52,7 @@ struct SelectedQueues {
     pattern: Option<String>,
 }
 
-/// Returns the selectors in a fixed order, so that a repeated request renews its drain.
+/// Validates and sorts the selectors, so that repeating a request renews the same drain.
 fn selectors(queues: Vec<SelectedQueues>) -> Result<Vec<QueueSelector>, ApiError> {
     if queues.is_empty() || queues.len() > STATISTICS_QUEUES {
         return Err(ApiError::bad_request(format!(
@@ -123,7 +123,8 @@ async fn begin(request: ApiRequest) -> ApiResult {
         .map_err(|error| {
             ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "busy", error.to_string())
         })?;
-    // A node that stops or hands over has closed its connections, so they hold nothing although their jobs still run.
+    // During shutdown or a leadership transfer the connections are already closed, so `unacked` would read 0 while jobs
+    // are still running.
     if request.handles.stopping.is_set() {
         return Err(ApiError::stopping());
     }

@@ -28,7 +28,7 @@ pub(crate) const ROUTES: &[Route] = &[
     ),
 ];
 
-/// Each field is a list with one value for each sample, which is a third of the size of a list of objects.
+/// Responds with one array per field, which is a third the size of an array of objects.
 fn history(request: &ApiRequest) -> ApiResult {
     let text = request.query.get("since").unwrap_or("0");
     let since = text.parse().map_err(|_| {

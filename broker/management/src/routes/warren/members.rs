@@ -1,4 +1,4 @@
-//! The nodes of the cluster. The leader answers these requests.
+//! Cluster membership. These requests are always served by the leader.
 
 use std::sync::Arc;
 
@@ -63,7 +63,7 @@ fn describe(member: &MemberReport, problems: &[Problem]) -> Json {
         MemberRole::Learner => "learner",
     };
     json!({
-        // JavaScript cannot represent these numbers.
+        // Send the ID as a string, since JavaScript can't represent 64-bit integers.
         "node": member.node.0.to_string(),
         "name": member.name(),
         "address": member.address.as_deref(),

@@ -1,4 +1,4 @@
-//! The objects that a restore of queues has to declare again.
+//! Works out which objects a queue restore must redeclare.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,10 +11,11 @@ use crate::routes::{bindings, definitions, permissions, policies, queues};
 /// Maximum number of omitted bindings in a report.
 const SHOWN_BINDINGS: usize = 100;
 
-/// Returns a definitions document with the objects of `stored` that `current` lacks.
+/// Returns a definitions document with the objects in `stored` that are missing from `current`.
 ///
-/// A deleted queue comes back with its bindings, their exchanges, and the bindings to those. A deleted virtual host comes back
-/// with all its exchanges and policies, and the permissions of users that still exist. Shovels never come back, because they would start.
+/// A deleted queue comes back with its bindings, their exchanges, and the bindings to those exchanges. A deleted
+/// virtual host comes back with all its exchanges and policies, and the permissions of users that still exist. Shovels
+/// are never restored, since they would start moving messages.
 pub(super) fn missing_definitions(
     stored: &Topology,
     current: &Topology,
@@ -65,7 +66,8 @@ pub(super) fn missing_definitions(
     document
 }
 
-/// Returns the first bindings that `stored` has and `current` lacks, on the routes to a queue or in a virtual host.
+/// Returns up to [`SHOWN_BINDINGS`] bindings that are in `stored` but not `current`, limited to those leading to
+/// `queue` if one is given.
 pub(super) fn omitted_bindings(
     stored: &Topology,
     current: &Topology,

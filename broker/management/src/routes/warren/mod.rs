@@ -1,4 +1,4 @@
-//! The routes under `/api/warren`, which RabbitMQ lacks, with a file for each feature.
+//! Warren's own routes under `/api/warren`, one file per feature.
 
 pub(crate) mod backup;
 pub(super) mod binding_pages;

@@ -1,4 +1,4 @@
-//! Messages of a queue without a delivery.
+//! Peeks at a queue's messages without consuming them.
 
 use std::sync::Arc;
 
@@ -30,13 +30,13 @@ pub(crate) const ROUTES: &[Route] = &[get(
     Async(|request| Box::pin(peek(request))),
 )];
 
-/// Messages in a response without the parameter `count`.
+/// Default for the `count` parameter.
 const COUNT: usize = 20;
 
-/// The messages that one request reads may use the memory limit divided by this number, and one more message.
+/// One request may read up to the memory limit divided by this, plus one message.
 const READ_SHARE: u64 = 32;
 
-/// Typed headers need at most this multiple of the memory for plain ones. The worst case is a decimal with 255 places.
+/// Upper bound on the size of typed headers relative to plain ones. The worst case is a decimal with 255 places.
 const TYPED_HEADERS_COST: u64 = 8;
 
 async fn peek(request: ApiRequest) -> ApiResult {
@@ -90,7 +90,7 @@ async fn peek(request: ApiRequest) -> ApiResult {
         .map_err(|_| ApiError::defect())
 }
 
-/// Reads up to `count` ready messages after the first `skip`, and charges them.
+/// Reads up to `count` ready messages after the first `skip`, charging them to the request's memory.
 pub(super) async fn read_messages(
     request: &ApiRequest,
     queue: &QueueRecord,
@@ -101,7 +101,7 @@ pub(super) async fn read_messages(
     let memory = &request.memory;
     let limit = handles.alarms.memory().limit;
     let bytes = (limit / READ_SHARE).min(GET_BYTES as u64);
-    // The last message may exceed `bytes`, and only the shard knows its size.
+    // The last message may overshoot `bytes` by an unknown amount, so reserve for the worst case and refund afterwards.
     let largest = handles
         .amqp
         .message_limits
@@ -123,7 +123,7 @@ pub(super) async fn read_messages(
     Ok(messages)
 }
 
-/// Returns the queue of the request, whose messages the user may read.
+/// Returns the queue in the path, checking that the caller may read from it.
 pub(super) fn readable_queue(request: &ApiRequest) -> Result<&Arc<QueueRecord>, ApiError> {
     let queue = queues::named(request)?;
     if queue.exclusive_owner.is_some() {
@@ -171,13 +171,13 @@ fn without_body(delivery: &Delivery) -> FetchedMessage {
     }
 }
 
-/// Converts a message to the object of `POST …/get`. `place`: the number of ready messages before it.
+/// Renders a message in the format of `POST …/get`. `place` is its zero-based position among the ready messages.
 fn to_json(place: u64, head: &FetchedMessage, delivery: &Delivery, format: PayloadFormat) -> Json {
     let mut object = to_json_with_body(head, delivery.message.body(), format);
     if let Some(fields) = object.as_object_mut() {
         fields.remove("message_count");
         fields.insert("place".to_owned(), place.into());
-        // JavaScript would round a number of 64 bits.
+        // Send the ID as a string, since JavaScript can't represent 64-bit integers.
         fields.insert("id".to_owned(), delivery.position.to_string().into());
         fields.insert("delivery_count".to_owned(), delivery.delivery_count.into());
         fields.extend(

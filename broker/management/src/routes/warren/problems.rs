@@ -1,4 +1,4 @@
-//! Problems that an administrator has to solve, of all nodes.
+//! Health issues across all nodes that need an administrator's attention.
 
 use serde_json::{Value as Json, json};
 use warren_contract::node;
@@ -28,7 +28,8 @@ pub(crate) const ROUTES: &[Route] = &[
 const JOIN_REFUSED: &str = "`rabbitmqctl join_cluster` was refused, so this broker runs alone and shares no queues with the \
      other nodes. List the nodes in cluster.nodes instead (see docs/cluster.md), remove the command, and restart";
 
-/// Start scripts often ignore the command's error. The problem lasts until a restart, at which such a script runs again.
+/// Records a health issue, since startup scripts often ignore the command's error. It lasts until the next restart,
+/// when the script would run again.
 fn report_refused_join(request: &ApiRequest) -> ApiResult {
     if request.handles.cluster.other_members().is_empty() {
         request

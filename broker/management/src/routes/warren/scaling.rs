@@ -1,4 +1,4 @@
-//! The report about consumers that the operator of Kubernetes scales. The management UI shows it.
+//! Receives the Kubernetes operator's autoscaling report, and serves it to the UI.
 
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
@@ -55,7 +55,7 @@ fn list(request: &ApiRequest) -> ApiResult {
     request.sorted(consumers.iter().filter(is_visible).map(explained).collect())
 }
 
-/// Returns a consumer with a sentence for its reason.
+/// Adds a human-readable explanation to a consumer's entry.
 fn explained(consumer: &ScaledConsumer) -> Json {
     let message = consumer.message.as_deref();
     let mut fields = json!(consumer);

@@ -1,6 +1,6 @@
-//! Statistics of queues, for tools that scale consumers.
+//! Streams queue statistics to autoscalers.
 //!
-//! The response is a stream with one line of JSON for each change. [`Line`] is the format.
+//! The response is newline-delimited JSON with one [`Line`] per change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -35,16 +35,16 @@ pub(crate) const ROUTES: &[Route] = &[get(
     Async(|request| Box::pin(statistics(request))),
 )];
 
-/// Waiting time before a line, so that a burst of messages is one change.
+/// Delay before reporting, to coalesce a burst of messages into one change.
 const BURST_DELAY: Duration = Duration::from_millis(50);
 
-/// Minimum time between two lines of one queue.
+/// Minimum interval between updates for a queue.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Time between two lines without changes.
+/// Interval between keepalive lines.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(1_000);
 
-/// Lines that can wait for the reader.
+/// Lines buffered for a slow reader.
 const LINES: usize = 16;
 
 /// A line of the response.
@@ -57,13 +57,13 @@ enum Line<'a> {
         name: &'a str,
         /// Time of the change: milliseconds since the Unix epoch, by the broker's clock.
         at_ms: u64,
-        /// Start of the counters: the broker's start.
+        /// When the counters started, which is when the broker did.
         since_ms: u64,
         /// Absent if the queue does not exist.
         #[serde(flatten)]
         statistics: Option<&'a Statistics>,
     },
-    /// The queues of a pattern have changed. The statistics of new ones precede this line.
+    /// The set of queues matching a pattern has changed. Statistics for new matches precede this line.
     Pattern {
         vhost: &'a str,
         pattern: &'a str,
@@ -72,7 +72,7 @@ enum Line<'a> {
         /// True if the pattern selects more than [`PATTERN_QUEUES`] queues. The response leaves out the others.
         truncated: bool,
     },
-    /// No queue has changed.
+    /// A keepalive.
     Alive {
         /// The current time: milliseconds since the Unix epoch, by the broker's clock.
         at_ms: u64,
@@ -82,9 +82,9 @@ enum Line<'a> {
 /// The backlog and the counters of a queue. Counters start at `since_ms`, or when the queue is declared.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 struct Statistics {
-    /// Messages that wait for a consumer.
+    /// Messages waiting for a consumer.
     ready: u64,
-    /// Messages that consumers hold.
+    /// Messages delivered but not yet acknowledged.
     unacked: u64,
     /// Messages that were routed to the queue.
     published: u64,
@@ -96,10 +96,9 @@ struct Statistics {
     oldest_redeliveries: u32,
     /// Messages that were acknowledged, rejected without requeueing, or delivered without acknowledgement.
     completed: u64,
-    /// The time that consumers held messages, summed over all messages, in milliseconds. This is the integral of
-    /// `unacked`.
+    /// The integral of `unacked` over time, in message-milliseconds.
     unacked_message_ms: u64,
-    /// Messages that consumers can work on at the same time. Absent without an ordering key.
+    /// How many messages can be processed concurrently. Only present for queues with an ordering key.
     #[serde(skip_serializing_if = "Option::is_none")]
     parallel: Option<u64>,
     /// True if one consumer at a time gets messages.
@@ -108,7 +107,7 @@ struct Statistics {
     stream: bool,
     /// True if deliveries are paused.
     paused: bool,
-    /// Arrival of the oldest ready or unacknowledged message, by the clock of `at_ms`. Absent without one.
+    /// When the oldest ready or unacknowledged message arrived, on the same clock as `at_ms`. Absent if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     oldest_arrival_ms: Option<u64>,
     /// Number of consumers that do not acknowledge messages.
@@ -118,20 +117,20 @@ struct Statistics {
     later_first_settlements: u32,
     /// Number of times that a client has exceeded the consumer timeout.
     consumer_timeouts: u32,
-    /// The clients that have consumers or hold messages.
+    /// Clients that are consuming or holding messages.
     peers: Vec<Peer>,
 }
 
 /// The consumers of a queue from one pod or address.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 struct Peer {
-    /// UID of the pod if the client has logged in with the pod's token, and the IP address otherwise.
+    /// The pod's UID if the client authenticated with a pod token, otherwise its IP address.
     client: String,
     /// Number of consumers.
     consumers: u64,
     /// The sum of their prefetch limits. 0 is unlimited.
     prefetch: u64,
-    /// Messages that the client holds, also from `basic.get` and from cancelled consumers.
+    /// Unacknowledged messages, including those from `basic.get` and cancelled consumers.
     unacked: u64,
 }
 
@@ -240,11 +239,12 @@ fn vhost_and_name(
 struct StatisticsWriter {
     handles: Arc<ApiHandles>,
     selectors: BTreeSet<QueueSelector>,
-    /// Version of the topology from which `matches` and `queues` follow.
+    /// The topology version that `matches` and `queues` were computed from.
     topology_version: Option<u64>,
-    /// The queues in the last line of each pattern.
+    /// The last matches reported for each pattern.
     matches: BTreeMap<QueueSelector, Matches>,
-    /// The selected queues with the statistics of their last lines. The outer `None`: there is no line yet.
+    /// The last statistics reported for each queue: `None` if nothing was reported yet, `Some(None)` if the queue
+    /// didn't exist.
     queues: BTreeMap<QueueName, Option<Option<Statistics>>>,
     sender: mpsc::Sender<Bytes>,
     /// Notified when the topology or the shard of a selected queue has changed.
@@ -255,15 +255,14 @@ struct StatisticsWriter {
 /// The reader has disconnected.
 struct ReaderGone;
 
-/// The result of a look at the statistics.
+/// Whether a poll found anything to report.
 enum Written {
     Changes,
     Unchanged,
 }
 
 impl StatisticsWriter {
-    /// Runs until the reader disconnects, at most for [`STATISTICS_LIFETIME`]. Then the reader has to authenticate
-    /// again.
+    /// Streams until the reader disconnects or [`STATISTICS_LIFETIME`] expires, which forces it to authenticate again.
     async fn run(mut self) {
         self.handles
             .statistics
@@ -271,8 +270,8 @@ impl StatisticsWriter {
         let end = Instant::now() + STATISTICS_LIFETIME;
         let mut alive = interval(KEEPALIVE_INTERVAL);
         alive.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // Statistics leave out changes that wait for the log. The interval therefore starts with the line, not with the
-        // look.
+        // A poll can miss changes that aren't committed yet, so only start the rate limit when a line is actually
+        // written.
         let mut earliest = Instant::now();
         let mut due: Option<Instant> = None;
         loop {
@@ -332,7 +331,7 @@ impl StatisticsWriter {
         Ok(Written::Changes)
     }
 
-    /// Updates the selected queues after a change of the topology. Returns the lines of the patterns that have changed.
+    /// Re-evaluates the selectors if the topology has changed. Returns a line for each pattern whose matches changed.
     fn select_queues(&mut self, topology: &Topology) -> Vec<Bytes> {
         let mut lines = Vec::new();
         if self.topology_version == Some(topology.version()) {
@@ -369,7 +368,7 @@ impl StatisticsWriter {
         lines
     }
 
-    /// Returns the statistics of existing queues by virtual host and name. From now on, their shards notify `woken`.
+    /// Returns statistics for the selected queues that exist, and subscribes `woken` to their shards.
     async fn all_statistics(&self, topology: &Topology) -> BTreeMap<QueueName, Statistics> {
         let records = self
             .queues
@@ -436,7 +435,7 @@ impl StatisticsWriter {
                 continue;
             };
             let peer = peers.entry(client).or_insert_with_key(Peer::new);
-            // One consumer without a limit makes the sum unlimited.
+            // A single consumer with unlimited prefetch makes the sum unlimited.
             let is_bounded =
                 consumer.prefetch_count > 0 && (peer.consumers == 0 || peer.prefetch > 0);
             peer.prefetch = if is_bounded {
@@ -468,7 +467,7 @@ impl StatisticsWriter {
 }
 
 fn line_of(line: &Line<'_>) -> Bytes {
-    // Numbers, booleans and texts always serialize.
+    // Serializing plain numbers, booleans and strings can't fail.
     let mut text = serde_json::to_string(line).unwrap_or_default();
     text.push('\n');
     text.into()

@@ -1,5 +1,4 @@
-//! The version of the topology. A client that maintains declarations can skip its checks while the version is the
-//! same.
+//! The topology version, which lets a reconciling client skip its checks while nothing has changed.
 
 use serde_json::json;
 
@@ -17,7 +16,7 @@ pub(crate) const ROUTES: &[Route] = &[get(
 )];
 
 fn version(request: &ApiRequest) -> ApiResult {
-    // Each process counts changes from 0.
+    // The counter restarts at 0 in each process, so qualify it with the start time.
     let version = format!(
         "{}-{}",
         request.handles.clock.started_ms(),

@@ -1,4 +1,4 @@
-//! The metrics of one virtual host, for its own users.
+//! Per-vhost metrics that tenants can scrape themselves.
 
 use crate::request::ApiRequest;
 use crate::response::{ApiResponse, ApiResult};
