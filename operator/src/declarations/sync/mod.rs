@@ -12,6 +12,7 @@ mod subscriptions;
 mod users;
 
 use std::collections::{HashMap, HashSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use http::{Method, StatusCode};
@@ -106,6 +107,7 @@ pub async fn synchronize(
         password_overlap: desired.password_overlap,
         difference_remedy: DIFFERENCE_REMEDY,
         withheld: Vec::new(),
+        reads: Mutex::default(),
         report: SyncReport::default(),
     };
     let (listed, too_long): (Vec<_>, Vec<_>) = desired
@@ -176,6 +178,9 @@ struct Sync<'a> {
     difference_remedy: &'static str,
     /// Objects that aren't created because their Queue is refused.
     withheld: Vec<BrokerObject>,
+    /// The declarations read since the last write, by path. Several checks look at each object, and all tenants of a broker
+    /// share one rate limit.
+    reads: Mutex<HashMap<String, Option<Value>>>,
     report: SyncReport,
 }
 
@@ -261,25 +266,31 @@ impl Sync<'_> {
 
     /// Returns whether the broker refuses a declaration, which is then reported. Creates nothing.
     async fn refuses(&mut self, declaration: &Declaration) -> Result<bool, BrokerError> {
-        let Declaration { object, body } = declaration;
+        let object = &declaration.object;
         let Some(found) = self.read(object).await? else {
             return self.is_invalid(declaration).await;
         };
-        let fingerprint = fingerprint_of(Some(&found), body);
-        let known = self.cache.objects.get(&key(object));
-        if known.is_some_and(|known| known.fingerprint == fingerprint && known.rejection.is_none())
-        {
+        if self.was_accepted(declaration, &found) {
             return Ok(false);
         }
         self.declare(declaration).await?;
         Ok(self.has_problem(object))
     }
 
+    /// Returns whether the broker accepted this declaration earlier, and the object hasn't changed since.
+    fn was_accepted(&self, declaration: &Declaration, found: &Value) -> bool {
+        let Some(known) = self.cache.objects.get(&key(&declaration.object)) else {
+            return false;
+        };
+        known.rejection.is_none()
+            && known.fingerprint == fingerprint_of(Some(found), &declaration.body)
+    }
+
     /// Reads the fields of an object that a declaration determines. Returns `None` if the object
     /// does not exist.
     async fn read(&self, object: &BrokerObject) -> Result<Option<Value>, BrokerError> {
         let path = format!("{}?columns={}", object.path(), object.fields());
-        let Some(found) = self.get(&path).await? else {
+        let Some(found) = self.get_once(path).await? else {
             return Ok(None);
         };
         let BrokerObject::Binding { key, arguments, .. } = object else {
@@ -292,6 +303,20 @@ impl Sync<'_> {
             }
         }
         Ok(None)
+    }
+
+    /// Like [`Self::get`], but reuses the response until the next write. Not for message counts, which clients change.
+    async fn get_once(&self, path: String) -> Result<Option<Value>, BrokerError> {
+        if let Some(found) = self.reads().get(&path) {
+            return Ok(found.clone());
+        }
+        let found = self.get(&path).await?;
+        self.reads().insert(path, found.clone());
+        Ok(found)
+    }
+
+    fn reads(&self) -> MutexGuard<'_, HashMap<String, Option<Value>>> {
+        self.reads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reads `path`. Returns `None` if the object does not exist.
@@ -311,6 +336,9 @@ impl Sync<'_> {
         path: &str,
         body: Option<&Value>,
     ) -> Result<Answer, BrokerError> {
+        if method != Method::GET && !path.contains("dry-run=true") {
+            self.reads().clear();
+        }
         let answer = self.api.call(method, path, body).await?;
         if answer.is_temporary_failure() {
             Err(BrokerError::Unavailable(answer.reason()))

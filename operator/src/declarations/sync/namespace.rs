@@ -10,6 +10,7 @@
 //! too, the virtual host goes to the namespace with the same name.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use http::{Method, StatusCode};
@@ -171,6 +172,7 @@ impl<'a> NamespaceSync<'a> {
                 password_overlap: Duration::ZERO,
                 difference_remedy: DIFFERENCE_REMEDY,
                 withheld: Vec::new(),
+                reads: Mutex::default(),
                 report: SyncReport::default(),
             },
             namespace,

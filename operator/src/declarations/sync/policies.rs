@@ -112,6 +112,13 @@ impl Sync<'_> {
         let Some(policy) = all.iter().find(|it| it.object == object) else {
             return Ok(false);
         };
+        // The queue's type decides which keys are valid, so a new queue needs the check even if the policy is unchanged.
+        if let Some(found) = self.read(&object).await?
+            && self.was_accepted(policy, &found)
+            && self.read(&queue.object).await?.is_some()
+        {
+            return Ok(false);
+        }
         let path = format!("{}?dry-run=true&{}", object.path(), type_parameter(queue));
         let answer = self.call(Method::PUT, &path, Some(&policy.body)).await?;
         if !answer.status.is_success() {
@@ -294,7 +301,7 @@ impl Sync<'_> {
     }
 
     async fn read_queue(&self, queue: &BrokerObject) -> Result<Option<Value>, BrokerError> {
-        self.get(&format!("{}?columns=type,policy", queue.path()))
+        self.get_once(format!("{}?columns=type,policy", queue.path()))
             .await
     }
 }
