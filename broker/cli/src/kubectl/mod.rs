@@ -6,7 +6,7 @@
 mod pause;
 mod recover;
 mod scale;
-mod team;
+mod tenant;
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, BufRead, BufReader};
@@ -22,7 +22,7 @@ use crate::stderr;
 use crate::{manual, stdout};
 use pause::Pause;
 use recover::Recover;
-use team::SharedBroker;
+use tenant::SharedBroker;
 
 /// File name of this program as a plugin of kubectl.
 const PLUGIN: &str = "kubectl-warren";
