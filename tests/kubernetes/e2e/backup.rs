@@ -287,7 +287,7 @@ impl Queue<'_> {
     /// Waits until the backup has all messages, and returns its last moment.
     fn archived_moment(self) -> Result<Value> {
         retry(KUBERNETES_HANG, || {
-            let arguments = ["backup", self.name, "status", "--json"];
+            let arguments = ["backup", "status", "--json", "-m", self.name];
             let output = crate::plugin::warren(self.kubernetes, &arguments)?.output()?;
             let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
             ensure!(status["complete"] == true, "{output:?}");

@@ -96,16 +96,16 @@ impl Company<'_> {
 
     /// The resumed worker also shows that its sidecar verifies the public name.
     fn paused_workers_leave_messages_waiting(&self) -> Result<()> {
-        self.warren(&["pause", NAME, "workers"])?;
+        self.warren(&["pause", "workers"])?;
         self.wait_for("deployment/company", "{.spec.replicas}", "0")?;
         self.kubectl(&["wait", "--for=delete", "pod", "-l", "app=company", TIMEOUT])?;
-        self.warren(&["publish", NAME, "imported", "--body=job"])?;
+        self.warren(&["publish", "imported", "--body=job"])?;
         self.wait_for(
             QUEUE,
             "{.status.consumerTotals}",
             r#"{"messages":1,"workers":0}"#,
         )?;
-        self.warren(&["resume", NAME, "workers"])?;
+        self.warren(&["resume", "workers"])?;
         self.wait_for(
             QUEUE,
             "{.status.consumerTotals}",
@@ -149,7 +149,7 @@ impl Company<'_> {
             r#"{.status.conditions[?(@.type=="TopologyReady")].status}"#,
             "True",
         )?;
-        let queues = self.warren(&["queues", NAME, "name"])?;
+        let queues = self.warren(&["queues", "name"])?;
         ensure!(
             queues.contains("later") && queues.contains("imported") && !queues.contains("deleted"),
             "{queues}"
@@ -165,7 +165,7 @@ impl Company<'_> {
 
     fn wait_for_queue(&self, name: &str) -> Result<()> {
         retry(KUBERNETES_HANG, || {
-            let queues = self.warren(&["queues", NAME, "name"])?;
+            let queues = self.warren(&["queues", "name"])?;
             ensure!(queues.contains(name), "{queues}");
             Ok(())
         })
@@ -208,7 +208,7 @@ impl Company<'_> {
     }
 
     fn warren(&self, arguments: &[&str]) -> Result<String> {
-        output_of(&mut warren(self.0, arguments)?)
+        output_of(warren(self.0, arguments)?.args(["--message-queue", NAME]))
     }
 }
 

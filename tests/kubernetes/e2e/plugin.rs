@@ -17,7 +17,7 @@ use crate::orders::{NAMESPACE, Orders};
 /// Uses the commands without a password and without a forwarded port.
 pub(crate) fn check(orders: Orders<'_>) -> Result<()> {
     let Orders(kubernetes) = orders;
-    let mut publish = warren(kubernetes, &["publish", "orders", "notes", "--body=x"])?;
+    let mut publish = for_orders(kubernetes, &["publish", "notes", "--body=x"])?;
     let refused = publish.stdin(Stdio::null()).output()?;
     ensure!(
         refused.status.code() == Some(3),
@@ -26,7 +26,7 @@ pub(crate) fn check(orders: Orders<'_>) -> Result<()> {
 
     orders.patch(&json!({"topology": {"queues": [{"name": "notes"}]}}))?;
     orders.wait_for("condition=TopologyReady=true", "mq/orders")?;
-    let mut publish = warren(kubernetes, &["publish", "orders", "notes"])?
+    let mut publish = for_orders(kubernetes, &["publish", "notes"])?
         .stdin(Stdio::piped())
         .spawn()?;
     publish
@@ -36,15 +36,15 @@ pub(crate) fn check(orders: Orders<'_>) -> Result<()> {
         .write_all(b"hello")?;
     ensure!(publish.wait()?.success(), "the message is not published");
     for (arguments, expected) in [
-        (&["peek", "orders", "notes"][..], "hello"),
-        (&["queues", "orders", "name", "messages"], "notes  1"),
-        (&["status", "orders"], "connections"),
-        (&["explain-scale", "orders"], "scales no consumers"),
+        (&["peek", "notes"][..], "hello"),
+        (&["queues", "name", "messages"], "notes  1"),
+        (&["status"], "connections"),
+        (&["explain-scale"], "scales no consumers"),
     ] {
-        let output = output_of(&mut warren(kubernetes, arguments)?)?;
+        let output = output_of(&mut for_orders(kubernetes, arguments)?)?;
         ensure!(output.contains(expected), "{arguments:?}: {output}");
     }
-    let drained = warren(kubernetes, &["drain", "orders", "orders-0"])?.output()?;
+    let drained = for_orders(kubernetes, &["drain", "orders-0"])?.output()?;
     let errors = String::from_utf8_lossy(&drained.stderr);
     ensure!(
         drained.status.code() == Some(3) && errors.contains("no connection comes from"),
@@ -56,7 +56,7 @@ pub(crate) fn check(orders: Orders<'_>) -> Result<()> {
 /// Reads the user of the address that the command prints.
 fn check_page(kubernetes: &Kubernetes) -> Result<()> {
     // A terminal ends the command together with the kubectl that it has started.
-    let mut page = warren(kubernetes, &["ui", "orders", "--print"])?
+    let mut page = for_orders(kubernetes, &["ui", "--print"])?
         .process_group(0)
         .stdout(Stdio::piped())
         .spawn()?;
@@ -77,6 +77,12 @@ fn check_page(kubernetes: &Kubernetes) -> Result<()> {
     page.wait()?;
     ensure!(user?.contains("administrator"), "the token is not accepted");
     Ok(())
+}
+
+fn for_orders(kubernetes: &Kubernetes, arguments: &[&str]) -> Result<Command> {
+    let mut command = warren(kubernetes, arguments)?;
+    command.arg("--message-queue=orders");
+    Ok(command)
 }
 
 /// A command of the plugin, as kubectl starts it.

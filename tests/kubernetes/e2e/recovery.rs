@@ -28,7 +28,7 @@ pub(crate) fn check(kubernetes: &Kubernetes) -> Result<()> {
         Ok(())
     })?;
     check_refused(
-        &run(kubernetes, &["recover", NAME, "--yes"], "")?,
+        &run(kubernetes, &["recover", "-m", NAME, "--yes"], "")?,
         "it has a leader",
     )?;
 
@@ -39,7 +39,7 @@ pub(crate) fn check(kubernetes: &Kubernetes) -> Result<()> {
     lose_volumes(kubernetes, &lost)?;
     let message = wait_until_degraded(kubernetes, "QuorumLost")?;
     let remedy = format!(
-        "`kubectl warren recover {NAME} -n {NAMESPACE}` to continue with the volume of {survivor}"
+        "`kubectl warren recover -m {NAME} -n {NAMESPACE}` to continue with the volume of {survivor}"
     );
     ensure!(message.contains(&remedy), "{message}");
     let event = [
@@ -53,8 +53,11 @@ pub(crate) fn check(kubernetes: &Kubernetes) -> Result<()> {
         Ok(!kubectl(kubernetes, &event)?.trim().is_empty())
     })?;
 
-    check_refused(&run(kubernetes, &["recover", NAME], "")?, "not confirmed")?;
-    let recovered = run(kubernetes, &["recover", NAME], "yes\n")?;
+    check_refused(
+        &run(kubernetes, &["recover", "-m", NAME], "")?,
+        "not confirmed",
+    )?;
+    let recovered = run(kubernetes, &["recover", "-m", NAME], "yes\n")?;
     let text = String::from_utf8_lossy(&recovered.stdout);
     eprintln!("{text}");
     ensure!(
@@ -62,7 +65,7 @@ pub(crate) fn check(kubernetes: &Kubernetes) -> Result<()> {
         "{recovered:?}"
     );
     check_refused(
-        &run(kubernetes, &["recover", NAME, "--yes"], "")?,
+        &run(kubernetes, &["recover", "-m", NAME, "--yes"], "")?,
         "it has a leader",
     )?;
     wait_until_ready(kubernetes, NAMESPACE, &format!("mq/{NAME}"))?;
@@ -77,17 +80,17 @@ pub(crate) fn check_lost_zone(kubernetes: &Kubernetes) -> Result<()> {
         kubernetes,
         &["delete", "pod", "survivor-0", "survivor-2", TIMEOUT],
     )?;
-    let remedy = format!("`kubectl warren recover {NAME} -n {NAMESPACE} --force`");
+    let remedy = format!("`kubectl warren recover -m {NAME} -n {NAMESPACE} --force`");
     wait_until(KUBERNETES_HANG, || {
         Ok(wait_until_degraded(kubernetes, "Unschedulable")?.contains(&remedy))
     })?;
     check_refused(
-        &run(kubernetes, &["recover", NAME, "--yes"], "")?,
+        &run(kubernetes, &["recover", "-m", NAME, "--yes"], "")?,
         "may still elect a leader",
     )?;
     let text = output_of(&mut warren(
         kubernetes,
-        &["recover", NAME, "--yes", "--force"],
+        &["recover", "-m", NAME, "--yes", "--force"],
     )?)?;
     eprintln!("{text}");
     ensure!(
@@ -125,7 +128,7 @@ pub(crate) fn check_other_remedies(kubernetes: &Kubernetes) -> Result<()> {
     let message = wait_until_degraded(kubernetes, "AllVolumesLost")?;
     ensure!(message.contains("spec.restore"), "{message}");
     check_refused(
-        &run(kubernetes, &["recover", NAME, "--yes"], "")?,
+        &run(kubernetes, &["recover", "-m", NAME, "--yes"], "")?,
         "restore a backup",
     )
 }
@@ -137,7 +140,7 @@ fn create(kubernetes: &Kubernetes, replicas: u32) -> Result<()> {
 }
 
 fn check_message(kubernetes: &Kubernetes) -> Result<()> {
-    let messages = output_of(&mut warren(kubernetes, &["peek", NAME, "notes"])?)?;
+    let messages = output_of(&mut warren(kubernetes, &["peek", "notes", "-m", NAME])?)?;
     ensure!(messages.contains("kept"), "{messages}");
     Ok(())
 }

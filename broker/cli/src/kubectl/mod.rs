@@ -6,6 +6,7 @@
 mod pause;
 mod recover;
 mod scale;
+mod select;
 mod tenant;
 
 use std::ffi::{OsStr, OsString};
@@ -14,7 +15,8 @@ use std::iter;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command as Process, ExitCode, ExitStatus, Stdio};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use serde_json::Value;
 
@@ -29,13 +31,13 @@ const PLUGIN: &str = "kubectl-warren";
 
 const EXAMPLES: &str = "\
 Examples:
-  kubectl warren doctor orders
-  kubectl warren queues orders name messages --json -n shop
-  echo hello | kubectl warren publish orders invoices
-  kubectl warren ui orders
-  kubectl warren peek shared.platform invoices.dead-letters
+  kubectl warren doctor
+  kubectl warren queues name messages --json -n shop
+  echo hello | kubectl warren publish invoices
+  kubectl warren ui --message-queue orders
+  kubectl warren peek invoices.dead-letters -m shared.platform
 
-All other arguments are those of `warren`. See docs/kubernetes/kubectl.md.";
+Commands take the same arguments as their `warren` counterparts. See docs/kubernetes/kubectl.md.";
 
 /// Inspect and use the brokers of a MessageQueue. No command needs a password.
 #[derive(Debug, Parser)]
@@ -43,6 +45,9 @@ All other arguments are those of `warren`. See docs/kubernetes/kubectl.md.";
 pub struct Plugin {
     #[command(subcommand)]
     command: Command,
+    /// MessageQueue to use, or NAME.NAMESPACE for a shared broker. Optional if the namespace has only one.
+    #[arg(short, long, global = true, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    message_queue: Option<String>,
     #[command(flatten)]
     kubectl: Kubectl,
 }
@@ -73,9 +78,9 @@ enum Command {
     Purge(InPod),
     /// Move the first messages of a queue to the end of another one.
     Move(InPod),
-    /// Print the progress of spec.migrateFrom: `kubectl warren migration NAME status`.
+    /// Print the progress of spec.migrateFrom: `kubectl warren migration status`.
     Migration(InPod),
-    /// Print the state of spec.backup, or restore a queue from it: `kubectl warren backup NAME status`.
+    /// Print the state of spec.backup, or restore a queue from it: `kubectl warren backup status`.
     Backup(InPod),
     /// Stop deliveries to the consumers of a pod, and wait until they hold no messages.
     Drain(Drain),
@@ -84,10 +89,7 @@ enum Command {
     /// Let a paused consumer scale again.
     Resume(Pause),
     /// Print the number of pods of each consumer, and the statistics behind it.
-    ExplainScale {
-        /// Name of the MessageQueue.
-        name: String,
-    },
+    ExplainScale,
     /// Open the management UI of the broker, logged in.
     Ui(Ui),
     /// Print completions for a shell.
@@ -100,8 +102,6 @@ enum Command {
 /// A command that runs in a pod.
 #[derive(Debug, Args)]
 struct InPod {
-    /// Name of the MessageQueue, or NAME.NAMESPACE for your queues in a shared one.
-    name: String,
     /// Arguments of the same command of `warren`.
     #[arg(allow_hyphen_values = true)]
     arguments: Vec<String>,
@@ -109,8 +109,6 @@ struct InPod {
 
 #[derive(Debug, Args)]
 struct Drain {
-    /// Name of the MessageQueue.
-    name: String,
     /// Name of the pod with the consumers.
     pod: String,
     /// Arguments of `warren drain`.
@@ -120,8 +118,6 @@ struct Drain {
 
 #[derive(Debug, Args)]
 struct Ui {
-    /// Name of the MessageQueue, or NAME.NAMESPACE for your queues in a shared one.
-    name: String,
     /// Print the address instead of opening a browser.
     #[arg(long)]
     print: bool,
@@ -146,9 +142,16 @@ pub fn is_plugin(program: &OsStr) -> bool {
     Path::new(program).file_stem() == Some(OsStr::new(PLUGIN))
 }
 
-/// Moves the flags of kubectl before the command, whose arguments would otherwise contain them.
+/// Moves the plugin's own flags in front of the command, which would otherwise pass them on to `warren`.
 fn with_flags_first(arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
-    const FLAGS: [&str; 4] = ["-n", "--namespace", "--context", "--kubeconfig"];
+    const FLAGS: [&str; 6] = [
+        "-m",
+        "--message-queue",
+        "-n",
+        "--namespace",
+        "--context",
+        "--kubeconfig",
+    ];
     let mut arguments = arguments.into_iter();
     let mut first: Vec<_> = arguments.next().into_iter().collect();
     let mut others = Vec::new();
@@ -193,25 +196,38 @@ impl Plugin {
             Command::Move(in_pod) => (&["move"], in_pod),
             Command::Migration(in_pod) => (&["migration"], in_pod),
             Command::Backup(in_pod) => (&["backup"], in_pod),
-            Command::Recover(recover) => return recover.run(&self.kubectl),
-            Command::Drain(drain) => return self.kubectl.drain(drain),
-            Command::Pause(consumer) => return consumer.run(&self.kubectl, true),
-            Command::Resume(consumer) => return consumer.run(&self.kubectl, false),
-            Command::ExplainScale { name } => return self.kubectl.explain_scale(name),
-            Command::Ui(ui) => return self.kubectl.open_page(ui),
+            Command::Recover(recover) => return recover.run(&self.kubectl, &self.message_queue()?),
+            Command::Drain(drain) => return self.kubectl.drain(&self.message_queue()?, drain),
+            Command::Pause(consumer) => {
+                return consumer.run(&self.kubectl, &self.message_queue()?, true);
+            }
+            Command::Resume(consumer) => {
+                return consumer.run(&self.kubectl, &self.message_queue()?, false);
+            }
+            Command::ExplainScale => return self.kubectl.explain_scale(&self.message_queue()?),
+            Command::Ui(ui) => return self.kubectl.open_ui(&self.message_queue()?, ui),
             Command::Completions { shell } => {
                 return manual::completions(*shell, Self::command(), PLUGIN)
                     .map(|()| ExitCode::SUCCESS);
             }
         };
-        if let Some(shared) = SharedBroker::named(&self.kubectl, &in_pod.name) {
+        let name = self.message_queue()?;
+        if let Some(shared) = SharedBroker::named(&self.kubectl, &name) {
             return shared.run(command, &in_pod.arguments);
         }
         let reads_input =
             matches!(self.command, Command::Publish(_)) || names_standard_input(&in_pod.arguments);
-        let mut process = self.kubectl.exec(&in_pod.name, reads_input);
+        let mut process = self.kubectl.exec(&name, reads_input);
         let status = process.args(command).args(&in_pod.arguments).status();
         Ok(exit_code(status.context(MISSING)?))
+    }
+
+    /// Returns the value of `--message-queue`, or else the only MessageQueue in the namespace.
+    fn message_queue(&self) -> anyhow::Result<String> {
+        match &self.message_queue {
+            Some(name) => Ok(name.clone()),
+            None => select::default_message_queue(&self.kubectl),
+        }
     }
 }
 
@@ -267,6 +283,28 @@ impl Kubectl {
         process
     }
 
+    /// Runs `kubectl get`. Returns null if it prints nothing, as with `--ignore-not-found`.
+    fn get(&self, arguments: &[&str]) -> anyhow::Result<Value> {
+        let output = self.output(&[&["get", "--output=json"], arguments].concat())?;
+        Ok(serde_json::from_str(&output).unwrap_or_default())
+    }
+
+    /// Runs kubectl and returns its standard output. kubectl prints its own errors.
+    fn output(&self, arguments: &[&str]) -> anyhow::Result<String> {
+        let output = self
+            .process()
+            .args(arguments)
+            .stderr(Stdio::inherit())
+            .output()
+            .context(MISSING)?;
+        ensure!(
+            output.status.success(),
+            "`kubectl {}` failed",
+            arguments.join(" ")
+        );
+        Ok(String::from_utf8(output.stdout)?)
+    }
+
     /// Passes an object to `command`. If kubectl fails, it has explained the problem, and its exit code is returned.
     fn with_object(
         &self,
@@ -292,9 +330,9 @@ impl Kubectl {
         })
     }
 
-    fn drain(&self, drain: &Drain) -> anyhow::Result<ExitCode> {
+    fn drain(&self, name: &str, drain: &Drain) -> anyhow::Result<ExitCode> {
         self.with_object(("pod", &drain.pod), |pod| {
-            let mut process = self.exec(&drain.name, false);
+            let mut process = self.exec(name, false);
             let names: Vec<_> = clients(pod).collect();
             process.arg("drain").arg(names.join(","));
             let status = process.args(&drain.arguments).status();
@@ -303,12 +341,12 @@ impl Kubectl {
     }
 
     /// Forwards a port to the management UI until the user ends the command.
-    fn open_page(&self, ui: &Ui) -> anyhow::Result<ExitCode> {
-        let (token, mut forward) = if let Some(shared) = SharedBroker::named(self, &ui.name) {
+    fn open_ui(&self, name: &str, ui: &Ui) -> anyhow::Result<ExitCode> {
+        let (token, mut forward) = if let Some(shared) = SharedBroker::named(self, name) {
             let session = shared.open()?;
             (session.token, session.forward)
         } else {
-            let mut process = self.exec(&ui.name, false);
+            let mut process = self.exec(name, false);
             let token = process
                 .arg("token")
                 .stderr(Stdio::inherit())
@@ -318,10 +356,7 @@ impl Kubectl {
                 return Ok(exit_code(token.status));
             }
             let token = String::from_utf8_lossy(&token.stdout).trim().to_owned();
-            (
-                token,
-                self.forward(&format!("statefulset/{}", ui.name), 15672)?,
-            )
+            (token, self.forward(&format!("statefulset/{name}"), 15672)?)
         };
         let url = format!("http://{}/#token={token}", forward.address);
         if ui.print || !open_browser(&url) {
@@ -417,21 +452,34 @@ fn exit_code(status: ExitStatus) -> ExitCode {
 mod tests {
     use super::*;
 
-    #[test]
-    fn flags_of_kubectl_may_follow_the_arguments_of_a_command() {
-        let line = "kubectl-warren queues orders name --vhost x --json -n shop";
+    fn parse(line: &str) -> Plugin {
         let arguments = with_flags_first(line.split(' ').map(OsString::from));
-        let plugin = Plugin::try_parse_from(arguments).unwrap();
+        Plugin::try_parse_from(arguments).unwrap()
+    }
+
+    #[test]
+    fn plugin_flags_may_follow_the_arguments_of_a_command() {
+        let plugin = parse("kubectl-warren queues name -m orders --vhost x --json -n shop");
+        assert_eq!(plugin.message_queue.as_deref(), Some("orders"));
         assert_eq!(plugin.kubectl.namespace.as_deref(), Some("shop"));
         assert_eq!(plugin.kubectl.flags(), " --namespace 'shop'");
         let Command::Queues(in_pod) = plugin.command else {
             panic!("{:?}", plugin.command);
         };
-        assert_eq!(
-            (&*in_pod.name, in_pod.arguments.join(" ")),
-            ("orders", "name --vhost x --json".into())
-        );
+        assert_eq!(in_pod.arguments.join(" "), "name --vhost x --json");
         Plugin::command().debug_assert();
+    }
+
+    #[test]
+    fn message_queue_is_optional_and_arguments_may_start_with_a_flag() {
+        for arguments in ["--json", "-p shop name"] {
+            let plugin = parse(&format!("kubectl-warren queues {arguments}"));
+            assert_eq!(plugin.message_queue, None);
+            let Command::Queues(in_pod) = plugin.command else {
+                panic!("{:?}", plugin.command);
+            };
+            assert_eq!(in_pod.arguments.join(" "), arguments);
+        }
     }
 
     #[test]

@@ -11,16 +11,19 @@ use crate::stdout;
 
 #[derive(Debug, Args)]
 pub(super) struct Pause {
-    /// Name of the MessageQueue, or NAME.NAMESPACE for your queues in a shared one.
-    name: String,
     /// Name of the entry in spec.consumers. In a shared MessageQueue, QUEUE for all consumers of a Queue, or QUEUE/NAME.
     consumer: String,
 }
 
 impl Pause {
-    pub(super) fn run(&self, kubectl: &Kubectl, paused: bool) -> anyhow::Result<ExitCode> {
-        let (kind, name, entry) = if !self.name.contains('.') {
-            ("messagequeue", &*self.name, Some(&*self.consumer))
+    pub(super) fn run(
+        &self,
+        kubectl: &Kubectl,
+        message_queue: &str,
+        paused: bool,
+    ) -> anyhow::Result<ExitCode> {
+        let (kind, name, entry) = if !message_queue.contains('.') {
+            ("messagequeue", message_queue, Some(&*self.consumer))
         } else if let Some((queue, entry)) = self.consumer.split_once('/') {
             ("queue.warrenmq.dev", queue, Some(entry))
         } else {

@@ -26,8 +26,6 @@ const WHAT: &str = "the cluster is not recovered";
 
 #[derive(Debug, Args)]
 pub(super) struct Recover {
-    /// Name of the MessageQueue.
-    name: String,
     /// Do not ask for confirmation.
     #[arg(long)]
     yes: bool,
@@ -40,10 +38,10 @@ pub(super) struct Recover {
 }
 
 impl Recover {
-    pub(super) fn run(&self, kubectl: &Kubectl) -> anyhow::Result<ExitCode> {
-        kubectl.with_object(("statefulset", &self.name), |set| {
+    pub(super) fn run(&self, kubectl: &Kubectl, name: &str) -> anyhow::Result<ExitCode> {
+        kubectl.with_object(("statefulset", name), |set| {
             let replicas = set["spec"]["replicas"].as_u64().unwrap_or_default();
-            let survey = self.survey(kubectl, replicas)?;
+            let survey = Self::survey(kubectl, name, replicas)?;
             let rows: Vec<_> = survey
                 .nodes
                 .iter()
@@ -57,14 +55,14 @@ impl Recover {
     }
 
     /// Asks each pod for its survey. A pod that the others do not reach may have a leader, or the newest log.
-    fn survey(&self, kubectl: &Kubectl, replicas: u64) -> anyhow::Result<Survey> {
+    fn survey(kubectl: &Kubectl, name: &str, replicas: u64) -> anyhow::Result<Survey> {
         if replicas < 2 {
-            let why = format!("{} has {replicas} broker pods", self.name);
+            let why = format!("{name} has {replicas} broker pods");
             let hint = "set spec.replicas to the number of brokers that the cluster had";
             return Err(CommandError::new(WHAT, CONFLICT, why, hint).into());
         }
         let answers: Vec<_> = thread::scope(|scope| {
-            let pods = (0..replicas).map(|ordinal| format!("{}-{ordinal}", self.name));
+            let pods = (0..replicas).map(|ordinal| format!("{name}-{ordinal}"));
             let threads: Vec<_> = pods
                 .map(|pod| scope.spawn(move || inspect(kubectl, &pod).context(pod)))
                 .collect();

@@ -59,7 +59,7 @@ impl<'a> SharedBroker<'a> {
         let Some((command, names_queue)) = COMMANDS.iter().find(|(name, _)| command == [*name])
         else {
             bail!(
-                "this command concerns the whole broker; an administrator can run it with `{} --namespace {}`",
+                "this command applies to the whole broker, so tenants cannot run it. An administrator can, with `--message-queue {} --namespace {}`",
                 self.name,
                 self.namespace
             );
@@ -77,11 +77,13 @@ impl<'a> SharedBroker<'a> {
 
     /// Gets a token, and forwards a port to the management API.
     pub(super) fn open(&self) -> anyhow::Result<TeamSession> {
-        let accesses = self.get(&["queueaccesses.warrenmq.dev"])?;
+        let accesses = self.kubectl.get(&["queueaccesses.warrenmq.dev"])?;
         let access = self.management_access(&accesses)?;
         let account = text(&access["spec"]["serviceAccount"]);
         let audience = format!("--audience={}", self.host());
-        let token = self.output(&["create", "token", account, &audience, "--duration=1h"])?;
+        let token =
+            self.kubectl
+                .output(&["create", "token", account, &audience, "--duration=1h"])?;
         let pod = self.start_relay(access)?;
         Ok(TeamSession {
             forward: self.kubectl.forward(&pod, RELAY_PORT)?,
@@ -109,18 +111,20 @@ impl<'a> SharedBroker<'a> {
     fn start_relay(&self, access: &Value) -> anyhow::Result<String> {
         let qualified = self.qualified_name();
         let pod = format!("pod/warren-relay.{qualified}");
-        let found = self.get(&[&pod, "--ignore-not-found"])?;
+        let found = self.kubectl.get(&[&pod, "--ignore-not-found"])?;
         let is_usable = matches!(text(&found["status"]["phase"]), "Pending" | "Running")
             && found["metadata"]["deletionTimestamp"].is_null();
         if !is_usable {
-            let config_map = self.get(&[&format!("configmap/{qualified}-ca")])?;
+            let config_map = self.kubectl.get(&[&format!("configmap/{qualified}-ca")])?;
             stderr::print_line(&format!(
                 "starting {pod}, which ends after ten idle minutes"
             ));
-            self.output(&["delete", &pod, "--ignore-not-found"])?;
+            self.kubectl
+                .output(&["delete", &pod, "--ignore-not-found"])?;
             self.create(&self.relay_pod(&config_map, access))?;
         }
-        self.output(&["wait", "--for=condition=Ready", "--timeout=120s", &pod])?;
+        self.kubectl
+            .output(&["wait", "--for=condition=Ready", "--timeout=120s", &pod])?;
         Ok(pod)
     }
 
@@ -176,28 +180,6 @@ impl<'a> SharedBroker<'a> {
 
     fn host(&self) -> String {
         format!("{}.svc", self.qualified_name())
-    }
-
-    /// Returns the result of `kubectl get`, which is null without an object.
-    fn get(&self, arguments: &[&str]) -> anyhow::Result<Value> {
-        let output = self.output(&[&["get", "--output=json"], arguments].concat())?;
-        Ok(serde_json::from_str(&output).unwrap_or_default())
-    }
-
-    /// Runs kubectl, which explains its own errors, and returns its output.
-    fn output(&self, arguments: &[&str]) -> anyhow::Result<String> {
-        let mut process = self.kubectl.process();
-        let output = process
-            .args(arguments)
-            .stderr(Stdio::inherit())
-            .output()
-            .context(MISSING)?;
-        ensure!(
-            output.status.success(),
-            "`kubectl {}` has failed",
-            arguments.join(" ")
-        );
-        Ok(String::from_utf8(output.stdout)?)
     }
 
     fn create(&self, object: &Value) -> anyhow::Result<()> {

@@ -15,7 +15,7 @@ pub(super) fn lost_volumes(input: &StatusInput<'_>) -> Option<Problem> {
         (LeaderProblem::QuorumLost, Some(survivor)) => {
             let pod = survivor.split('.').next().unwrap_or_default();
             let message = format!(
-                "most brokers have lost their data, so none can lead. Run `kubectl warren recover {name} -n {namespace}` to continue \
+                "most brokers have lost their data, so none can lead. Run `kubectl warren recover -m {name} -n {namespace}` to continue \
                  with the volume of {pod}. Recent messages can be missing then. Brokers: {brokers}"
             );
             (Reason::QuorumLost, message)
@@ -50,7 +50,7 @@ pub(super) fn overdue(input: &StatusInput<'_>, blocker: Option<&Problem>) -> Opt
     }
     let MessageQueueKey { namespace, name } = MessageQueueKey::of(input.queue);
     let message = format!(
-        "no broker leads, so clients cannot connect. If most pods are lost for good, run `kubectl warren recover {name} -n {namespace} \
+        "no broker leads, so clients cannot connect. If most pods are lost for good, run `kubectl warren recover -m {name} -n {namespace} \
          --force`. A broker reports: {}",
         report.message
     );
@@ -120,7 +120,7 @@ mod tests {
         let degraded = condition(DEGRADED, lost.clone());
         assert!(degraded.starts_with("True QuorumLost"), "{degraded}");
         let remedy =
-            "`kubectl warren recover orders -n shop` to continue with the volume of orders-1. ";
+            "`kubectl warren recover -m orders -n shop` to continue with the volume of orders-1. ";
         assert!(degraded.contains(remedy), "{degraded}");
         assert!(condition(READY, lost).starts_with("False QuorumLost"));
         for (problem, reason) in [

@@ -232,7 +232,12 @@ impl Tenant<'_> {
         plugin
             .env("KUBECONFIG", kubeconfig)
             .stdin(std::fs::File::open(body)?);
-        output_of(plugin.args([command, "shared.platform"]).args(arguments))
+        output_of(
+            plugin
+                .arg(command)
+                .args(arguments)
+                .args(["-m", "shared.platform"]),
+        )
     }
 
     fn apply(self, object: &Value) -> Result<String> {
