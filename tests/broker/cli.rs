@@ -213,7 +213,7 @@ fn api_errors_have_an_exit_code_a_reason_and_a_hint() -> Result<()> {
         (
             vec!["status", "--url", &url, "--password-file", &password],
             5,
-            "--password-file of a user with the tag monitoring or administrator",
+            "--password-file to log in as a user with the tag monitoring or administrator",
         ),
         (
             vec![
@@ -230,17 +230,17 @@ fn api_errors_have_an_exit_code_a_reason_and_a_hint() -> Result<()> {
         (
             vec!["definitions", "import", "--url", &url, "/nowhere"],
             2,
-            "name a readable file",
+            "pass a readable file",
         ),
         (
             vec!["status", "--url", &metrics],
             3,
-            "--url is the management API",
+            "--url points to the management API",
         ),
         (
             vec!["health", "--url", &nobody],
             6,
-            "check that the node runs",
+            "check that the node is running",
         ),
         (vec!["health", "--url", "ftp://x"], 2, "use a URL such as"),
         (
@@ -256,7 +256,7 @@ fn api_errors_have_an_exit_code_a_reason_and_a_hint() -> Result<()> {
         (
             vec!["health", "--url", &url, "--password-file", "/nowhere"],
             2,
-            "name a readable file",
+            "pass a readable file",
         ),
     ] {
         let result = run(&arguments, &[])?;
@@ -358,7 +358,7 @@ fn definitions_can_be_copied_to_another_node() -> Result<()> {
             result.code,
             result.errors
         );
-        for unfit in ["start again", "log of the node", "the file"] {
+        for unfit in ["start again", "node's logs", "the file"] {
             ensure!(!result.errors.contains(unfit), "{unfit}: {}", result.errors);
         }
         ensure!(

@@ -84,7 +84,7 @@ fn wrong_arguments_of_lists_are_explained() -> Result<()> {
         "{}",
         result.output
     );
-    let hint = "hint: no object has the field 'nme'; --json prints all fields\n";
+    let hint = "hint: no object has the field 'nme'; use --json to see all fields\n";
     ensure!(result.errors == hint, "{}", result.errors);
     let result = queues(&["--vhost", "none"])?;
     ensure!(result.code == Some(3), "{:?}", result.code);
@@ -112,7 +112,7 @@ fn wrong_arguments_of_lists_are_explained() -> Result<()> {
     ] {
         ensure!(result.code == Some(6), "{:?}", result.code);
         ensure!(
-            result.errors.contains("no running node is accessible in"),
+            result.errors.contains("found no running node in"),
             "{}",
             result.errors
         );
@@ -128,10 +128,7 @@ fn command_beside_a_stopped_node_uses_no_default_port() -> Result<()> {
         .current_dir(directory.path())
         .output()?;
     let errors = String::from_utf8(result.stderr)?;
-    ensure!(
-        errors.contains("no running node is accessible in"),
-        "{errors}"
-    );
+    ensure!(errors.contains("found no running node in"), "{errors}");
     Ok(())
 }
 

@@ -103,9 +103,9 @@ fn messages_are_published_read_and_replayed() -> Result<()> {
     wait_until(HANG, || {
         Ok(orders.client.declare_queue("dead", true, true)?.0 == 1)
     })?;
-    ensure!(orders.output_of(&["replay", "dead", "--count", "5"])? == "moved messages: 1\n");
+    ensure!(orders.output_of(&["replay", "dead", "--count", "5"])? == "moved 1 message\n");
     ensure!(orders.client.declare_queue("orders", true, true)?.0 == 1);
-    ensure!(orders.output_of(&["move", "orders", "dead"])? == "moved messages: 1\n");
+    ensure!(orders.output_of(&["move", "orders", "dead"])? == "moved 1 message\n");
     ensure!(orders.client.declare_queue("dead", true, true)?.0 == 1);
 
     let missing = orders.publish("none")?;
@@ -128,7 +128,7 @@ fn drain_ends_when_the_consumers_hold_no_messages() -> Result<()> {
     let message = orders.client.receive_message()?;
     let result = orders.run(&["drain", "127.0.0.1", "--seconds", "1"])?;
     ensure!(
-        result.code == Some(7) && result.errors.contains("after 1 s: 1"),
+        result.code == Some(7) && result.errors.contains("1 message after 1 s"),
         "{}",
         result.errors
     );
@@ -175,7 +175,7 @@ fn drain_of_the_brokers_host_does_not_stop_its_own_clients() -> Result<()> {
     let orders = OrdersBroker::start()?;
     orders.publish("orders")?;
     orders.output_of(&["drain", "127.0.0.1", "--seconds", "3600"])?;
-    ensure!(orders.output_of(&["move", "orders", "dead"])? == "moved messages: 1\n");
+    ensure!(orders.output_of(&["move", "orders", "dead"])? == "moved 1 message\n");
     orders.output_of(&["drain", "192.0.2.1,127.0.0.1"])?;
     orders
         .output_of(&["move", "dead", "orders", "--all"])
@@ -248,7 +248,7 @@ fn drain_stops_only_the_selected_queues_and_later_ones_of_its_pattern() -> Resul
 #[test]
 fn doctor_names_queues_that_need_attention() -> Result<()> {
     let mut orders = OrdersBroker::start()?;
-    ensure!(orders.output_of(&["doctor"])? == "no problem found\n");
+    ensure!(orders.output_of(&["doctor"])? == "no problems found\n");
     ensure!(orders.publish("orders")?.code == Some(0));
     let result = orders.run(&["doctor"])?;
     ensure!(result.code == Some(1), "{:?}", result.code);
@@ -259,12 +259,12 @@ fn doctor_names_queues_that_need_attention() -> Result<()> {
     );
     let limit = "/api/vhost-limits/%2F/max-stored-bytes";
     orders.broker.put(limit, &json!({"value": 1}))?;
-    let full = "the virtual host / has reached max-stored-bytes";
+    let full = "virtual host / has reached max-stored-bytes";
     wait_until(HANG, || Ok(orders.run(&["doctor"])?.output.contains(full)))?;
     orders.broker.put(limit, &json!({"value": 1_000_000}))?;
     orders.client.purge_queue("orders")?;
     wait_until(HANG, || {
-        Ok(orders.run(&["doctor"])?.output == "no problem found\n")
+        Ok(orders.run(&["doctor"])?.output == "no problems found\n")
     })
 }
 
@@ -300,7 +300,7 @@ fn move_transfers_all_messages_to_a_queue_that_exists_or_another_broker() -> Res
     let uri = format!("amqp://{}", other.address);
     let moved = orders.run(&["move", "new", "orders", "--to", &uri])?;
     ensure!(
-        moved.code == Some(0) && moved.errors.contains("has not checked that 'orders'"),
+        moved.code == Some(0) && moved.errors.contains("check that 'orders' kept"),
         "{}",
         moved.errors
     );
@@ -378,14 +378,17 @@ fn move_refuses_to_lose_or_reorder_messages() -> Result<()> {
         ("orders --to amqp://", "same virtual host"),
         ("orders events --to amqp:///other", "could drop messages"),
         ("orders --to amqp:///other", "has no queue 'orders'"),
-        ("orders unique --to amqp:///other", "its deduplication"),
+        ("orders unique --to amqp:///other", "deduplication"),
         ("orders events --all", "at max-length-bytes"),
         ("orders events --count 3", "at max-length-bytes"),
         (
             "dead --type stream --argument x-max-length-bytes=20",
             "could drop messages",
         ),
-        ("events orders --all", "a stream keeps its messages"),
+        (
+            "events orders --all",
+            "a stream does not remove its messages",
+        ),
         ("events --type quorum", "would get other offsets"),
         ("guarded --type quorum", "would drop its dead letters"),
         ("orders --argument x-mesage-ttl=5", "is unknown"),
@@ -403,7 +406,7 @@ fn move_refuses_to_lose_or_reorder_messages() -> Result<()> {
             "orders --type quorum --argument x-queue-type=classic",
             "remove one",
         ),
-        ("orders orders --all", "already are in"),
+        ("orders orders --all", "are already in"),
         ("once orders --to amqp://127.0.0.1:1", "auto-delete"),
         ("orders --to amqps://app:secret@/other", "has no host"),
         ("once --argument x-max-length=2", "auto-delete"),
@@ -561,7 +564,7 @@ fn team_moves_all_messages_that_fit_and_purges_the_rest() -> Result<()> {
     let as_team = |arguments: &[&str]| run(&[arguments, &[&url, "--user=team"]].concat(), &[]);
 
     let moved = as_team(&["move", "orders", "short", "--all"])?;
-    assert_eq!(moved.output, "moved messages: 2\n");
+    assert_eq!(moved.output, "moved 2 messages\n");
     ensure!(
         moved.code == Some(1) && moved.errors.contains("full"),
         "{}",
@@ -569,7 +572,7 @@ fn team_moves_all_messages_that_fit_and_purges_the_rest() -> Result<()> {
     );
     assert_eq!(
         as_team(&["replay", "dead", "--all"])?.output,
-        "moved messages: 0\n"
+        "moved 0 messages\n"
     );
 
     orders
@@ -578,7 +581,7 @@ fn team_moves_all_messages_that_fit_and_purges_the_rest() -> Result<()> {
         .context("the third message")?;
     let held = as_team(&["move", "orders", "dead", "--all"])?;
     ensure!(
-        held.code == Some(1) && held.errors.contains("left in 'orders': 1"),
+        held.code == Some(1) && held.errors.contains("'orders' still has messages (1 "),
         "{}",
         held.errors
     );
@@ -720,7 +723,10 @@ fn administrator_cannot_move_all_into_a_short_queue_or_past_a_consumer() -> Resu
         .client
         .get_to_acknowledge("orders")?
         .context("a message")?;
-    for (destination, reason) in [("short", "is full"), ("dead", "left in 'orders': 1")] {
+    for (destination, reason) in [
+        ("short", "is full"),
+        ("dead", "'orders' still has messages (1 "),
+    ] {
         let moved = orders.run(&["move", "orders", destination, "--all"])?;
         ensure!(
             moved.code == Some(1) && moved.errors.contains(reason),
@@ -825,11 +831,11 @@ fn backlog_moves_in_order_and_to_the_limit_of_its_destination() -> Result<()> {
     orders.client.wait_for_confirms(MESSAGES)?;
 
     let moved = orders.run(&["move", "orders", "short", "--all"])?;
-    assert_eq!(moved.output, "moved messages: 1300\n");
+    assert_eq!(moved.output, "moved 1300 messages\n");
     assert_eq!(moved.code, Some(1));
     assert_eq!(
         orders.output_of(&["move", "short", "dead", "--all"])?,
-        "moved messages: 1300\n"
+        "moved 1300 messages\n"
     );
     orders.output_of(&["move", "orders", "dead", "--all"])?;
     orders.output_of(&["move", "dead", "--type", "quorum"])?;
@@ -883,7 +889,7 @@ fn move_empties_a_queue_whose_messages_have_one_ordering_key() -> Result<()> {
     orders.client.wait_for_confirms(50)?;
     assert_eq!(
         orders.output_of(&["move", "ordered", "dead", "--all"])?,
-        "moved messages: 50\n"
+        "moved 50 messages\n"
     );
     Ok(())
 }
@@ -899,7 +905,7 @@ fn move_repeats_no_message_before_one_that_the_broker_no_longer_accepts() -> Res
     orders.broker = Broker::start_with_config(&orders.directory, "max_message_bytes = 1000")?;
     for moved in [2, 0] {
         let result = orders.run(&["move", "orders", "dead", "--all"])?;
-        assert_eq!(result.output, format!("moved messages: {moved}\n"));
+        assert_eq!(result.output, format!("moved {moved} messages\n"));
         ensure!(result.errors.contains("max size 1000"), "{}", result.errors);
     }
     assert_eq!(orders.broker.api("/api/queues/%2F/dead")?["messages"], 2);
@@ -1045,7 +1051,11 @@ fn peek_prints_more_large_messages_than_one_answer_has() -> Result<()> {
     orders.client.wait_for_confirms(12)?;
     let result = orders.run(&["peek", "orders", "--skip", "1"])?;
     assert_eq!(result.code, Some(0), "{}", result.errors);
-    assert!(result.errors.contains("payloads are cut after 100 bytes"));
+    assert!(
+        result
+            .errors
+            .contains("payloads are truncated to 100 bytes")
+    );
     let places: Vec<_> = result
         .output
         .lines()

@@ -34,7 +34,7 @@ fn objects_are_created_listed_and_deleted() -> Result<()> {
             0,
             "created",
         ),
-        ("create user app", 4, "exists already"),
+        ("create user app", 4, "already exists"),
         (
             "create queue orders -p shop --argument x-max-lenght=5",
             1,
@@ -44,7 +44,7 @@ fn objects_are_created_listed_and_deleted() -> Result<()> {
         (
             "create queue orders -p shop --type quorum",
             0,
-            "exists already",
+            "already exists",
         ),
         (
             "create queue orders -p shop --type stream",
@@ -71,7 +71,7 @@ fn objects_are_created_listed_and_deleted() -> Result<()> {
         (
             "delete queue orders -p shop",
             2,
-            "in virtual host 'shop': 1",
+            "in virtual host 'shop' has 1 message",
         ),
     ] {
         expect(&directory, line, code, part)?;
@@ -86,7 +86,7 @@ fn objects_are_created_listed_and_deleted() -> Result<()> {
         "delete vhost shop --yes",
     ] {
         expect(&directory, line, 0, "deleted")?;
-        expect(&directory, line, 3, "not deleted")?;
+        expect(&directory, line, 3, "cannot delete")?;
     }
     Ok(())
 }
@@ -172,7 +172,7 @@ fn import_refuses_a_file_without_definitions() -> Result<()> {
 #[test]
 fn broker_without_users_is_healthy_only_with_a_token_issuer() -> Result<()> {
     let issuer = "[[authentication.issuers]]\nissuer = 'https://127.0.0.1:1'\naudience = 'warren'";
-    for (config, code, report) in [("", 1, "has no user"), (issuer, 0, "no problem found")] {
+    for (config, code, report) in [("", 1, "has no user"), (issuer, 0, "no problems found")] {
         let directory = DataDirectory::new()?;
         let _broker = Broker::start_with_config(&directory, config)?;
         expect(&directory, "delete user guest --yes", 0, "")?;

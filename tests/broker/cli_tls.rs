@@ -56,8 +56,8 @@ fn tls_errors_have_a_reason_and_a_hint() -> Result<()> {
     let result = run(&["health", "--url", &named, "--ca", &ca], &[])?;
     ensure!(result.code == Some(0), "{}", result.errors);
     for (url, ca, code, why, hint) in [
-        (&named, &garbage, 2, "no certificate", "name a PEM file"),
-        (&named, &nowhere, 2, "No such file", "name a PEM file"),
+        (&named, &garbage, 2, "no certificate", "pass a PEM file"),
+        (&named, &nowhere, 2, "No such file", "pass a PEM file"),
         (&named, &stranger, 6, "UnknownIssuer", "check --ca"),
         (
             &addressed,
@@ -67,7 +67,7 @@ fn tls_errors_have_a_reason_and_a_hint() -> Result<()> {
             "the host in --url",
         ),
         (&to_plain, &ca, 6, "corrupt message", "use http:// if"),
-        (&plain, &ca, 6, "no HTTP response", "use https:// if"),
+        (&plain, &ca, 6, "no HTTP response", "uses TLS, use https://"),
     ] {
         let result = run(&["health", "--url", url, "--ca", ca], &[])?;
         ensure!(

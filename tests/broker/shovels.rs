@@ -284,7 +284,7 @@ fn repeated_move_replaces_the_failed_shovel_of_an_interrupted_one() -> Result<()
     destination.put(limit, &json!({"value": -1}))?;
     let output = command.output()?;
     ensure!(output.status.success(), "{output:?}");
-    ensure!(String::from_utf8(output.stderr)?.contains("an earlier move of 'from' has not ended"));
+    ensure!(String::from_utf8(output.stderr)?.contains("an earlier move of 'from' did not finish"));
     wait_for_messages(&destination, 20)
 }
 

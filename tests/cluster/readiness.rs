@@ -95,10 +95,10 @@ fn doctor_reports_missing_voters() -> Result<()> {
         })?;
         anyhow::Ok(report)
     };
-    wait_for_report("no problem found")?;
+    wait_for_report("no problems found")?;
     let lost = cluster.followers()?[0];
     cluster.kill(lost)?;
-    let silent = format!("{}: this node does not answer", cluster.node_address(lost));
+    let silent = format!("{}: this node is unresponsive", cluster.node_address(lost));
     let report = wait_for_report(&silent)?;
     let line = report.lines().find(|line| line.contains(&silent));
     let remedy = line.and_then(|line| line.split('`').nth(1));

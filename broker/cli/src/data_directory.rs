@@ -1,4 +1,4 @@
-//! The flags that name a node's data directory.
+//! Locates a node's data directory, which holds the address and token that local commands use.
 
 use std::path::{Path, PathBuf};
 
@@ -11,16 +11,16 @@ use warren_contract::local_access::LocalAccess;
 /// The flags `--config` and `--data-dir`.
 #[derive(Debug, Args)]
 pub struct DataDirectory {
-    /// TOML file with settings, for the data directory.
+    /// Configuration file (TOML) to read the data directory from.
     #[arg(long, value_name = "FILE", env = FILE_VARIABLE)]
     config: Option<PathBuf>,
-    /// Data directory of the node. Default: the directory in the settings.
+    /// The node's data directory. Default: the configured one.
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
 }
 
 impl DataDirectory {
-    /// Returns the directory in the settings, for commands without these flags.
+    /// Uses the configured directory, for commands that don't have these flags.
     pub(crate) fn from_settings() -> Self {
         Self {
             config: std::env::var_os(FILE_VARIABLE).map(PathBuf::from),
@@ -28,7 +28,7 @@ impl DataDirectory {
         }
     }
 
-    /// Returns the directory of `--data-dir` or of the settings.
+    /// Returns `--data-dir` if given, or else the configured directory.
     pub fn path(&self) -> Result<PathBuf, ConfigError> {
         if let Some(directory) = &self.data_dir {
             return Ok(directory.clone());
@@ -41,8 +41,8 @@ impl DataDirectory {
         Ok(Settings::load(&sources)?.config.data_dir)
     }
 
-    /// Like [`Self::path`], but also finds the node of a container if the user has selected no directory. A command there
-    /// does not know the arguments of `serve` or the variables of a start script.
+    /// Like [`Self::path`], but if the user selected no directory, also looks where a container's node would be. A command run
+    /// with `docker exec` sees neither the arguments of `serve` nor the variables that an entrypoint script set.
     ///
     /// Returns `None` if nothing points to a data directory: the user selected none, and the default one does not exist.
     pub(crate) fn of_running_node(&self) -> Result<Option<PathBuf>, ConfigError> {
@@ -57,7 +57,7 @@ impl DataDirectory {
             return Ok(Some(path.into()));
         }
         let configured = configured?;
-        // If the directory exists, its node is stopped, and no other one may answer for it.
+        // A directory without a token belongs to a stopped node. Don't fall back to a different broker.
         if configured != Config::default().data_dir || configured.exists() {
             return Ok(Some(configured));
         }
@@ -67,7 +67,7 @@ impl DataDirectory {
         Ok(None)
     }
 
-    /// Returns the token for the node that runs in the directory. `None`: this user cannot read a token there.
+    /// Returns the running node's address and token, or `None` if there is none that this user can read.
     pub(crate) fn local_access(&self) -> Result<Option<LocalAccess>, ConfigError> {
         let Some(directory) = self.of_running_node()? else {
             return Ok(None);

@@ -1,37 +1,37 @@
-//! Errors of commands, with a remedy and an exit code, and their input.
+//! The error type and exit codes shared by all commands, and helpers for reading their input.
 
 use std::fmt;
 use std::io::{self, IsTerminal, Read};
 use std::path::Path;
 
-/// A failed command, with the reason and a remedy.
+/// A failed command. Prints as `what: why`, followed by a hint on how to fix it.
 #[derive(Debug)]
 pub struct CommandError {
-    /// The failure, such as "the queues cannot be listed".
+    /// What went wrong, such as "cannot list queues".
     what: String,
     why: String,
     hint: String,
-    /// See `EXIT_CODES`.
+    /// The process exit code. `EXIT_CODES` lists them.
     pub code: u8,
 }
 
-/// The exit code for an unknown object. See [`EXIT_CODES`].
+/// Exit code: the object does not exist.
 pub(crate) const NOT_FOUND: u8 = 3;
 
-/// The exit code for a state that does not permit the command. See `EXIT_CODES`.
+/// Exit code: the current state does not allow the command.
 pub const CONFLICT: u8 = 4;
 
-/// The exit code for a refused login or a missing permission. See [`EXIT_CODES`].
+/// Exit code: the credentials are wrong, or a permission is missing.
 pub(crate) const ACCESS_REFUSED: u8 = 5;
 
-/// The exit code for a node that does not answer. See `EXIT_CODES`.
+/// Exit code: the node is unreachable.
 pub const NOT_REACHABLE: u8 = 6;
 
-/// The exit code for an operation that does not end in time. See `EXIT_CODES`.
+/// Exit code: the operation timed out.
 pub const TIMEOUT: u8 = 7;
 
-/// The failure of a request that the node may have carried out.
-pub(crate) const UNKNOWN_OUTCOME: &str = "the request may have had its effect";
+/// Replaces "cannot …" in an error when the node may have carried out the request after all.
+pub(crate) const UNKNOWN_OUTCOME: &str = "the request may or may not have taken effect";
 
 pub(crate) const EXIT_CODES: &str = "\
 Exit codes: 0 success, 1 the operation failed or the node is unhealthy, 2 usage, 3 not found, 4 conflict, 5 access refused, \
@@ -50,7 +50,7 @@ impl fmt::Display for CommandError {
 impl std::error::Error for CommandError {}
 
 impl CommandError {
-    /// The node answers and reports a problem.
+    /// The node is reachable, but reports a health issue.
     pub(crate) fn unhealthy(why: String, hint: &str) -> Self {
         Self::new("the node is unhealthy", 1, why, hint)
     }
@@ -70,7 +70,7 @@ impl CommandError {
         self.what == UNKNOWN_OUTCOME
     }
 
-    /// Replaces the failure, for a request that is one step of a command.
+    /// Replaces the "cannot …" part, for when the failed request was only one step of the command.
     pub(crate) fn with_failure(self, what: &str) -> Self {
         Self {
             what: what.to_owned(),
@@ -78,7 +78,7 @@ impl CommandError {
         }
     }
 
-    /// Replaces the remedy, for a command without the flags that it names.
+    /// Replaces the hint, for callers that have better advice or lack the flags it mentions.
     pub(crate) fn with_hint(self, hint: &str) -> Self {
         Self {
             hint: hint.to_owned(),
@@ -86,12 +86,12 @@ impl CommandError {
         }
     }
 
-    /// Replaces the reason by a more exact one.
+    /// Replaces the reason with a more specific one.
     pub(crate) fn with_reason(self, why: String) -> Self {
         Self { why, ..self }
     }
 
-    /// Creates an error from the failure `what`, its exit code, its reason and its remedy.
+    /// Creates an error. Write `what` as "cannot purge the queue", `why` as a plain fact, and `hint` as an instruction.
     pub fn new(what: &str, code: u8, why: impl fmt::Display, hint: &str) -> Self {
         Self {
             what: what.to_owned(),
@@ -113,34 +113,33 @@ pub fn read(what: &str, file: &Path, content: &str) -> Result<Vec<u8>, CommandEr
             .map_err(|error| CommandError::of_stream(what, &error))?;
         if bytes.is_empty() {
             let hint = format!(
-                "supply {content}; `docker exec` and `kubectl exec` pass standard input only with -i"
+                "provide {content}. With `docker exec` or `kubectl exec`, add -i to pass standard input through"
             );
             return Err(CommandError::new(what, 2, "standard input is empty", &hint));
         }
         return Ok(bytes);
     }
     std::fs::read(file).map_err(|error| {
-        let why = format!("{} cannot be read: {error}", file.display());
-        let hint = format!("name a readable file with {content}");
+        let why = format!("cannot read {}: {error}", file.display());
+        let hint = format!("pass a readable file containing {content}");
         CommandError::new(what, 2, why, &hint)
     })
 }
 
-/// Reads a password as [`read`] does, without the line end behind it. A terminal shows `prompt`, and hides the input.
+/// Reads a password like [`read`], and strips the trailing newline. On a terminal, shows `prompt` and hides the input.
 pub(crate) fn read_password(what: &str, file: &Path, prompt: &str) -> Result<String, CommandError> {
     if file.as_os_str() == "-" && io::stdin().is_terminal() {
         return rpassword::prompt_password(prompt)
             .map_err(|error| CommandError::of_stream(what, &error));
     }
     let text = String::from_utf8(read(what, file, "only the password")?).map_err(|_| {
-        let hint = "name a file with the password in UTF-8";
-        CommandError::new(what, 2, "the password is not UTF-8", hint)
+        let hint = "save the password as UTF-8";
+        CommandError::new(what, 2, "the password is not valid UTF-8", hint)
     })?;
     Ok(text.trim_end_matches(['\n', '\r']).to_owned())
 }
 
-/// Returns the text of an error and of its causes. Many errors already contain the text of their cause, which
-/// is then not repeated.
+/// Formats an error with its chain of causes, skipping any cause that an outer message already quotes.
 pub fn with_causes(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error.chain().map(ToString::to_string) {

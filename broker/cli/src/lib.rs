@@ -1,11 +1,11 @@
-//! The commands that reach a broker through its management API: those of `warren`, `kubectl warren`, and RabbitMQ's tools.
+//! Command-line clients of the management API: `warren`, `kubectl warren`, and stand-ins for RabbitMQ's tools.
 //!
-//! The binary first offers its arguments to [`rabbitmq::run`] and [`kubectl::is_plugin`], which recognise the name under which it was
-//! called. Otherwise it parses its own command line, which contains the [`commands`]. A failed command returns a
-//! [`CommandError`](error::CommandError) with a remedy and an exit code.
+//! They are all one binary, which dispatches on the name it was started under. It tries [`rabbitmq::run`] first, then
+//! [`kubectl::is_plugin`], and otherwise parses its own command line, which includes the [`commands`]. A command that fails
+//! returns a [`CommandError`](error::CommandError), which carries a hint for the user and the exit code.
 //!
-//! This crate imports `warren-config`, `warren-contract` and `warren-platform`, and no crate of the server. Commands that open a log
-//! or start a node are in `broker/src/commands`.
+//! This crate must not depend on the server crates. Commands that open the message log or start a node live in
+//! `broker/src/commands` instead.
 //!
 //! # Modules
 //!
@@ -13,10 +13,10 @@
 //!
 //! | modules | contain |
 //! | --- | --- |
-//! | `rabbitmq`, `kubectl` | `rabbitmqctl`, `rabbitmqadmin` and their kin; the plugin of `kubectl` |
-//! | `commands` | the commands of `warren`, with a file for each subject; `list` has all that list objects |
-//! | `management_client`, `manual` | requests with their logins; completions and the manual page |
-//! | `data_directory`, `output`, `stdout`, `stderr` | the flags that name a data directory; tables and JSON; standard output and error |
+//! | `rabbitmq`, `kubectl` | `rabbitmqctl`, `rabbitmqadmin` and RabbitMQ's other tools; the kubectl plugin |
+//! | `commands` | the `warren` commands, one file per subject |
+//! | `management_client`, `manual` | the HTTP client and authentication; shell completions and the man page |
+//! | `data_directory`, `output`, `stdout`, `stderr` | locating the data directory; tables and JSON; standard output and error |
 //! | `error` | errors and exit codes |
 
 pub mod commands;

@@ -1,4 +1,4 @@
-//! A client for the management API of a running node, with errors that name a remedy.
+//! A blocking client for the management API. It finds the node, authenticates, and turns failures into errors with a hint.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -26,17 +26,17 @@ const RESPONSE_BYTES: usize = 256 << 20;
 /// The management API of a broker that was started on this host with the default settings.
 const DEFAULT_URL: &str = "http://127.0.0.1:15672";
 
-/// The variable with a bearer token. It applies to `--url` without `--user`.
+/// Environment variable holding a bearer token. Used when `--url` is given without `--user`.
 pub(crate) const TOKEN_VARIABLE: &str = "WARREN_TOKEN";
 
-/// The flags for the management API.
+/// The connection flags, which double as the client.
 ///
 /// Without a URL, a command uses the address and the token in the node's data directory. If there is no data directory
 /// either, it looks for Warren on the default port.
 #[derive(Debug, Args)]
 pub struct ManagementClient {
     /// URL of the management API. Default: the node in the data directory, or else `http://127.0.0.1:15672`.
-    // A text, because clap prints values that it cannot parse, and this one may contain a password.
+    // Not parsed by clap, which would echo an invalid URL along with any password in it.
     #[arg(long, value_name = "URL", help_heading = "Connection")]
     url: Option<String>,
     /// User name for --url. Default: guest.
@@ -47,7 +47,7 @@ pub struct ManagementClient {
         help_heading = "Connection"
     )]
     user: Option<String>,
-    /// File with the user's password; - is standard input. Default: the password `guest`.
+    /// File containing the user's password, or - for standard input. Default password: guest.
     #[arg(
         long,
         value_name = "FILE",
@@ -55,10 +55,10 @@ pub struct ManagementClient {
         help_heading = "Connection"
     )]
     password_file: Option<PathBuf>,
-    /// Password of `rabbitmqadmin`, or that of the file after the first request. Standard input can be read only once.
+    /// Set by `rabbitmqadmin`, or cached from the password file, since standard input can only be read once.
     #[arg(skip)]
     password: OnceLock<String>,
-    /// PEM file with the CAs for the server. Default: those of the operating system.
+    /// CA bundle (PEM) for verifying the server. Default: the system trust store.
     #[arg(long, value_name = "FILE", help_heading = "Connection")]
     ca: Option<PathBuf>,
     /// Seconds to wait for a response.
@@ -85,14 +85,14 @@ pub(crate) const ADMINISTRATOR: &str = "administrator";
 
 /// A request to the management API.
 pub(crate) struct Call<'a> {
-    /// The error message if the request fails, such as "the queues cannot be listed".
+    /// How the error message starts if the request fails, such as "cannot list queues".
     pub(crate) purpose: &'a str,
     pub(crate) method: Method,
     pub(crate) path: &'a str,
     pub(crate) body: Bytes,
     /// The user tags that permit the request.
     pub(crate) tags: &'a str,
-    /// The reason that the client of a closed connection receives.
+    /// When closing a connection, the reason to give its client.
     pub(crate) reason: &'a str,
 }
 
@@ -108,7 +108,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// A request that sends `body`.
+    /// A POST request with a JSON body.
     pub(crate) fn post(purpose: &'a str, path: &'a str, body: &Value) -> Self {
         Self {
             method: Method::POST,
@@ -117,12 +117,16 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Refuses an empty segment of the path. Without its last name, a path means all objects.
+    /// Rejects empty path segments. With an empty name, the path could address the whole collection.
     fn check_names(&self) -> Result<(), CommandError> {
         let path = self.path.split('?').next().unwrap_or_default();
         if path.split('/').skip(1).any(str::is_empty) {
             let reason = format!("a name in {path} is empty");
-            return Err(self.error(2, reason, "check the arguments for an empty variable"));
+            return Err(self.error(
+                2,
+                reason,
+                "check whether one of the arguments is an unset shell variable",
+            ));
         }
         Ok(())
     }
@@ -136,7 +140,7 @@ impl<'a> Call<'a> {
         CommandError::new(self.purpose, code, reason, hint)
     }
 
-    /// Returns the error for a request that the node may have carried out.
+    /// Like [`Self::error`], for failures after which a write may still have taken effect.
     fn unknown_outcome(
         &self,
         code: u8,
@@ -150,7 +154,7 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Returns a name as a segment of a path.
+/// Percent-encodes a name for use as a path segment.
 pub(crate) fn encode(name: &str) -> String {
     utf8_percent_encode(name, NON_ALPHANUMERIC).to_string()
 }
@@ -161,7 +165,7 @@ pub(crate) fn json(response: &Response<Bytes>) -> Value {
 }
 
 impl ManagementClient {
-    /// Returns a client for the node on this host. `timeout`: seconds to wait for a response.
+    /// Returns a client for the local node that waits `timeout` seconds for each response.
     pub(crate) fn of_this_host(timeout: u64) -> Self {
         Self {
             url: None,
@@ -175,7 +179,7 @@ impl ManagementClient {
         }
     }
 
-    /// Returns the client for another server.
+    /// Points the client at another server.
     pub(crate) fn of_server(
         self,
         url: String,
@@ -192,7 +196,7 @@ impl ManagementClient {
         }
     }
 
-    /// Makes a request as another user, and returns whether the user can log in with this password.
+    /// Checks a user's password by making `call` as that user.
     pub(crate) fn authenticate(
         &self,
         call: &Call<'_>,
@@ -211,7 +215,7 @@ impl ManagementClient {
         }
     }
 
-    /// Returns whether the user has the tag `administrator`. `purpose`: the error message if the request fails.
+    /// Returns whether the user has the `administrator` tag. See [`Call::purpose`] for `purpose`.
     pub(crate) fn is_administrator(&self, purpose: &str) -> Result<bool, CommandError> {
         let user = json(&self.call(&Call::get(purpose, "/api/whoami", MANAGEMENT))?);
         Ok(user["tags"]
@@ -224,7 +228,7 @@ impl ManagementClient {
         self.call_accepting(call, StatusCode::OK)
     }
 
-    /// Like [`Self::call`], and also returns a response with the status `accepted`.
+    /// Like [`Self::call`], but treats the status `accepted` as a success too.
     pub(crate) fn call_accepting(
         &self,
         call: &Call<'_>,
@@ -238,7 +242,7 @@ impl ManagementClient {
         }
     }
 
-    /// Reads a list. `None`: the user lacks the tag for it.
+    /// Fetches a list, or returns `None` if the user lacks the required tag.
     pub(crate) fn list_if_permitted(
         &self,
         call: &Call<'_>,
@@ -249,18 +253,18 @@ impl ManagementClient {
             _ if response.status() == StatusCode::UNAUTHORIZED => Ok(None),
             _ => Err(call.error(
                 1,
-                "the answer is no list",
-                "check that --url is the management API",
+                "the response is not a list",
+                "check that --url points to the management API",
             )),
         }
     }
 
-    /// Makes a request and returns the response with any status.
+    /// Makes a request and returns the response, whatever its status.
     pub(crate) fn send(&self, call: &Call<'_>) -> Result<Response<Bytes>, CommandError> {
         Ok(self.send_with_current_token(call)?.1)
     }
 
-    /// A request during the start of a node waits with the token of the previous process, and is then refused.
+    /// Retries once if the local token has changed. A request sent while the node is starting carries the previous process's token.
     fn send_with_current_token(
         &self,
         call: &Call<'_>,
@@ -277,7 +281,7 @@ impl ManagementClient {
         Ok((server, response))
     }
 
-    /// Returns the server of `--url`, or else the node on this host.
+    /// Returns the server at `--url`, or else the local node.
     fn server(&self, call: &Call<'_>) -> Result<Server, CommandError> {
         let Some(url) = &self.url else {
             return self.local_server(call);
@@ -297,7 +301,7 @@ impl ManagementClient {
     /// another broker may listen there.
     fn local_server(&self, call: &Call<'_>) -> Result<Server, CommandError> {
         let directory = self.data_directory.of_running_node().map_err(|error| {
-            let hint = "correct the settings, or name the node with --url";
+            let hint = "fix the configuration, or select the node with --url";
             call.error(2, error, hint)
         })?;
         let directory = match directory {
@@ -308,14 +312,14 @@ impl ManagementClient {
         let Ok(access) = LocalAccess::read(&directory) else {
             let directory = std::path::absolute(&directory).unwrap_or(directory);
             let reason = format!(
-                "no running node is accessible in {}, or its cluster has no leader",
+                "found no running node in {}, or its cluster has no leader",
                 directory.display()
             );
             let hint = "start it with `warren serve`, or select another broker with WARREN_DATA_DIR or --url. If it is running, \
                         run this command as its user or root. In a cluster, see `warren cluster inspect`";
             return Err(call.error(error::NOT_REACHABLE, reason, hint));
         };
-        // Only the token proves that the port still belongs to this node. So `--user` requires `--url`.
+        // Only the token proves that the port still belongs to this node, which is why `--user` requires `--url`.
         Ok(Server {
             url: parse_url(call, &access.url)?,
             authorization: format!("Bearer {}", access.token),
@@ -363,13 +367,13 @@ impl ManagementClient {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
-            .map_err(|error| call.error(1, error, "check the limits of this process"))?;
+            .map_err(|error| call.error(1, error, "check this process's resource limits"))?;
         let response = runtime
             .block_on(client.send(&url, request))
             .map_err(|error| self.explain(server, call, error))?;
         if response.status().is_success() && !is_api_response(call, &response) {
-            let reason = format!("the answer of {} is not JSON", server.url);
-            let hint = "check that --url is the management API, and not a login page or another application";
+            let reason = format!("the response from {} is not JSON", server.url);
+            let hint = "check that --url points to the management API, not to a login page or another application";
             return Err(call.error(error::NOT_REACHABLE, reason, hint));
         }
         Ok(response)
@@ -379,7 +383,7 @@ impl ManagementClient {
         let authorities = match (server.url.scheme_str(), &self.ca) {
             (Some("https"), Some(ca)) => Authorities::File(ca.clone()),
             (Some("http" | "https"), _) => Authorities::System,
-            _ => return Err(url_error(call, "--url is neither http nor https")),
+            _ => return Err(url_error(call, "--url must start with http:// or https://")),
         };
         Ok(HttpsClient {
             authorities,
@@ -408,7 +412,7 @@ impl ManagementClient {
                 return call.unknown_outcome(error::TIMEOUT, why, hint);
             }
             HttpsError::Authorities { .. } => {
-                let hint = "name a PEM file with the CA that signed the server's certificate";
+                let hint = "pass a PEM file containing the CA that signed the server's certificate";
                 return call.error(2, error, hint);
             }
             HttpsError::Handshake(_) => {
@@ -416,35 +420,35 @@ impl ManagementClient {
             }
             HttpsError::Http(ref cause) if !cause.is_parse() => {
                 let reason = error::with_causes(&error.into());
-                let why = format!("the connection to {} has ended: {reason}", server.url);
-                let hint = "the node may have stopped or lost its leader, so check its log; use https:// if the port has TLS";
+                let why = format!("lost the connection to {}: {reason}", server.url);
+                let hint = "check the node's logs: it may have stopped or lost its leader. If the port uses TLS, use https://";
                 return call.unknown_outcome(error::NOT_REACHABLE, why, hint);
             }
             _ if self.url.is_none() && server.local_token.is_none() => {
                 "start a broker with `warren serve`, or select one with --url or --data-dir"
             }
             _ => {
-                "check that the node runs and that --url is its management API; use https:// if the port has TLS. \
-                 A standby, or a node that waits for a restore, only has /readyz on its metrics port"
+                "check that the node is running and that --url points to its management API. If the port uses TLS, use https://. \
+                 A standby, or a node waiting for a restore, only serves /readyz on its metrics port"
             }
         };
         let reason = error::with_causes(&error.into());
-        let why = format!("{} cannot be reached: {reason}", server.url);
+        let why = format!("{} is unreachable: {reason}", server.url);
         call.error(error::NOT_REACHABLE, why, hint)
     }
 }
 
-/// A management API with the credentials for it.
+/// A management API endpoint and the credentials for it.
 struct Server {
     url: Uri,
-    /// The header `Authorization`.
+    /// The `Authorization` header.
     authorization: String,
-    /// The token of the node on this host, if the URL is from its data directory.
+    /// The local node's token, if the URL came from its data directory.
     local_token: Option<String>,
 }
 
 impl Server {
-    /// Returns the URL of a path. The default ports are those of RabbitMQ.
+    /// Returns the full URL for a call. The port defaults to RabbitMQ's.
     fn url_of(&self, call: &Call<'_>) -> Result<String, CommandError> {
         let host = self
             .url
@@ -463,7 +467,7 @@ impl Server {
     fn refusal(&self, call: &Call<'_>, response: &Response<Bytes>) -> CommandError {
         let json = json(response);
         let status = response.status();
-        let mut why = format!("the node at {} responds with {status}", self.url);
+        let mut why = format!("the node at {} returned {status}", self.url);
         if let Some(reason) = json["reason"].as_str()
             && !why.ends_with(reason)
         {
@@ -474,20 +478,20 @@ impl Server {
         let has_user_token =
             self.local_token.is_none() && self.authorization.starts_with("Bearer ");
         match status {
-            // AMQP has one reply code for a limit and for a missing permission.
+            // AMQP uses the same reply code for an exceeded limit and a missing permission.
             StatusCode::UNAUTHORIZED if why.contains("connection limit (") => call.error(
                 error::ACCESS_REFUSED,
                 why,
-                "this command needs a connection. Stop an application for a moment, or raise the limit",
+                "this command needs a connection of its own. Raise the limit, or stop an application briefly",
             ),
             StatusCode::UNAUTHORIZED if is_token_refused => call.error(
                 error::NOT_REACHABLE,
-                format!("the node at {} no longer accepts the token of the data directory, as after a restart or a change of the leader", self.url),
-                "repeat the command. If the node has stopped, another broker may use its port",
+                format!("the node at {} rejected the token from the data directory, probably after a restart or leader change", self.url),
+                "try again. If the node has stopped, another broker may be using its port",
             ),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if has_user_token => {
                 let hint = format!(
-                    "the user of the token needs the tag {} and a permission for the queue. A QueueAccess gives the tag \
+                    "the token's user needs the tag {} and permissions on the queue. In a QueueAccess, grant the tag \
                      management with `management: true`, and permissions with `declare`",
                     call.tags
                 );
@@ -495,7 +499,7 @@ impl Server {
             }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                 let hint = format!(
-                    "set --url, --user and --password-file of a user with the tag {}, and check its permissions with `rabbitmqctl list_user_permissions USER`",
+                    "use --url, --user and --password-file to log in as a user with the tag {}, and check its permissions with `rabbitmqctl list_user_permissions USER`",
                     call.tags
                 );
                 call.error(error::ACCESS_REFUSED, why, &hint)
@@ -503,7 +507,7 @@ impl Server {
             StatusCode::NOT_FOUND => call.error(
                 error::NOT_FOUND,
                 why,
-                "check the name and that --url is the management API",
+                "check the name, and that --url points to the management API",
             ),
             StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED => {
                 call.error(4, why, "a different object with this name exists, or another operation is running")
@@ -511,23 +515,23 @@ impl Server {
             StatusCode::PAYLOAD_TOO_LARGE => call.error(
                 1,
                 why,
-                "send less; a message grows by a third in a request, so publish a large one with an AMQP client",
+                "send less data. Base64 makes a message a third larger, so publish big ones with an AMQP client",
             ),
             StatusCode::BAD_REQUEST => call.error(1, why, "correct the input and try again"),
             // The node reports these two before it changes anything.
             _ if json["error"] == "blocked" || json["error"] == "busy" => {
-                call.error(1, why, "see the log of the node")
+                call.error(1, why, "check the node's logs")
             }
             _ if json["error"] == "timeout" => {
                 call.unknown_outcome(error::TIMEOUT, why, "run `warren doctor`")
             }
-            status if status.is_server_error() => call.unknown_outcome(1, why, "see the log of the node"),
-            _ => call.error(1, why, "check that --url is the management API"),
+            status if status.is_server_error() => call.unknown_outcome(1, why, "check the node's logs"),
+            _ => call.error(1, why, "check that --url points to the management API"),
         }
     }
 }
 
-/// Returns whether a successful response can be from the management API. A proxy may answer each request with a page of its own.
+/// Returns whether a successful response plausibly came from the management API, rather than from a proxy's login page.
 fn is_api_response(call: &Call<'_>, response: &Response<Bytes>) -> bool {
     if response.body().is_empty() {
         return call.method != Method::GET;
@@ -536,13 +540,13 @@ fn is_api_response(call: &Call<'_>, response: &Response<Bytes>) -> bool {
     content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/json"))
 }
 
-/// Returns the header `Authorization` for a password.
+/// Returns the `Authorization` header for basic authentication.
 fn basic(user: &str, password: &str) -> String {
     let credentials = format!("{user}:{password}");
     format!("Basic {}", BASE64_STANDARD.encode(credentials))
 }
 
-/// Parses a URL without printing it, because messages and logs must not contain a password.
+/// Parses a URL. Errors never quote it, because it may contain a password.
 fn parse_url(call: &Call<'_>, text: &str) -> Result<Uri, CommandError> {
     let url = text
         .parse::<Uri>()

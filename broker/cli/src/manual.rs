@@ -1,4 +1,4 @@
-//! `warren completions` and `warren man`: generated from the commands.
+//! `warren completions` and `warren man`, both generated from the clap definitions.
 
 use std::io::Write;
 
@@ -9,14 +9,14 @@ use crate::stdout;
 /// The name of the binary in completions and in the manual page.
 pub const NAME: &str = "warren";
 
-/// Prints a shell's completions for all commands and flags. `binary`: the file name of the binary.
+/// Prints the completion script for `shell`, registered for the program name `binary`.
 pub fn completions(shell: Shell, mut command: clap::Command, binary: &str) -> anyhow::Result<()> {
     let mut text = Vec::new();
     clap_complete::generate(shell, &mut command, binary, &mut text);
     Ok(stdout::print(&text)?)
 }
 
-/// Prints one manual page with all commands, in roff.
+/// Prints a single man page covering all commands, in roff.
 pub fn man(command: clap::Command) -> anyhow::Result<()> {
     let mut text = Vec::new();
     let mut command = command.name(NAME);

@@ -1,4 +1,4 @@
-//! Output formats, and tables for people.
+//! Output formats, tables, and human-readable numbers.
 
 use clap::{Args, ValueEnum};
 use serde_json::Value;
@@ -57,9 +57,9 @@ pub fn table(columns: &[&str], items: &[Value]) -> String {
     text
 }
 
-/// Returns the width of each column in characters. A very long cell exceeds its column.
+/// Returns the width of each column in characters. Very long cells overflow instead of widening it.
 pub(crate) fn column_widths(rows: &[Vec<String>]) -> Vec<usize> {
-    // A cell can contain a whole message. Each row would get that size, and `format!` panics at a width above 65,535.
+    // A cell can hold an entire message. Without a cap, every row would be padded to that size, and `format!` panics at a width above 65,535.
     const MAXIMUM: usize = 1_000;
     let mut widths = vec![0; rows.first().map_or(0, Vec::len)];
     for row in rows {
@@ -70,11 +70,20 @@ pub(crate) fn column_widths(rows: &[Vec<String>]) -> Vec<usize> {
     widths
 }
 
-/// Returns the columns that no item has. Such a column is probably misspelled.
+/// Returns the columns that no item has, which are probably typos.
 pub(crate) fn unknown_columns<'a>(columns: &[&'a str], items: &[Value]) -> Vec<&'a str> {
     let mut unknown = columns.to_vec();
     unknown.retain(|column| items.iter().all(|item| field(item, column).is_none()));
     unknown
+}
+
+/// Formats a count with a regular noun, such as `1 message` or `2 messages`.
+pub(crate) fn plural(count: u64, noun: &str) -> String {
+    if count == 1 {
+        format!("1 {noun}")
+    } else {
+        format!("{count} {noun}s")
+    }
 }
 
 /// Returns a number of bytes with a unit, such as `22.6 MiB`.
@@ -128,7 +137,7 @@ fn cell(item: &Value, column: &str) -> String {
     }
 }
 
-/// Returns a text that cannot forge a line or change the terminal.
+/// Escapes untrusted text so that it cannot fake a line of output or control the terminal.
 pub(crate) fn escape_control_characters(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {

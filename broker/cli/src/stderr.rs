@@ -2,9 +2,9 @@
 
 use std::io::{self, Write};
 
-/// Writes a line to standard error, and ignores a failure.
+/// Writes a line to standard error, ignoring failures.
 ///
-/// `eprintln!` panics if the reader has closed the stream, as `head` does. That would end a command between two of its steps.
+/// `eprintln!` panics on a closed pipe, as with `| head`, which could abort a command halfway through.
 pub fn print_line(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }

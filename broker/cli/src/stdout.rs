@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind, IsTerminal, Write};
 
 use crate::error::CommandError;
 
-/// Writes the output of a command to standard output. Its reader may close it early, as `head` does.
+/// Writes to standard output. A closed pipe, as with `| head`, is not an error.
 ///
 /// # Errors
 /// Standard output cannot be written, for example because it is a file on a full disk.
@@ -16,7 +16,7 @@ pub fn print(bytes: &[u8]) -> Result<(), CommandError> {
     let mut stdout = io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(CommandError::of_stream(
-            "the output cannot be written to standard output",
+            "cannot write to standard output",
             &error,
         )),
         _ => Ok(()),

@@ -47,7 +47,7 @@ pub(crate) fn check(orders: Orders<'_>) -> Result<()> {
     let drained = for_orders(kubernetes, &["drain", "orders-0"])?.output()?;
     let errors = String::from_utf8_lossy(&drained.stderr);
     ensure!(
-        drained.status.code() == Some(3) && errors.contains("no connection comes from"),
+        drained.status.code() == Some(3) && errors.contains("no connections from"),
         "the broker's pod is no client: {drained:?}"
     );
     check_page(kubernetes)

@@ -61,7 +61,8 @@ pub(crate) fn check(kubernetes: &Kubernetes) -> Result<()> {
     let text = String::from_utf8_lossy(&recovered.stdout);
     eprintln!("{text}");
     ensure!(
-        recovered.status.success() && text.contains(&format!("{survivor} serves clients again")),
+        recovered.status.success()
+            && text.contains(&format!("{survivor} is serving clients again")),
         "{recovered:?}"
     );
     check_refused(

@@ -115,7 +115,7 @@ fn purge_without_a_sync_has_an_unknown_outcome() -> Result<()> {
         .output()?;
     let errors = String::from_utf8(output.stderr)?;
     ensure!(
-        output.status.code() == Some(7) && errors.contains("may have had its effect"),
+        output.status.code() == Some(7) && errors.contains("may or may not have taken effect"),
         "{errors}"
     );
     Ok(())

@@ -1,4 +1,4 @@
-//! `warren cluster`: the commands that ask the leader.
+//! `warren cluster`: the subcommands that go through the leader.
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
@@ -12,16 +12,16 @@ use crate::stdout;
 /// The subcommands of `cluster` that need a leader.
 #[derive(Debug, Subcommand)]
 pub enum MembersCommand {
-    /// Print the nodes of the cluster with their roles. Ask the node that leads.
+    /// List the cluster's nodes and their roles. Requires a leader.
     #[command(after_help = "Example:\n  kubectl exec orders-0 -- /warren cluster members")]
     Members(Members),
-    /// Remove a node whose volume is lost. Its data is worthless then.
+    /// Remove a node whose volume is lost. Its data cannot be used afterwards.
     #[command(after_help = "Example:\n  warren cluster remove 12634140814761203507")]
     Remove(Remove),
-    /// Set the maximum number of nodes, so that a removed node that still runs cannot join again.
+    /// Set the maximum number of nodes, to stop a removed node that is still running from rejoining.
     #[command(after_help = "Example:\n  warren cluster limit 1")]
     Limit(Limit),
-    /// Let another node lead, for example before maintenance. All clients reconnect.
+    /// Transfer leadership to another node, for example before maintenance. All clients reconnect.
     #[command(after_help = "Example:\n  warren cluster hand-over")]
     HandOver(HandOver),
 }
@@ -38,7 +38,7 @@ pub struct Members {
 /// The arguments of `cluster remove`.
 #[derive(Debug, Args)]
 pub struct Remove {
-    /// Number of the node, from `cluster members`.
+    /// Node ID, as shown by `cluster members`.
     node: u64,
     #[command(flatten)]
     client: ManagementClient,
@@ -47,7 +47,7 @@ pub struct Remove {
 /// The arguments of `cluster limit`.
 #[derive(Debug, Args)]
 pub struct Limit {
-    /// Number of nodes. 0: as many as `cluster.nodes` of the leader contains.
+    /// Maximum number of nodes, or 0 for as many as the leader's `cluster.nodes` lists.
     nodes: u64,
     #[command(flatten)]
     client: ManagementClient,
@@ -67,17 +67,17 @@ impl MembersCommand {
             Self::Members(members) => members.run(),
             Self::Remove(Remove { node, client }) => {
                 let path = format!("/api/warren/members/{node}");
-                let what = "the node cannot be removed";
+                let what = "cannot remove the node";
                 change(client, what, Method::DELETE, &path, Bytes::new())
             }
             Self::Limit(Limit { nodes, client }) => {
-                let what = "the limit cannot be set";
+                let what = "cannot set the limit";
                 let path = "/api/warren/members-limit";
                 let body = json!({ "value": nodes }).to_string().into();
                 change(client, what, Method::PUT, path, body)
             }
             Self::HandOver(HandOver { client }) => {
-                let what = "the leadership cannot be handed over";
+                let what = "cannot transfer leadership";
                 let path = "/api/warren/hand-over";
                 change(client, what, Method::PUT, path, Bytes::new())
             }
@@ -104,7 +104,7 @@ fn change(
 impl Members {
     fn run(&self) -> anyhow::Result<()> {
         let call = Call::get(
-            "the members cannot be listed",
+            "cannot list cluster members",
             "/api/warren/members",
             "monitoring or administrator",
         );
@@ -123,11 +123,14 @@ impl Members {
 fn line(member: &Value) -> String {
     let text = |name: &str| member[name].as_str().unwrap_or("-");
     let state = if member["answers"] == false {
-        "does not answer".to_owned()
+        "unresponsive".to_owned()
     } else if member["is_proven"] == false {
-        format!("lacks {} records, and does not count yet", member["lag"])
+        format!(
+            "{} records behind, not yet counted towards the quorum",
+            member["lag"]
+        )
     } else {
-        format!("lacks {} records", member["lag"])
+        format!("{} records behind", member["lag"])
     };
     let mut line = format!(
         "{:<20}  {:<8}  {:<40}  {:<8}  {state}",

@@ -20,16 +20,16 @@ Examples:
   warren create exchange events --vhost shop --type topic
   warren create binding events orders --vhost shop --routing-key 'order.*'";
 
-const PURPOSE: &str = "the object cannot be created";
+const PURPOSE: &str = "cannot create the object";
 
 /// The subcommands of `create`.
 #[derive(Debug, Subcommand)]
 pub enum Create {
-    /// Create a durable queue. Succeeds if an equal one exists.
+    /// Create a durable queue. Succeeds if an identical one already exists.
     Queue {
         #[command(flatten)]
         target: Target,
-        /// Default: the type that the virtual host has for new queues.
+        /// Queue type. Default: the virtual host's default queue type.
         #[arg(long = "type", value_name = "TYPE", value_parser = ["classic", "quorum", "stream"])]
         kind: Option<String>,
         #[command(flatten)]
@@ -37,11 +37,11 @@ pub enum Create {
         #[command(flatten)]
         client: ManagementClient,
     },
-    /// Create a durable exchange. Succeeds if an equal one exists.
+    /// Create a durable exchange. Succeeds if an identical one already exists.
     Exchange {
         #[command(flatten)]
         target: Target,
-        /// direct, topic, fanout, headers, or another type of the broker.
+        /// Exchange type, such as direct, topic, fanout or headers.
         #[arg(long = "type", value_name = "TYPE", default_value = "direct")]
         kind: String,
         #[command(flatten)]
@@ -56,7 +56,7 @@ pub enum Create {
         #[command(flatten)]
         client: ManagementClient,
     },
-    /// Create a virtual host. An existing one stays as it is.
+    /// Create a virtual host. Does nothing if it already exists.
     Vhost {
         /// Name of the virtual host.
         #[arg(value_parser = NonEmptyStringValueParser::new())]
@@ -68,20 +68,20 @@ pub enum Create {
     User(NewUser),
 }
 
-/// A name with a virtual host.
+/// An object's name and virtual host.
 #[derive(Debug, Args)]
 pub struct Target {
     /// Name of the object.
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     pub(super) name: String,
-    /// Its virtual host.
+    /// Virtual host.
     #[arg(short = 'p', long, value_name = "NAME", default_value = "/", value_parser = NonEmptyStringValueParser::new())]
     pub(super) vhost: String,
 }
 
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// An argument; can be repeated. A value that is not JSON is a string.
+    /// Set an argument (repeatable). The value is parsed as JSON if possible, and is a string otherwise.
     #[arg(long = "argument", value_name = "NAME=VALUE", value_parser = argument)]
     pairs: Vec<(String, Value)>,
 }
@@ -92,7 +92,7 @@ pub struct QueueBinding {
     exchange: String,
     /// Name of the queue.
     queue: String,
-    /// Virtual host of both.
+    /// Virtual host of the exchange and the queue.
     #[arg(short = 'p', long, value_name = "NAME", default_value = "/")]
     vhost: String,
     /// Routing key of the binding.
@@ -106,10 +106,10 @@ pub struct QueueBinding {
 pub struct NewUser {
     #[command(flatten)]
     target: Target,
-    /// File with the password of the new user; - is standard input.
+    /// File containing the new user's password, or - for standard input.
     #[arg(long, value_name = "FILE", default_value = "-")]
     new_password_file: PathBuf,
-    /// A tag for the management API and UI; can be repeated. Applications need none.
+    /// Grant a tag for the management API and UI (repeatable). Applications don't need one.
     #[arg(long = "tag", value_name = "TAG", value_parser = ["management", "policymaker", "monitoring", "administrator"])]
     tags: Vec<String>,
     #[command(flatten)]
@@ -164,20 +164,20 @@ fn declare(
     let path = format!("{}?strict=true", object.path());
     match put(client, &path, body, MANAGEMENT) {
         Ok(StatusCode::CREATED) => Ok(format!("created {object}")),
-        Ok(_) => Ok(format!("{object} exists already")),
+        Ok(_) => Ok(format!("{object} already exists")),
         // Like RabbitMQ, the API reports this conflict with the status 400.
         Err(mut error) if error.to_string().contains("inequivalent arg") => {
             error.code = CONFLICT;
-            Err(error.with_hint("a different object has this name; choose another one"))
+            Err(error.with_hint("it already exists with different settings. Choose another name"))
         }
         Err(error) => Err(object.explain(client, error)),
     }
 }
 
 fn create_vhost(client: &ManagementClient, vhost: ObjectName<'_>) -> Result<String, CommandError> {
-    // The request would remove the description and the tags.
+    // A PUT would wipe an existing virtual host's description and tags.
     if exists(client, vhost)? {
-        return Ok(format!("{vhost} exists already"));
+        return Ok(format!("{vhost} already exists"));
     }
     put(client, &vhost.path(), &json!({}), ADMINISTRATOR)?;
     Ok(format!("created {vhost}"))
@@ -192,7 +192,7 @@ impl QueueBinding {
         Ok(format!("bound {queue} to exchange '{}'", self.exchange))
     }
 
-    /// Returns the path of the bindings between the exchange and the queue, or an error for a missing end.
+    /// Returns the path of the bindings between the exchange and the queue, after checking that both exist.
     pub(super) fn checked_path(
         &self,
         client: &ManagementClient,
@@ -216,7 +216,7 @@ impl NewUser {
             return Err(CommandError::new(
                 PURPOSE,
                 CONFLICT,
-                format!("{user} exists already"),
+                format!("{user} already exists"),
                 hint,
             ));
         }
@@ -224,7 +224,7 @@ impl NewUser {
         let password = error::read_password(
             PURPOSE,
             &self.new_password_file,
-            "Password of the new user: ",
+            "Password for the new user: ",
         )?;
         if password.is_empty() {
             let hint = "pass it on standard input, or with --new-password-file";
@@ -248,7 +248,7 @@ impl NewUser {
             ADMINISTRATOR,
         )
         .map_err(|error| {
-            error.with_hint("the user exists without permissions; delete it, and try again")
+            error.with_hint("the user was created without permissions. Delete it and try again")
         })?;
         Ok(format!("created {user} with all permissions in {vhost}"))
     }
@@ -263,7 +263,7 @@ impl Arguments {
 fn argument(text: &str) -> Result<(String, Value), &'static str> {
     let (name, value) = text
         .split_once('=')
-        .ok_or("must be a name and a value, such as x-max-length=5")?;
+        .ok_or("expected NAME=VALUE, such as x-max-length=5")?;
     let value = serde_json::from_str(value).unwrap_or_else(|_| value.into());
     Ok((name.to_owned(), value))
 }

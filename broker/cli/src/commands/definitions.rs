@@ -11,22 +11,22 @@ use crate::error::{self, CommandError};
 use crate::management_client::{self, ADMINISTRATOR, Call, ManagementClient, encode};
 use crate::stdout;
 
-const IMPORT: &str = "the definitions cannot be imported";
+const IMPORT: &str = "cannot import the definitions";
 
 /// The subcommands of `definitions` that need a running node.
 #[derive(Debug, Subcommand)]
 pub enum TransferCommand {
-    /// Print all objects, users and permissions in RabbitMQ's export format. Users have password hashes.
+    /// Print all objects, users and permissions in RabbitMQ's export format. Includes password hashes.
     #[command(after_help = "Example:\n  warren definitions export > definitions.json")]
     Export(ManagementClient),
-    /// Create the objects of a file, and replace users, permissions and policies with the same names. The limits of a policy can
-    /// delete messages.
+    /// Create the objects in a file, replacing users, permissions and policies of the same name. Note that a policy's limits
+    /// can delete existing messages.
     #[command(after_help = "Example:\n  warren definitions import definitions.json")]
     Import {
-        /// The node and the login.
+        /// How to connect to the node.
         #[command(flatten)]
         client: ManagementClient,
-        /// File in RabbitMQ's export format; - is standard input.
+        /// File in RabbitMQ's export format, or - for standard input.
         file: PathBuf,
     },
 }
@@ -38,7 +38,7 @@ impl TransferCommand {
             Self::Export(client) => Ok(stdout::print(&export(client, None)?)?),
             Self::Import { client, file } => {
                 if import(client, file, None)? == Import::Partial {
-                    let reason = "the broker has applied all entries except those above";
+                    let reason = "the entries listed above were skipped; all others were applied";
                     let hint = "correct or remove these entries, and import the file again";
                     return Err(
                         CommandError::new("the import is incomplete", 1, reason, hint).into(),
@@ -54,12 +54,12 @@ impl TransferCommand {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Import {
     Complete,
-    /// The broker has skipped entries, such as a queue that exists with other arguments.
+    /// The broker skipped some entries, such as a queue that exists with other arguments.
     Partial,
 }
 
 impl Import {
-    /// Returns the last line of RabbitMQ's commands, which succeed in both cases.
+    /// Returns the closing line for the RabbitMQ-compatible tools, which exit with success either way.
     pub(crate) fn summary(self) -> &'static str {
         match self {
             Self::Complete => "imported",
@@ -73,7 +73,7 @@ pub(crate) fn export(
     client: &ManagementClient,
     vhost: Option<&str>,
 ) -> Result<Vec<u8>, CommandError> {
-    let purpose = "the definitions cannot be exported";
+    let purpose = "cannot export the definitions";
     let response = client.call(&Call::get(purpose, &path(vhost), ADMINISTRATOR))?;
     Ok([&response.body()[..], b"\n"].concat())
 }
@@ -89,7 +89,7 @@ pub(crate) fn import(
     upload(client, body, vhost)
 }
 
-/// Refuses policies that would go to `/` only by default. RabbitMQ 3 exports one virtual host without its name.
+/// Rejects policies that would silently default to `/`. RabbitMQ 3 omits the name when it exports a single virtual host.
 fn check_policies_have_vhost(body: &[u8]) -> Result<(), CommandError> {
     let document: Value = serde_json::from_slice(body).unwrap_or_default();
     let mut policies = ["policies", "parameters"]
@@ -106,8 +106,7 @@ fn check_policies_have_vhost(body: &[u8]) -> Result<(), CommandError> {
     {
         return Ok(());
     }
-    let reason =
-        "the file names no virtual host for a policy, which could drop messages in the wrong one";
+    let reason = "a policy in the file has no virtual host, and could drop messages if applied to the wrong one";
     Err(CommandError::new(
         IMPORT,
         2,
@@ -130,14 +129,14 @@ fn check_has_one_vhost(body: &[u8], target: &str) -> Result<(), CommandError> {
     }
     let reason =
         format!("the objects of the virtual hosts {vhosts:?} would all go into '{target}'");
-    let hint = "remove --vhost, or name the export of one virtual host";
+    let hint = "remove --vhost, or import an export of a single virtual host";
     Err(CommandError::new(IMPORT, 2, reason, hint))
 }
 
-/// Reads a definitions file, or standard input. `purpose`: the error message if that fails.
+/// Reads a definitions file, or standard input. Error messages start with `purpose`.
 ///
 /// # Errors
-/// The file cannot be read, or is empty as after a failed export.
+/// The file cannot be read, or is empty, which suggests that the export failed.
 pub fn read(purpose: &str, file: &Path) -> Result<Vec<u8>, CommandError> {
     let document = error::read(purpose, file, "definitions in RabbitMQ's export format")?;
     if document.trim_ascii().is_empty() {
@@ -159,7 +158,7 @@ fn path(vhost: Option<&str>) -> String {
     }
 }
 
-/// Refuses another kind of document, which the API accepts like RabbitMQ's. The node reports invalid JSON.
+/// Rejects JSON that isn't a definitions file, which the API (like RabbitMQ's) would accept. Syntax errors are left to the node.
 ///
 /// # Errors
 /// The document has no list. `purpose` begins the message.
@@ -175,7 +174,7 @@ pub fn check_has_lists(purpose: &str, body: &[u8]) -> Result<(), CommandError> {
         purpose,
         2,
         reason,
-        "name an export of Warren or RabbitMQ",
+        "pass a definitions file exported from Warren or RabbitMQ",
     ))
 }
 

@@ -9,6 +9,7 @@ use super::messages::QueueName;
 use super::names::ObjectName;
 use crate::error::{CONFLICT, CommandError, NOT_FOUND};
 use crate::management_client::{Call, MANAGEMENT, ManagementClient, encode, json};
+use crate::output::plural;
 use crate::stdout;
 
 pub(super) const EXAMPLES: &str = "\
@@ -17,7 +18,7 @@ Examples:
   warren delete binding events orders --routing-key 'order.*' --yes
   warren delete user app --yes";
 
-const PURPOSE: &str = "the object is not deleted";
+const PURPOSE: &str = "cannot delete the object";
 
 /// The subcommands of `delete`.
 #[derive(Debug, Subcommand)]
@@ -51,7 +52,7 @@ pub enum Delete {
         #[command(flatten)]
         deletion: Deletion,
     },
-    /// Delete a user with its permissions, and close its connections. Shovels that it has added as an administrator keep running.
+    /// Delete a user and close their connections. Shovels they created as an administrator keep running.
     User {
         /// Name of the user.
         #[arg(value_parser = NonEmptyStringValueParser::new())]
@@ -63,7 +64,7 @@ pub enum Delete {
 
 #[derive(Debug, Args)]
 pub struct Deletion {
-    /// Confirm the deletion. Without it, the command only names the object, and fails.
+    /// Confirm the deletion. Without this flag, the command says what it would delete and fails.
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -104,8 +105,8 @@ impl Deletion {
             ));
         }
         let reason = match found["messages"].as_u64() {
-            Some(messages) => format!("messages of {object}: {messages}"),
-            None => format!("the deletion of {object} needs a confirmation"),
+            Some(messages) => format!("{object} has {}", plural(messages, "message")),
+            None => format!("deleting {object} needs confirmation"),
         };
         self.check_confirmed(&reason)?;
         delete(&self.client, &object.path())?;
@@ -122,17 +123,17 @@ impl Deletion {
             });
         let Some(key) = found.and_then(|found| found["properties_key"].as_str()) else {
             let reason = format!(
-                "no binding between the two has the routing key '{}' and the arguments {arguments}",
+                "no binding between this exchange and queue has the routing key '{}' and the arguments {arguments}",
                 binding.routing_key
             );
             return Err(CommandError::new(
                 PURPOSE,
                 NOT_FOUND,
                 reason,
-                "`warren bindings` lists all bindings",
+                "run `warren bindings` to see which bindings exist",
             ));
         };
-        self.check_confirmed("the deletion of a binding needs a confirmation; an auto-delete exchange ends with its last one, and loses its delayed messages")?;
+        self.check_confirmed("deleting a binding needs confirmation. An auto-delete exchange is deleted with its last binding, along with any delayed messages")?;
         delete(&self.client, &format!("{path}/{}", encode(key)))?;
         stdout::print(b"deleted the binding\n")
     }

@@ -1,4 +1,4 @@
-//! `warren doctor`: the problems of a running node and of its queues, with their remedies.
+//! `warren doctor`: finds health issues in a running node and its queues, and suggests fixes.
 
 use clap::Args;
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ use crate::error::CommandError;
 use crate::management_client::{
     ADMINISTRATOR, Call, MANAGEMENT, ManagementClient, json as response_json,
 };
-use crate::output::{Format, OutputFlags, escape_control_characters};
+use crate::output::{Format, OutputFlags, escape_control_characters, plural};
 use crate::{stderr, stdout};
 
 pub(super) const EXAMPLES: &str = "\
@@ -16,7 +16,7 @@ Examples:
   warren doctor
   warren doctor --json | jq '.queues[].name'";
 
-/// The first queues by urgency.
+/// The 20 most urgent queues.
 const QUEUES: &str = "/api/warren/queues?page=1&page_size=20";
 
 const VHOSTS: &str = "/api/vhosts?disable_stats=true&columns=name,publishers_blocked,warnings";
@@ -31,12 +31,12 @@ pub struct Doctor {
     client: ManagementClient,
 }
 
-/// The problems of a node.
+/// Everything that `doctor` found.
 struct Problems {
     alarms: Vec<String>,
-    /// True if `alarms` has one of the memory or the disk.
+    /// Whether `alarms` includes a memory or disk alarm.
     has_resource_alarm: bool,
-    /// Problems of the node itself, and of the other nodes of its cluster.
+    /// Health issues of all nodes in the cluster.
     nodes: Vec<Value>,
     /// The most urgent queues.
     queues: Vec<Value>,
@@ -65,23 +65,26 @@ impl Doctor {
             Format::Text => problems.describe(),
         };
         stdout::print(text.as_bytes())?;
-        if !self.client.is_administrator("the user cannot be read")? {
+        if !self
+            .client
+            .is_administrator("cannot look up the current user")?
+        {
             stderr::print_line(
-                "this user is no administrator, so the report can lack nodes, and virtual hosts in which it has no permissions",
+                "you are not an administrator, so the report may omit nodes, and virtual hosts you have no access to",
             );
         }
         match problems.count() {
             0 => Ok(()),
             count => {
                 let hint = if problems.has_resource_alarm {
-                    "see the report above; a memory or disk alarm ends when consumers have acknowledged enough messages"
+                    "see the report above; a memory or disk alarm clears once consumers have acknowledged enough messages"
                 } else {
                     "see the report above"
                 };
                 Err(CommandError::new(
-                    "the check has failed",
+                    "the check failed",
                     1,
-                    format!("number of problems: {count}"),
+                    format!("found {}", plural(count, "problem")),
                     hint,
                 )
                 .into())
@@ -92,7 +95,7 @@ impl Doctor {
     fn find(&self) -> Result<Problems, CommandError> {
         let mut alarms = status::read_alarms(&self.client)?;
         let mut nodes = status::read_problems(&self.client)?;
-        // A problem can also be the reason why the node is not in service.
+        // Don't report an issue twice if it is also why the node is out of service.
         alarms.retain(|reason| nodes.iter().all(|problem| problem["message"] != *reason));
         let has_resource_alarm = !alarms.is_empty();
         alarms.extend(self.vhost_warnings()?);
@@ -100,7 +103,7 @@ impl Doctor {
             alarms.push("the broker has no user and no token issuer, so no client can log in; add a user with `warren create user`".to_owned());
         }
         nodes.extend(self.missing_voters()?);
-        let call = Call::get("the queues cannot be diagnosed", QUEUES, MANAGEMENT);
+        let call = Call::get("cannot diagnose the queues", QUEUES, MANAGEMENT);
         let mut page = response_json(&self.client.call(&call)?);
         let urgent = ["warning", "critical"];
         let counts = urgent.map(|severity| page["severities"][severity].as_u64());
@@ -125,7 +128,7 @@ impl Doctor {
 
     /// Returns whether the broker has neither a user nor a token issuer. False if the caller may not list users.
     fn lacks_users(&self) -> Result<bool, CommandError> {
-        let purpose = "the logins cannot be checked";
+        let purpose = "cannot check for users";
         let call = Call::get(purpose, "/api/users?columns=name", ADMINISTRATOR);
         let users = self.client.list_if_permitted(&call)?;
         if users.is_none_or(|users| !users.is_empty()) {
@@ -135,9 +138,9 @@ impl Doctor {
         Ok(response_json(&self.client.call(&call)?)["oauth_enabled"] != true)
     }
 
-    /// Returns the problems of a cluster that its nodes do not report themselves. Empty if the user may not list the members.
+    /// Finds missing or unresponsive voters, which cannot report themselves. Empty if the user may not list members.
     fn missing_voters(&self) -> Result<Vec<Value>, CommandError> {
-        let call = Call::get("the members cannot be read", MEMBERS, MONITORING);
+        let call = Call::get("cannot list cluster members", MEMBERS, MONITORING);
         let members = self.client.list_if_permitted(&call)?.unwrap_or_default();
         let voters = members.iter().filter(|it| it["role"] != "learner").count() as u64;
         let mut problems = Vec::new();
@@ -147,13 +150,13 @@ impl Doctor {
             let listed = member["listed_nodes"].as_u64().unwrap_or_default();
             let message = if member["answers"] == false {
                 format!(
-                    "this node does not answer, so it protects no messages. Start it, with an empty volume if its own is lost. If \
+                    "this node is unresponsive, so messages are not replicated to it. Start it, on an empty volume if necessary. If \
                      the new node does not replace it, run `warren cluster remove {id}`"
                 )
             } else if voters < listed {
                 format!(
-                    "the cluster has voters on only {voters} of the {listed} nodes in cluster.nodes. Start the others; their \
-                     /readyz says what they wait for"
+                    "only {voters} of the {listed} nodes in cluster.nodes are voters. Start the others, or check \
+                     /readyz on them to see what they are waiting for"
                 )
             } else {
                 continue;
@@ -163,21 +166,21 @@ impl Doctor {
         Ok(problems)
     }
 
-    /// Describes the virtual hosts that have reached a limit or miss messages.
+    /// Describes the virtual hosts that have reached a limit or are losing messages.
     fn vhost_warnings(&self) -> Result<Vec<String>, CommandError> {
-        let call = Call::get("the virtual hosts cannot be read", VHOSTS, MANAGEMENT);
+        let call = Call::get("cannot list virtual hosts", VHOSTS, MANAGEMENT);
         let vhosts = response_json(&self.client.call(&call)?);
         let text = |value: &Value| escape_control_characters(value.as_str().unwrap_or_default());
         let mut lines = Vec::new();
         for vhost in vhosts.as_array().into_iter().flatten() {
             if vhost["publishers_blocked"] == true {
                 lines.push(format!(
-                    "the virtual host {} has reached max-stored-bytes: it refuses publishes, and messages of its subscriptions are dropped",
+                    "virtual host {} has reached max-stored-bytes: publishes are rejected, and messages it subscribes to are dropped",
                     text(&vhost["name"])
                 ));
             }
             let warnings = vhost["warnings"].as_array().into_iter().flatten();
-            // The diagnosis of their queue reports these.
+            // The queue's own diagnosis already covers these.
             let warnings = warnings.filter(|it| it["kind"] != "undeliverable_dead_letters");
             lines.extend(warnings.map(|warning| text(&warning["message"])));
         }
@@ -201,18 +204,18 @@ impl Problems {
         lines.extend(self.queues.iter().map(explain));
         if self.others > 0 {
             lines.push(format!(
-                "{} other queues need attention, too; the command `queues` lists them\n",
+                "and {} more needing attention; run the `queues` command to list all queues\n",
                 self.others
             ));
         }
         if lines.is_empty() {
-            lines.push("no problem found\n".to_owned());
+            lines.push("no problems found\n".to_owned());
         }
         lines.concat()
     }
 }
 
-/// Returns the lines of a queue: its severity, its condition and the remedy.
+/// Formats a queue's diagnosis: severity and explanation, then the fix on its own line.
 fn explain(queue: &Value) -> String {
     let text = |value: &Value| escape_control_characters(value.as_str().unwrap_or_default());
     let vhost = &queue["vhost"];

@@ -7,8 +7,9 @@ use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use crate::error::{CommandError, NOT_FOUND};
+use crate::error::{CommandError, NOT_FOUND, TIMEOUT};
 use crate::management_client::{Call, ManagementClient, encode, json as response_json};
+use crate::output::plural;
 use crate::stdout;
 
 pub(super) const EXAMPLES: &str = "\
@@ -17,29 +18,26 @@ Examples:
   warren drain 10.0.0.7 --queue invoices --queue 'tasks.*' --vhost shop
   warren drain 10.0.0.7 --end";
 
-/// Interval at which the command asks for the messages that the consumers hold.
+/// How often to poll the number of unacknowledged messages.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-const PURPOSE: &str = "the clients cannot be drained";
-
-/// Exit code if the consumers have not finished in time.
-const TIMEOUT: u8 = 7;
+const PURPOSE: &str = "cannot drain the clients";
 
 #[derive(Debug, Args)]
 pub struct Drain {
-    /// IP address of a client, or the UID of its pod. Commas separate several names of one client.
+    /// A client's IP address or pod UID. If one client has several, separate them with commas.
     #[arg(required = true, value_name = "CLIENT")]
     clients: Vec<String>,
-    /// Seconds after which the deliveries resume, 1 to 3600.
+    /// Resume deliveries after this many seconds (1 to 3600).
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
-    /// Queue to drain, in which * stands for any characters. Default: all except exclusive and auto-delete queues.
+    /// Queue to drain; * is a wildcard. Default: all except exclusive and auto-delete queues.
     #[arg(long = "queue", value_name = "QUEUE", conflicts_with = "end")]
     queues: Vec<String>,
     /// Virtual host of these queues.
     #[arg(long, default_value = "/", requires = "queues")]
     vhost: String,
-    /// Resume the deliveries now.
+    /// Resume deliveries now.
     #[arg(long)]
     end: bool,
     #[command(flatten)]
@@ -47,7 +45,7 @@ pub struct Drain {
 }
 
 impl Drain {
-    /// Stops the deliveries to the consumers of the clients, and waits until they hold no messages.
+    /// Stops deliveries to the clients, and waits until they have no unacknowledged messages.
     pub(super) fn run(&self) -> anyhow::Result<()> {
         if self.end {
             for name in self.names() {
@@ -67,16 +65,20 @@ impl Drain {
                 return Ok(stdout::print(self.summary(seconds).as_bytes())?);
             }
             if left.is_zero() {
-                let what = "the consumers have not finished";
-                let reason = format!("unacknowledged messages after {} s: {held}", self.seconds);
-                let hint = "choose more --seconds, or stop the applications: other consumers then get the messages again";
+                let what = "the drain timed out";
+                let reason = format!(
+                    "the consumers still hold {} after {} s",
+                    plural(held, "message"),
+                    self.seconds
+                );
+                let hint = "increase --seconds, or stop the applications anyway. Their messages will be redelivered to other consumers";
                 return Err(CommandError::new(what, TIMEOUT, reason, hint).into());
             }
             sleep(INTERVAL.min(left));
         }
     }
 
-    /// Refuses a misspelt name or pattern, of which the clients would hold no messages.
+    /// Rejects a name or pattern that matches no queue. Otherwise a typo would look like a successful drain.
     fn check_queues(&self) -> Result<(), CommandError> {
         for queue in &self.queues {
             let vhost = encode(&self.vhost);
@@ -94,13 +96,13 @@ impl Drain {
         Ok(())
     }
 
-    /// Describes the end of a drain.
+    /// Describes a completed drain.
     fn summary(&self, seconds: u64) -> String {
         let result = if self.queues.is_empty() {
-            "the consumers hold no messages, and their applications can stop if they acknowledge after their work".to_owned()
+            "the consumers hold no messages, so it is safe to stop applications that acknowledge after processing".to_owned()
         } else {
             format!(
-                "the consumers hold no messages of {} in virtual host '{}'",
+                "the consumers hold no messages from {} in virtual host '{}'",
                 self.queues.join(", "),
                 self.vhost
             )
@@ -113,7 +115,7 @@ impl Drain {
         self.clients.iter().flat_map(|client| client.split(','))
     }
 
-    /// Begins the drains, and refuses a client without a connection. Its address is probably wrong. Returns the start time of the node.
+    /// Starts the drains and returns the node's start time. Fails if a client isn't connected, since its address is probably wrong.
     fn begin_all(&self) -> Result<Value, CommandError> {
         let mut started = None;
         for client in &self.clients {
@@ -124,9 +126,9 @@ impl Drain {
                 started.get_or_insert_with(|| answer["node_started_ms"].clone());
             }
             if !is_connected {
-                let reason = format!("no connection comes from {client}");
-                let hint = "if the application runs, find its address with `warren connections`. This client and those \
-                            before it stay drained for --seconds, or until --end";
+                let reason = format!("there are no connections from {client}");
+                let hint = "if the application is running, look up its address with `warren connections`. This client and those \
+                            listed before it stay drained until --seconds have passed or you use --end";
                 return Err(CommandError::new(
                     "the drain is incomplete",
                     NOT_FOUND,
@@ -138,32 +140,33 @@ impl Drain {
         Ok(started.unwrap_or_default())
     }
 
-    /// Renews the drains in the node that has `started` at this time, and returns the number of messages that the clients hold.
+    /// Renews the drains and returns the number of unacknowledged messages. Fails if the node's start time is no longer `started`.
     fn renew(&self, seconds: u64, deadline: Instant, started: &Value) -> Result<u64, CommandError> {
         let mut held = 0;
         for name in self.names() {
             let answer = self.begin(name, seconds)?;
             if answer["node_started_ms"] != *started {
-                let reason = "the broker has restarted or has a new leader, which has interrupted the drain and the connections";
+                let reason =
+                    "a restart or leader change interrupted the drain and closed the connections";
                 return Err(CommandError::new(
                     PURPOSE,
                     1,
                     reason,
-                    "repeat the command when the clients have reconnected",
+                    "try again once the clients have reconnected",
                 ));
             }
             if answer["renewed"] == false && Instant::now() < deadline {
-                // The request has begun the drain again.
+                // Our renewal has just restarted the drain, so undo that.
                 self.end(name)?;
-                let reason = format!("another command has ended the drain of {name}");
-                return Err(CommandError::new(PURPOSE, 1, reason, "repeat the command"));
+                let reason = format!("another command ended the drain of {name}");
+                return Err(CommandError::new(PURPOSE, 1, reason, "try again"));
             }
             held += answer["unacked"].as_u64().unwrap_or_default();
         }
         Ok(held)
     }
 
-    /// Drains an address or a pod for `seconds`, and returns the answer.
+    /// Drains an address or a pod for `seconds`, and returns the response.
     fn begin(&self, name: &str, seconds: u64) -> Result<Value, CommandError> {
         let body = self.body(seconds).to_string();
         Ok(response_json(&self.client.call(&call(
@@ -192,13 +195,13 @@ impl Drain {
     fn end(&self, client: &str) -> Result<(), CommandError> {
         let path = path(client);
         let call = Call {
-            purpose: "the drain cannot be ended",
+            purpose: "cannot end the drain",
             ..call(Method::DELETE, &path, String::new())
         };
         match self.client.call(&call) {
             Err(error) if error.code == NOT_FOUND => Err(call.error(
                 NOT_FOUND,
-                format!("{client} is not drained"),
+                format!("{client} is not being drained"),
                 "check the address",
             )),
             answer => answer.map(drop),
@@ -206,7 +209,7 @@ impl Drain {
     }
 }
 
-/// Converts a pattern with `*` for the filter of the management API.
+/// Converts a wildcard pattern to a regular expression for the management API's name filter.
 fn regular_expression(pattern: &str) -> String {
     let mut expression = String::from("^");
     for character in pattern.chars() {

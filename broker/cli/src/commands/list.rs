@@ -1,4 +1,4 @@
-//! `warren queues` and the other lists of a running node's objects.
+//! `warren queues` and the other commands that list objects.
 
 use clap::Args;
 use serde_json::Value;
@@ -32,9 +32,9 @@ Examples:
 
 Columns are the fields of GET /api/consumers. Default: queue.vhost queue.name consumer_tag channel_details.user ack_required prefetch_count active.";
 
-/// A kind of objects with its path in the management API.
+/// A kind of object that can be listed.
 pub(super) struct ObjectKind {
-    /// The purpose of the request, for error messages.
+    /// See [`Call::purpose`].
     purpose: &'static str,
     /// The path of all objects.
     path: &'static str,
@@ -45,7 +45,7 @@ pub(super) struct ObjectKind {
 }
 
 pub(super) const QUEUES: ObjectKind = ObjectKind {
-    purpose: "the queues cannot be listed",
+    purpose: "cannot list queues",
     path: "/api/queues",
     vhost_path: "/api/queues/{vhost}",
     columns: &[
@@ -61,7 +61,7 @@ pub(super) const QUEUES: ObjectKind = ObjectKind {
 };
 
 pub(super) const CONNECTIONS: ObjectKind = ObjectKind {
-    purpose: "the connections cannot be listed",
+    purpose: "cannot list connections",
     path: "/api/connections",
     vhost_path: "/api/vhosts/{vhost}/connections",
     columns: &[
@@ -76,7 +76,7 @@ pub(super) const CONNECTIONS: ObjectKind = ObjectKind {
 };
 
 pub(super) const CONSUMERS: ObjectKind = ObjectKind {
-    purpose: "the consumers cannot be listed",
+    purpose: "cannot list consumers",
     path: "/api/consumers",
     vhost_path: "/api/consumers/{vhost}",
     columns: &[
@@ -91,14 +91,14 @@ pub(super) const CONSUMERS: ObjectKind = ObjectKind {
 };
 
 pub(super) const EXCHANGES: ObjectKind = ObjectKind {
-    purpose: "the exchanges cannot be listed",
+    purpose: "cannot list exchanges",
     path: "/api/exchanges",
     vhost_path: "/api/exchanges/{vhost}",
     columns: &["vhost", "name", "type", "durable"],
 };
 
 pub(super) const BINDINGS: ObjectKind = ObjectKind {
-    purpose: "the bindings cannot be listed",
+    purpose: "cannot list bindings",
     path: "/api/bindings",
     vhost_path: "/api/bindings/{vhost}",
     columns: &[
@@ -111,17 +111,17 @@ pub(super) const BINDINGS: ObjectKind = ObjectKind {
     ],
 };
 
-/// The arguments for objects in virtual hosts.
+/// Arguments for listing objects that belong to a virtual host.
 #[derive(Debug, Args)]
 pub struct List {
-    /// List the objects of one virtual host. Default: all virtual hosts.
+    /// Only list objects in this virtual host. Default: all virtual hosts.
     #[arg(short = 'p', long, value_name = "NAME")]
     vhost: Option<String>,
     #[command(flatten)]
     columns: Columns,
 }
 
-/// The arguments of each list.
+/// Arguments shared by all list commands.
 #[derive(Debug, Args)]
 pub struct Columns {
     /// Columns to print.
@@ -150,11 +150,7 @@ impl List {
 
 impl Columns {
     pub(super) fn print_vhosts(&self) -> anyhow::Result<()> {
-        let call = Call::get(
-            "the virtual hosts cannot be listed",
-            "/api/vhosts",
-            MANAGEMENT,
-        );
+        let call = Call::get("cannot list virtual hosts", "/api/vhosts", MANAGEMENT);
         Ok(self.print(
             &call,
             &["name", "default_queue_type", "messages", "description"],
@@ -162,11 +158,11 @@ impl Columns {
     }
 
     pub(super) fn print_users(&self) -> anyhow::Result<()> {
-        let call = Call::get("the users cannot be listed", "/api/users", ADMINISTRATOR);
+        let call = Call::get("cannot list users", "/api/users", ADMINISTRATOR);
         Ok(self.print(&call, &["name", "tags"])?)
     }
 
-    /// Prints a table, or the objects as a JSON array. Without chosen columns, JSON contains all fields.
+    /// Prints a table, or the objects as a JSON array. JSON includes every field unless the user picked columns.
     fn print(&self, call: &Call<'_>, defaults: &[&str]) -> Result<(), CommandError> {
         let chosen: Vec<&str> = self.names.iter().map(String::as_str).collect();
         let columns = match self.output.format() {
@@ -192,7 +188,7 @@ impl Columns {
         {
             for column in unknown_columns(&chosen, items) {
                 stderr::print_line(&format!(
-                    "hint: no object has the field '{column}'; --json prints all fields"
+                    "hint: no object has the field '{column}'; use --json to see all fields"
                 ));
             }
         }

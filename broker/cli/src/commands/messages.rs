@@ -1,4 +1,4 @@
-//! `warren peek`, `publish`, `replay` and `purge`: the messages of a queue.
+//! `warren peek`, `publish`, `replay` and `purge`, and the queue helpers they share with `move`.
 
 use std::path::PathBuf;
 use std::thread::sleep;
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::names::ObjectName;
 use crate::error::{self, CommandError, NOT_FOUND};
 use crate::management_client::{Call, MANAGEMENT, ManagementClient, encode, json as response_json};
-use crate::output::{Format, OutputFlags, table};
+use crate::output::{Format, OutputFlags, plural, table};
 use crate::{stderr, stdout};
 
 pub(super) const PEEK_EXAMPLES: &str = "\
@@ -37,13 +37,13 @@ pub(super) const PURGE_EXAMPLES: &str = "\
 Examples:
   warren purge orders.dead --yes";
 
-/// Bytes of each payload in a table.
+/// Tables truncate payloads to this many bytes.
 const SHOWN_BYTES: u32 = 100;
 
 /// Maximum number of messages in one request to the management API.
 pub(super) const REQUEST_MESSAGES: u64 = 1_000;
 
-/// Time for the last acknowledgement of a move. A busy queue reports its length before it handles that.
+/// How long to wait for a queue to empty after a move. A busy queue may report its depth before it has processed the last ack.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Args)]
@@ -59,10 +59,10 @@ pub(super) struct QueueName {
 pub struct Peek {
     #[command(flatten)]
     queue: QueueName,
-    /// Number of messages.
+    /// Number of messages to show.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
-    /// Number of messages before the first one.
+    /// Number of messages to skip first.
     #[arg(long, default_value_t = 0)]
     skip: u64,
     #[command(flatten)]
@@ -75,10 +75,10 @@ pub struct Peek {
 pub struct Publish {
     #[command(flatten)]
     queue: QueueName,
-    /// File with the body of the message; - is standard input.
+    /// File containing the message body, or - for standard input.
     #[arg(default_value = "-")]
     file: PathBuf,
-    /// The body of the message, instead of a file.
+    /// Message body, as an alternative to a file.
     #[arg(long, value_name = "TEXT", conflicts_with = "file")]
     body: Option<String>,
     #[command(flatten)]
@@ -89,10 +89,10 @@ pub struct Publish {
 pub struct Replay {
     #[command(flatten)]
     queue: QueueName,
-    /// Number of dead letters. A shorter queue is emptied.
+    /// Maximum number of dead letters to replay.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
-    /// Replay as many dead letters as the queue has now.
+    /// Replay all dead letters currently in the queue.
     #[arg(long, conflicts_with = "count")]
     all: bool,
     #[command(flatten)]
@@ -103,7 +103,7 @@ pub struct Replay {
 pub struct Purge {
     #[command(flatten)]
     queue: QueueName,
-    /// Confirm the deletion. Without it, the command only prints the number of messages, and fails.
+    /// Confirm the purge. Without this flag, the command reports the number of messages and fails.
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -113,7 +113,7 @@ pub struct Purge {
 /// The number of messages to move.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Amount {
-    /// As many as the queue has at the start.
+    /// The queue's depth when the command starts.
     All,
     AtMost(u64),
 }
@@ -136,7 +136,7 @@ impl QueueName {
         ObjectName::queue(&self.vhost, &self.queue)
     }
 
-    /// Makes a request for the queue, and returns the answer.
+    /// Makes a request about this queue. If it doesn't exist, the error suggests a similar name.
     fn call(&self, client: &ManagementClient, call: &Call<'_>) -> Result<Value, CommandError> {
         match client.call(call) {
             Ok(response) => Ok(response_json(&response)),
@@ -144,28 +144,27 @@ impl QueueName {
         }
     }
 
-    /// Returns the queue with the numbers of its messages.
+    /// Fetches the queue, and fails if the message counts are missing.
     pub(super) fn read_with_counts(
         &self,
         client: &ManagementClient,
     ) -> Result<Value, CommandError> {
-        let purpose = "the queue cannot be read";
+        let purpose = "cannot read the queue";
         let queue = self.name().read(client, purpose)?;
         if !queue["messages"].is_u64() {
-            let reason =
-                "the broker has not reported its length, for example because it is being deleted";
+            let reason = "the broker did not report its depth, perhaps because it is being deleted";
             return Err(CommandError::new(purpose, 1, reason, "try again"));
         }
         Ok(queue)
     }
 
-    /// Returns the number of messages in the queue, also of those that consumers hold.
+    /// Returns the queue depth, including unacknowledged messages.
     fn length(&self, client: &ManagementClient) -> Result<u64, CommandError> {
         let queue = self.read_with_counts(client)?;
         Ok(queue["messages"].as_u64().unwrap_or_default())
     }
 
-    /// Fails unless the user may read the messages of the queue.
+    /// Fails unless the user has read permission on the queue.
     pub(super) fn check_readable(
         &self,
         client: &ManagementClient,
@@ -176,7 +175,7 @@ impl QueueName {
             .map(drop)
     }
 
-    /// Returns the queue that keeps older messages until a change of this queue's arguments has ended.
+    /// Returns the queue that still holds this one's older messages, if a `move --type` or `--argument` is unfinished.
     fn replaced_queue(
         &self,
         client: &ManagementClient,
@@ -196,20 +195,24 @@ impl QueueName {
             return Ok(());
         };
         let reason =
-            format!("a change of the queue's arguments has left older messages in '{old}'");
-        let hint = "repeat that change; or delete that queue, after you have moved the messages that you need";
+            format!("an unfinished change to the queue's arguments left older messages in '{old}'");
+        let hint = "run that change again to finish it, or move out the messages you need and delete the old queue";
         Err(CommandError::new(purpose, 1, reason, hint))
     }
 
-    /// Prints the number of messages that a command has left in the queue. An error must not make a script repeat that command.
-    pub(super) fn report_rest(&self, client: &ManagementClient) {
+    /// Prints how many messages remain. Errors are ignored: the command has succeeded, and a script must not retry it.
+    pub(super) fn report_remaining(&self, client: &ManagementClient) {
         if let Ok(rest @ 1..) = self.length(client) {
-            stderr::print_line(&format!("messages left in '{}': {rest}", self.queue));
+            stderr::print_line(&format!(
+                "'{}' still has {}",
+                self.queue,
+                plural(rest, "message")
+            ));
         }
     }
 
-    /// Moves messages in several requests, and prints the number of moved ones. `request`: moves at most as many
-    /// messages as its argument, and returns their number. It is 0 if the queue has no ready message.
+    /// Moves messages in batches, and prints the total. `request(n)` must move up to `n` messages and return how many it
+    /// moved, which is 0 once no message is ready.
     pub(super) fn move_messages(
         &self,
         client: &ManagementClient,
@@ -229,14 +232,14 @@ impl QueueName {
                 Err(error) => result = Err(error),
             }
         }
-        stdout::print(format!("moved messages: {done}\n").as_bytes())?;
+        stdout::print(format!("moved {}\n", plural(done, "message")).as_bytes())?;
         if result
             .as_ref()
             .is_err_and(CommandError::has_unknown_outcome)
         {
             let requested = (total - done).min(REQUEST_MESSAGES);
             stderr::print_line(&format!(
-                "the last request has no result, so up to {requested} further messages may have moved"
+                "the outcome of the last request is unknown, so up to {requested} more may have been moved"
             ));
         }
         result?;
@@ -246,7 +249,7 @@ impl QueueName {
         Ok(())
     }
 
-    /// Fails if the queue has messages. A script may delete the queue after a success.
+    /// Fails unless the queue is empty, because a script may take success as permission to delete it.
     pub(super) fn check_empty(&self, client: &ManagementClient) -> Result<(), CommandError> {
         let begin = Instant::now();
         let mut queue = self.read_with_counts(client)?;
@@ -254,15 +257,20 @@ impl QueueName {
             sleep(SETTLE_TIME / 20);
             queue = self.read_with_counts(client)?;
         }
-        let purpose = "not all messages are moved";
+        let purpose = "some messages were not moved";
         if queue["messages"] == 0 {
             return self.check_no_older_messages(client, purpose);
         }
-        let hint = "stop the publishers and consumers of the queue, or wait for its retries, and repeat the command";
-        Err(CommandError::new(purpose, 1, describe_rest(&queue), hint))
+        let hint = "stop the queue's publishers and consumers, or wait for pending retries, then run the command again";
+        Err(CommandError::new(
+            purpose,
+            1,
+            describe_remaining(&queue),
+            hint,
+        ))
     }
 
-    /// Moves at most `count` messages to another queue of the virtual host with one request, and returns their number.
+    /// Moves up to `count` messages to another queue in the same virtual host, in one request. Returns how many were moved.
     pub(super) fn move_to(
         &self,
         client: &ManagementClient,
@@ -274,7 +282,7 @@ impl QueueName {
         Ok(answer["moved"].as_u64().unwrap_or_default())
     }
 
-    /// Changes the messages of the queue, and returns the answer.
+    /// Posts the action `change` (`move`, `replay` or `replace`) for this queue, and returns the response.
     pub(super) fn change(
         &self,
         client: &ManagementClient,
@@ -282,13 +290,13 @@ impl QueueName {
         body: &Value,
     ) -> Result<Value, CommandError> {
         let path = self.path(change);
-        let call = Call::post("the messages cannot be moved", &path, body);
+        let call = Call::post("cannot move the messages", &path, body);
         self.call(client, &call)
     }
 }
 
-/// Describes the messages that a queue of the management API still has.
-pub(super) fn describe_rest(queue: &Value) -> String {
+/// Describes a queue's remaining messages by state. `queue` is the management API's object.
+pub(super) fn describe_remaining(queue: &Value) -> String {
     let mut states = Vec::new();
     for (field, state) in [
         ("messages_ready", "ready"),
@@ -301,20 +309,20 @@ pub(super) fn describe_rest(queue: &Value) -> String {
         }
     }
     let name = queue["name"].as_str().unwrap_or_default();
-    format!("messages left in '{name}': {}", states.join(", "))
+    format!("'{name}' still has messages ({})", states.join(", "))
 }
 
 impl Peek {
-    /// Prints ready messages, which stay in the queue unchanged.
+    /// Prints ready messages without consuming them.
     pub(super) fn run(&self) -> anyhow::Result<()> {
-        let purpose = "the messages cannot be read";
+        let purpose = "cannot read the messages";
         if let Some(old) = self.queue.replaced_queue(&self.client, purpose)? {
             stderr::print_line(&format!(
-                "older messages are in '{old}' until the change of this queue has ended"
+                "older messages are in '{old}' until the change to this queue's arguments finishes"
             ));
         }
         let mut messages = Vec::new();
-        // One answer has a limited number of bytes.
+        // Responses are limited in size, so this may take several requests.
         while (messages.len() as u64) < self.count {
             let more = self.read_after(messages.len() as u64)?;
             if more.is_empty() {
@@ -322,9 +330,9 @@ impl Peek {
             }
             messages.extend(more);
         }
-        if self.output.format() == Format::Text && messages.iter().any(is_cut) {
+        if self.output.format() == Format::Text && messages.iter().any(is_truncated) {
             stderr::print_line(&format!(
-                "payloads are cut after {SHOWN_BYTES} bytes; --json prints whole ones"
+                "payloads are truncated to {SHOWN_BYTES} bytes; add --json to see them in full"
             ));
         }
         let text = match self.output.format() {
@@ -345,7 +353,7 @@ impl Peek {
         Ok(stdout::print(text.as_bytes())?)
     }
 
-    /// Returns the next messages, after the first `done` of this command.
+    /// Fetches the next page, given that `done` messages have been read already.
     fn read_after(&self, done: u64) -> Result<Vec<Value>, CommandError> {
         let count = self.count - done;
         let skip = self.skip.saturating_add(done);
@@ -353,37 +361,33 @@ impl Peek {
         path += &format!("?count={count}&skip={skip}");
         match self.output.format() {
             Format::Text => path += &format!("&truncate={SHOWN_BYTES}"),
-            // Plain JSON cannot show all values of headers, such as decimals.
+            // Plain JSON cannot represent every header type, such as decimals.
             Format::Json => path += "&typed_headers=true",
         }
-        let call = Call::get("the messages cannot be read", &path, MANAGEMENT);
+        let call = Call::get("cannot read the messages", &path, MANAGEMENT);
         match self.queue.call(&self.client, &call)? {
             Value::Array(messages) => Ok(messages),
             _ => Err(call.error(
                 1,
-                "the answer is no list of messages",
-                "check that --url is the management API",
+                "the response is not a list of messages",
+                "check that --url points to the management API",
             )),
         }
     }
 }
 
-/// Returns whether a table has only the start of this message's payload.
-fn is_cut(message: &Value) -> bool {
+/// Returns whether the table truncates this message's payload.
+fn is_truncated(message: &Value) -> bool {
     message["payload_bytes"].as_u64() > Some(SHOWN_BYTES.into())
 }
 
 impl Publish {
     /// Publishes a persistent message to the queue.
     pub(super) fn run(&self) -> anyhow::Result<()> {
-        let what = "the message cannot be published";
+        let what = "cannot publish the message";
         let payload = match &self.body {
             Some(text) => text.clone().into_bytes(),
-            None => error::read(
-                what,
-                &self.file,
-                "the body of the message, or pass a text with --body",
-            )?,
+            None => error::read(what, &self.file, "the message body, or use --body")?,
         };
         let queue = &self.queue.queue;
         let body = json!({
@@ -400,53 +404,60 @@ impl Publish {
             return Ok(());
         }
         let reason = format!("the virtual host has no queue '{queue}'");
-        let error = call.error(NOT_FOUND, reason, "`warren queues` lists all queues");
+        let error = call.error(
+            NOT_FOUND,
+            reason,
+            "run `warren queues` to see which queues exist",
+        );
         Err(self.queue.name().explain(&self.client, error).into())
     }
 }
 
 impl Replay {
-    /// Moves the first dead letters back to the queues that they came from, and prints their number.
+    /// Moves dead letters from the head of the queue back to where they came from, and prints how many.
     pub(super) fn run(&self) -> anyhow::Result<()> {
         self.queue
-            .check_no_older_messages(&self.client, "the messages cannot be replayed")?;
+            .check_no_older_messages(&self.client, "cannot replay the messages")?;
         let amount = Amount::of_flags(self.all, self.count);
         self.queue.move_messages(&self.client, amount, |count| {
             let body = json!({ "count": count });
             let answer = self.queue.change(&self.client, "replay", &body)?;
             Ok(answer["replayed"].as_u64().unwrap_or_default())
         })?;
-        // Replayed messages can fail and return at once, so a rest is no error.
-        self.queue.report_rest(&self.client);
+        // Replayed messages can fail again and come straight back, so leftovers are not an error.
+        self.queue.report_remaining(&self.client);
         Ok(())
     }
 }
 
 impl Purge {
-    /// Deletes the messages that no consumer holds.
+    /// Deletes all messages except unacknowledged ones.
     pub(super) fn run(&self) -> anyhow::Result<()> {
         let QueueName { queue, vhost } = &self.queue;
         let path = format!("{}/contents", self.queue.name().path());
         let call = Call {
             method: Method::DELETE,
-            ..Call::get("the queue is not purged", &path, MANAGEMENT)
+            ..Call::get("cannot purge the queue", &path, MANAGEMENT)
         };
         self.queue
             .check_no_older_messages(&self.client, call.purpose)?;
         if !self.yes {
             let length = self.queue.length(&self.client)?;
-            let reason = format!("messages of '{queue}' in the virtual host '{vhost}': {length}");
+            let reason = format!(
+                "'{queue}' in virtual host '{vhost}' has {}",
+                plural(length, "message")
+            );
             return Err(call
                 .error(
                     2,
                     reason,
-                    "add --yes to delete those that no consumer holds",
+                    "add --yes to purge it. Unacknowledged messages are kept",
                 )
                 .into());
         }
         self.queue.call(&self.client, &call)?;
         stdout::print(format!("purged queue '{queue}'\n").as_bytes())?;
-        self.queue.report_rest(&self.client);
+        self.queue.report_remaining(&self.client);
         Ok(())
     }
 }

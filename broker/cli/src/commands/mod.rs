@@ -1,4 +1,4 @@
-//! The commands of `warren` that need only the management API, with a file for each subject. `list` has all that list objects.
+//! The `warren` commands that only need the management API, one file per subject.
 
 pub mod backup;
 pub mod cluster;
@@ -20,34 +20,34 @@ use clap::Subcommand;
 
 use crate::error;
 
-/// The commands for the objects and messages of a node.
+/// Commands that inspect or change a running node.
 #[derive(Debug, Subcommand)]
 pub enum RemoteCommand {
-    /// Print memory, disk, connections, queues and messages of a running node.
+    /// Show a running node's memory, disk, connections, queues and messages.
     #[command(after_help = status::STATUS_EXAMPLES, after_long_help = format!("{}\n\n{}", status::STATUS_EXAMPLES, error::EXIT_CODES))]
     Status(status::Status),
-    /// Check that a running node is in service and has no alarm. Exits with 1 otherwise.
+    /// Check that the node is in service and has no alarms. Exits with 1 if not.
     #[command(after_help = status::HEALTH_EXAMPLES, after_long_help = format!("{}\n\n{}", status::HEALTH_EXAMPLES, error::EXIT_CODES))]
     Health(status::Status),
-    /// List the queues of a running node.
+    /// List queues.
     #[command(alias = "list_queues", after_help = list::QUEUES_EXAMPLES, after_long_help = format!("{}\n\n{}", list::QUEUES_EXAMPLES, error::EXIT_CODES))]
     Queues(list::List),
-    /// List the client connections of a running node.
+    /// List client connections.
     #[command(alias = "list_connections", after_help = list::CONNECTIONS_EXAMPLES, after_long_help = format!("{}\n\n{}", list::CONNECTIONS_EXAMPLES, error::EXIT_CODES))]
     Connections(list::List),
-    /// List the consumers of a running node.
+    /// List consumers.
     #[command(alias = "list_consumers", after_help = list::CONSUMERS_EXAMPLES, after_long_help = format!("{}\n\n{}", list::CONSUMERS_EXAMPLES, error::EXIT_CODES))]
     Consumers(list::List),
-    /// List the exchanges of a running node.
+    /// List exchanges.
     #[command(after_help = "Example:\n  warren exchanges --vhost shop")]
     Exchanges(list::List),
-    /// List the bindings of a running node.
+    /// List bindings.
     #[command(after_help = "Example:\n  warren bindings --vhost shop")]
     Bindings(list::List),
-    /// List the virtual hosts of a running node.
+    /// List virtual hosts.
     #[command(after_help = "Example:\n  warren vhosts name messages")]
     Vhosts(list::Columns),
-    /// List the users of a running node.
+    /// List users.
     #[command(after_help = "Example:\n  warren users name tags limits")]
     Users(list::Columns),
     /// Create a queue, an exchange, a binding, a virtual host or a user.
@@ -56,28 +56,28 @@ pub enum RemoteCommand {
     /// Delete a queue, an exchange, a binding, a virtual host or a user.
     #[command(subcommand, after_help = delete::EXAMPLES)]
     Delete(delete::Delete),
-    /// Print alarms and the queues that need attention, with the remedy. Exits with 1 if there are any.
+    /// Diagnose the broker and its queues, and suggest fixes. Exits with 1 if it finds a problem.
     #[command(after_help = doctor::EXAMPLES, after_long_help = format!("{}\n\n{}", doctor::EXAMPLES, error::EXIT_CODES))]
     Doctor(doctor::Doctor),
-    /// Print messages of a queue, which stay there unchanged.
+    /// Show a queue's messages without consuming them.
     #[command(after_help = messages::PEEK_EXAMPLES)]
     Peek(messages::Peek),
     /// Publish a persistent message to a queue.
     #[command(after_help = messages::PUBLISH_EXAMPLES)]
     Publish(messages::Publish),
-    /// Move the first dead letters of a queue back to the queues that they came from.
+    /// Send dead letters back to the queues they came from.
     #[command(after_help = messages::REPLAY_EXAMPLES)]
     Replay(messages::Replay),
-    /// Delete the messages of a queue, except those that consumers hold.
+    /// Delete all of a queue's messages, except unacknowledged ones.
     #[command(after_help = messages::PURGE_EXAMPLES)]
     Purge(messages::Purge),
-    /// Move messages to another queue or broker, or give a queue another type.
+    /// Move messages to another queue or broker, or change a queue's type or arguments.
     #[command(after_help = moves::EXAMPLES)]
     Move(moves::Move),
-    /// Stop deliveries to the consumers of a client, and wait until they hold no messages.
+    /// Stop deliveries to a client, and wait for it to finish its unacknowledged messages.
     #[command(after_help = drain::EXAMPLES)]
     Drain(drain::Drain),
-    /// Pass connections to the management API of a shared broker, for `kubectl warren`.
+    /// Relay connections to a shared broker's management API. Used by `kubectl warren`.
     #[command(hide = true)]
     Relay(relay::Relay),
 }
@@ -86,7 +86,7 @@ impl RemoteCommand {
     /// Runs the command and prints its result.
     ///
     /// # Errors
-    /// The command fails. A [`CommandError`](error::CommandError) has the exit code.
+    /// If the command fails. Downcast to [`CommandError`](error::CommandError) for the exit code.
     pub fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Status(status) => status.status(),

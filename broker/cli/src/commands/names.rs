@@ -1,4 +1,4 @@
-//! Names of objects, and the error for a misspelt one.
+//! Object names, and "did you mean" suggestions for typos.
 
 use serde_json::Value;
 
@@ -9,11 +9,11 @@ use crate::output::escape_control_characters;
 /// The Jaro similarity (0 to 1) above which the error suggests a name.
 const SIMILAR: f64 = 0.8;
 
-/// An object that a command names.
+/// Identifies a queue, exchange, virtual host or user.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ObjectName<'a> {
     noun: &'static str,
-    /// The name of its list, in the management API and as a command.
+    /// The collection's name in the management API, which is also the command that lists it.
     collection: &'static str,
     vhost: Option<&'a str>,
     name: &'a str,
@@ -61,7 +61,7 @@ impl<'a> ObjectName<'a> {
         format!("{}/{}", self.list_path(), encode(self.name))
     }
 
-    /// Reads the object. `purpose`: the error message if that fails.
+    /// Fetches the object. See [`Call::purpose`] for `purpose`.
     pub(super) fn read(
         self,
         client: &ManagementClient,
@@ -85,7 +85,7 @@ impl<'a> ObjectName<'a> {
         }
     }
 
-    /// Lets an error "not found" name this object or its virtual host, whichever is missing. Other errors stay as they are.
+    /// Rewrites a "not found" error to say whether the object or its virtual host is missing. Other errors pass through.
     pub(super) fn explain(self, client: &ManagementClient, error: CommandError) -> CommandError {
         if error.code != NOT_FOUND {
             return error;
@@ -101,7 +101,10 @@ impl<'a> ObjectName<'a> {
         }
         let hint = match most_similar(self.name, &names) {
             Some(name) => format!("did you mean '{}'?", escape_control_characters(name)),
-            None => format!("`warren {}` lists all that you may see", self.collection),
+            None => format!(
+                "run `warren {}` to list the ones you have access to",
+                self.collection
+            ),
         };
         error
             .with_reason(format!("{self} not found"))
@@ -110,7 +113,7 @@ impl<'a> ObjectName<'a> {
 
     fn existing_names(self, client: &ManagementClient) -> Option<Vec<String>> {
         let path = format!("{}?columns=name&disable_stats=true", self.list_path());
-        let call = Call::get("the names cannot be listed", &path, MANAGEMENT);
+        let call = Call::get("cannot list names", &path, MANAGEMENT);
         let list = json(&client.call(&call).ok()?);
         list.as_array()?
             .iter()

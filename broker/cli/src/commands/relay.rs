@@ -1,4 +1,4 @@
-//! The command in the pod through which `kubectl warren` reaches a shared broker.
+//! `warren relay`: a TCP-to-TLS proxy that runs in a tenant's namespace, so that `kubectl warren` can reach a shared broker.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -14,13 +14,13 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use warren_platform::https_client::{Authorities, start_tls};
 
-/// Port of the relay. It listens on the loopback address, which only `kubectl port-forward` reaches from outside the pod.
+/// The relay's port. It is bound to loopback, so the only way in from outside the pod is `kubectl port-forward`.
 pub(crate) const RELAY_PORT: u16 = 15672;
 
-/// Port of the management API with TLS.
+/// The management API's TLS port.
 const UPSTREAM_PORT: u16 = 15671;
 
-/// Time without a connection after which the relay ends.
+/// The relay exits after this long without a connection.
 const IDLE_TIME: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Clone, Args)]
@@ -28,16 +28,16 @@ pub struct Relay {
     /// Host name to connect to.
     #[arg(long, value_name = "NAME")]
     address: String,
-    /// Name in the certificate of the broker.
+    /// Server name to expect in the broker's certificate.
     #[arg(long, value_name = "NAME")]
     host: String,
-    /// PEM file with the CAs for the broker.
+    /// CA bundle (PEM) for verifying the broker.
     #[arg(long, value_name = "FILE")]
     ca: PathBuf,
 }
 
 impl Relay {
-    /// Passes connections to the management API, until none has come for [`IDLE_TIME`].
+    /// Relays connections to the management API until it has been idle for [`IDLE_TIME`].
     pub(super) fn run(&self) -> anyhow::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -47,7 +47,7 @@ impl Relay {
 
     async fn accept(&self) -> anyhow::Result<()> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, RELAY_PORT)).await?;
-        // The first process of a container has no default action for this signal.
+        // As PID 1 in a container, the process would ignore SIGTERM without a handler.
         let mut terminate = signal(SignalKind::terminate())?;
         let mut connections = JoinSet::new();
         loop {

@@ -31,7 +31,7 @@ pub struct Status {
 impl Status {
     /// Prints memory, disk, connections, queues, messages and problems.
     pub(super) fn status(&self) -> anyhow::Result<()> {
-        let what = "the node's status cannot be read";
+        let what = "cannot read the node's status";
         let overview = self
             .client
             .call(&Call::get(what, "/api/overview", MONITORING))?;
@@ -73,7 +73,7 @@ impl Status {
         if let Some(all) = nodes.as_array().filter(|all| all.len() > 1) {
             let running = all.iter().filter(|node| node["running"] == true).count();
             lines.push(format!(
-                "cluster      {running} of {} nodes answer; uptime, memory and disk are the leader's",
+                "cluster      {running} of {} nodes up; uptime, memory and disk are the leader's",
                 all.len()
             ));
         }
@@ -93,7 +93,7 @@ impl Status {
             Format::Text if is_healthy => stdout::print(b"the node is healthy\n")?,
             Format::Text => {}
         }
-        let hint = "`warren doctor` lists alarms and problems with their remedies";
+        let hint = "run `warren doctor` for details and suggested fixes";
         if is_healthy {
             Ok(())
         } else {
@@ -107,30 +107,30 @@ pub(super) fn read_alarms(client: &ManagementClient) -> Result<Vec<String>, Comm
     let mut reasons = Vec::new();
     for check in ["is-in-service", "alarms"] {
         let path = format!("/api/health/checks/{check}");
-        let call = Call::get("the node's health cannot be read", &path, MANAGEMENT);
+        let call = Call::get("cannot check the node's health", &path, MANAGEMENT);
         let response = client.send(&call)?;
         match response.status() {
             StatusCode::OK if response_json(&response)["status"] == "ok" => {}
             StatusCode::OK => {
-                let hint = "check that --url is the management API";
-                return Err(call.error(1, "the answer has no status", hint));
+                let hint = "check that --url points to the management API";
+                return Err(call.error(1, "the response has no status", hint));
             }
             StatusCode::SERVICE_UNAVAILABLE => reasons.push(reason(&response_json(&response))),
-            // The error explains the status.
+            // Repeat the request with `call`, which turns the status into an error.
             _ => drop(client.call(&call)?),
         }
     }
     Ok(reasons)
 }
 
-/// Returns the problems of all nodes that an administrator has to solve. Empty if the user may not read them.
+/// Returns the health issues of all nodes. Empty if the user may not read them.
 pub(super) fn read_problems(client: &ManagementClient) -> Result<Vec<Value>, CommandError> {
-    let what = "the problems cannot be read";
+    let what = "cannot read health issues";
     let call = Call::get(what, "/api/warren/problems", MONITORING);
     Ok(client.list_if_permitted(&call)?.unwrap_or_default())
 }
 
-/// Returns the node and the message of a problem.
+/// Formats a health issue as `node: message`.
 pub(super) fn describe_problem(problem: &Value) -> String {
     let text = |name: &str| escape_control_characters(problem[name].as_str().unwrap_or("?"));
     format!("{}: {}", text("node"), text("message"))
@@ -142,12 +142,12 @@ fn number(object: &Value, field: &str) -> u64 {
 
 fn alarm(node: &Value, field: &str) -> &'static str {
     if node[field] == true {
-        return "  ALARM: publishers wait";
+        return "  ALARM: publishers are blocked";
     }
     ""
 }
 
-/// Returns the reason of a failed check, with the resources of its alarms.
+/// Returns why a health check failed, including which resources have alarms.
 fn reason(response: &Value) -> String {
     let alarms = response["alarms"].as_array().into_iter().flatten();
     let resources: Vec<_> = alarms

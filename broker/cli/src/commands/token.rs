@@ -6,7 +6,7 @@ use crate::data_directory::DataDirectory;
 use crate::error::CommandError;
 use crate::stdout;
 
-/// The end of the command's help.
+/// Examples shown at the end of the help.
 pub const EXAMPLES: &str = "\
 Example:
   curl -H \"Authorization: Bearer $(warren token)\" http://127.0.0.1:15672/api/overview";
@@ -22,9 +22,9 @@ impl Token {
     /// Prints the token that the node has written into its data directory.
     pub fn run(&self) -> anyhow::Result<()> {
         let access = self.data_directory.local_access()?.ok_or_else(|| {
-            let what = "the token cannot be read";
-            let reason = "no running node is accessible on this host";
-            let hint = "start the node, run the command as the node's user or root, or name the directory with --data-dir";
+            let what = "cannot read the token";
+            let reason = "found no running node on this host";
+            let hint = "start the node, or select its directory with --data-dir. If it is running, run this command as its user or root";
             CommandError::new(what, 6, reason, hint)
         })?;
         Ok(stdout::print(format!("{}\n", access.token).as_bytes())?)

@@ -1,7 +1,8 @@
-//! `kubectl warren`: the commands of this program for the brokers of a MessageQueue.
+//! `kubectl warren`: runs `warren` commands against a MessageQueue.
 //!
-//! kubectl finds the program under the name `kubectl-warren`. Each command runs in a pod of the MessageQueue, where it
-//! needs no password. The commands of a team run on this machine instead.
+//! kubectl starts this binary under the name `kubectl-warren`. The plugin takes the MessageQueue from `--message-queue`, or
+//! picks the namespace's only one (`select`). Most commands then run in a broker pod through `kubectl exec`, where they need
+//! no password. Tenants of a shared broker cannot exec into its pods, so their commands run locally instead (`tenant`).
 
 mod pause;
 mod recover;
@@ -26,7 +27,7 @@ use pause::Pause;
 use recover::Recover;
 use tenant::SharedBroker;
 
-/// File name of this program as a plugin of kubectl.
+/// The file name that kubectl looks for.
 const PLUGIN: &str = "kubectl-warren";
 
 const EXAMPLES: &str = "\
@@ -39,7 +40,7 @@ Examples:
 
 Commands take the same arguments as their `warren` counterparts. See docs/kubernetes/kubectl.md.";
 
-/// Inspect and use the brokers of a MessageQueue. No command needs a password.
+/// Inspect a MessageQueue and handle its messages, without needing a password.
 #[derive(Debug, Parser)]
 #[command(name = "kubectl warren", bin_name = "kubectl warren", version, arg_required_else_help = true, after_help = EXAMPLES)]
 pub struct Plugin {
@@ -54,43 +55,43 @@ pub struct Plugin {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Print memory, disk, connections, queues and messages.
+    /// Show memory, disk, connections, queues and messages.
     Status(InPod),
-    /// Print alarms and the queues that need attention, with the remedy. Exits with 1 if there are any.
+    /// Diagnose the broker and its queues, and suggest fixes. Exits with 1 if it finds a problem.
     Doctor(InPod),
-    /// List the queues.
+    /// List queues.
     Queues(InPod),
-    /// List the client connections.
+    /// List client connections.
     Connections(InPod),
-    /// List the consumers.
+    /// List consumers.
     Consumers(InPod),
-    /// Print the members of the cluster with their roles.
+    /// List the cluster's members and their roles.
     Members(InPod),
-    /// Continue with the remaining volume after most volumes of the replicas are lost.
+    /// Recover from a surviving volume after most replicas have lost theirs.
     Recover(Recover),
-    /// Print messages of a queue, which stay there unchanged.
+    /// Show a queue's messages without consuming them.
     Peek(InPod),
     /// Publish a message from standard input to a queue.
     Publish(InPod),
-    /// Move dead letters back to the queues that they came from.
+    /// Send dead letters back to the queues they came from.
     Replay(InPod),
-    /// Delete the messages of a queue, except those that consumers hold.
+    /// Delete all of a queue's messages, except unacknowledged ones.
     Purge(InPod),
-    /// Move the first messages of a queue to the end of another one.
+    /// Move messages from the head of one queue to the tail of another.
     Move(InPod),
-    /// Print the progress of spec.migrateFrom: `kubectl warren migration status`.
+    /// Show the progress of spec.migrateFrom, with `kubectl warren migration status`.
     Migration(InPod),
-    /// Print the state of spec.backup, or restore a queue from it: `kubectl warren backup status`.
+    /// Check the backup with `kubectl warren backup status`, or restore a queue from it.
     Backup(InPod),
-    /// Stop deliveries to the consumers of a pod, and wait until they hold no messages.
+    /// Stop deliveries to a pod, and wait for it to finish its unacknowledged messages.
     Drain(Drain),
-    /// Scale the workers of one consumer to zero, after their running jobs.
+    /// Scale a consumer's workers to zero once their current jobs finish.
     Pause(Pause),
-    /// Let a paused consumer scale again.
+    /// Resume autoscaling for a paused consumer.
     Resume(Pause),
-    /// Print the number of pods of each consumer, and the statistics behind it.
+    /// Explain why each consumer has its current number of pods.
     ExplainScale,
-    /// Open the management UI of the broker, logged in.
+    /// Open the management UI in a browser, already logged in.
     Ui(Ui),
     /// Print completions for a shell.
     Completions {
@@ -102,16 +103,16 @@ enum Command {
 /// A command that runs in a pod.
 #[derive(Debug, Args)]
 struct InPod {
-    /// Arguments of the same command of `warren`.
+    /// Arguments for the `warren` command of the same name.
     #[arg(allow_hyphen_values = true)]
     arguments: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 struct Drain {
-    /// Name of the pod with the consumers.
+    /// Pod to drain.
     pod: String,
-    /// Arguments of `warren drain`.
+    /// Arguments for `warren drain`.
     #[arg(allow_hyphen_values = true)]
     arguments: Vec<String>,
 }
@@ -123,21 +124,21 @@ struct Ui {
     print: bool,
 }
 
-/// The flags that select the cluster and the namespace, as for kubectl.
+/// kubectl's flags for selecting the cluster and namespace, which are passed on to every kubectl call.
 #[derive(Debug, Args)]
 struct Kubectl {
     /// Namespace of the MessageQueue.
     #[arg(short, long, global = true, value_name = "NAME")]
     namespace: Option<String>,
-    /// Context in the kubeconfig file.
+    /// The kubeconfig context to use.
     #[arg(long, global = true, value_name = "NAME")]
     context: Option<String>,
-    /// The kubeconfig file.
+    /// Path to the kubeconfig file.
     #[arg(long, global = true, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
 }
 
-/// Returns whether kubectl has started this program as a plugin. `program`: the first argument of the process.
+/// Returns whether the process was started as a kubectl plugin, judging by `program` (its `argv[0]`).
 pub fn is_plugin(program: &OsStr) -> bool {
     Path::new(program).file_stem() == Some(OsStr::new(PLUGIN))
 }
@@ -175,12 +176,12 @@ fn with_flags_first(arguments: impl IntoIterator<Item = OsString>) -> Vec<OsStri
 }
 
 impl Plugin {
-    /// Reads the arguments of the process, and ends it if they are invalid.
+    /// Parses the command line, and exits with a usage error if it is invalid.
     pub fn from_arguments() -> Self {
         Self::parse_from(with_flags_first(std::env::args_os()))
     }
 
-    /// Runs the command, and returns the exit code that it has in the pod.
+    /// Runs the command, and passes on the exit code from the pod.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         let (command, in_pod): (&[&str], _) = match &self.command {
             Command::Status(in_pod) => (&["status"], in_pod),
@@ -241,7 +242,7 @@ fn names_standard_input(arguments: &[String]) -> bool {
 const MISSING: &str = "cannot start kubectl; install it, or add its directory to PATH";
 
 impl Kubectl {
-    /// A call of kubectl with the flags of the user.
+    /// Starts building a kubectl call with the user's flags.
     fn process(&self) -> Process {
         let mut process = Process::new("kubectl");
         let names = [
@@ -257,7 +258,7 @@ impl Kubectl {
         process
     }
 
-    /// Returns the flags of the user for a printed command, each after a space.
+    /// Formats the user's flags for appending to a suggested command, with a leading space.
     fn flags(&self) -> String {
         let mut text = String::new();
         for word in self.process().get_args().map(OsStr::to_string_lossy) {
@@ -270,12 +271,12 @@ impl Kubectl {
         text
     }
 
-    /// A command of `warren` in a pod of a MessageQueue, without its arguments.
+    /// Starts building a call to `warren` in any of the MessageQueue's pods.
     fn exec(&self, name: &str, reads_input: bool) -> Process {
         self.exec_in(&format!("statefulset/{name}"), reads_input)
     }
 
-    /// A command of `warren` in this pod, without its arguments.
+    /// Starts building a call to `warren` in a specific pod.
     fn exec_in(&self, pod: &str, reads_input: bool) -> Process {
         let mut process = self.process();
         let stdin = format!("--stdin={reads_input}");
@@ -305,7 +306,7 @@ impl Kubectl {
         Ok(String::from_utf8(output.stdout)?)
     }
 
-    /// Passes an object to `command`. If kubectl fails, it has explained the problem, and its exit code is returned.
+    /// Fetches an object and passes it to `command`. If kubectl fails, it prints the error and we return its exit code.
     fn with_object(
         &self,
         (kind, name): (&str, &str),
@@ -388,17 +389,17 @@ impl Kubectl {
         );
         let mut line = String::new();
         output.read_line(&mut line)?;
-        // Without an address, kubectl has explained the problem.
+        // If there is no address, kubectl has already printed why.
         forward.address = forwarded_address(&line)
             .with_context(|| format!("cannot forward a port to {pod}"))?
             .to_owned();
-        // kubectl writes a line for each connection.
+        // kubectl prints a line per connection, and would block once the pipe is full.
         std::thread::spawn(move || io::copy(&mut output, &mut io::sink()));
         Ok(forward)
     }
 }
 
-/// A running `kubectl port-forward`, which ends with this value.
+/// A running `kubectl port-forward`, which is killed on drop.
 struct Forward {
     process: Child,
     /// The local address.
@@ -407,16 +408,16 @@ struct Forward {
 
 impl Drop for Forward {
     fn drop(&mut self) {
-        // Both fail only if the process has ended.
+        // These only fail if the process has already exited.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-/// Returns the names under which the broker may know a pod: its UID after a login with a token, and its addresses.
+/// Returns the ways the broker may identify a pod: by UID if it logged in with a token, and by IP address.
 fn clients(pod: &Value) -> impl Iterator<Item = &str> {
     let addresses = match pod["status"]["podIPs"].as_array() {
-        // Other pods share the addresses of the host.
+        // A host-network pod shares its addresses with other pods, which must not be drained.
         Some(addresses) if pod["spec"]["hostNetwork"] != true => &addresses[..],
         _ => &[],
     };
@@ -432,7 +433,7 @@ fn forwarded_address(line: &str) -> Option<&str> {
         .map(|(address, _)| address)
 }
 
-/// Returns whether the system has a browser.
+/// Opens `url` in the default browser, and returns whether that worked.
 fn open_browser(url: &str) -> bool {
     let program = if cfg!(target_os = "macos") {
         "open"

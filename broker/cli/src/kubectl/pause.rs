@@ -11,7 +11,7 @@ use crate::stdout;
 
 #[derive(Debug, Args)]
 pub(super) struct Pause {
-    /// Name of the entry in spec.consumers. In a shared MessageQueue, QUEUE for all consumers of a Queue, or QUEUE/NAME.
+    /// Name of the entry in spec.consumers. In a shared broker, use QUEUE/NAME, or QUEUE for all of a Queue's consumers.
     consumer: String,
 }
 

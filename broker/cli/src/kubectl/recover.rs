@@ -1,6 +1,6 @@
-//! `kubectl warren recover`: continues with the remaining volume after most are lost.
+//! `kubectl warren recover`: restarts a cluster from one surviving volume after it has lost its quorum.
 //!
-//! The command changes the cluster in one step, `cluster recover` in one pod. So an interruption leaves nothing to clean up.
+//! The only step that changes anything is a single `cluster recover` in one pod, so the command is safe to interrupt.
 
 use std::io::{self, Read};
 use std::process::{ExitCode, Stdio};
@@ -19,20 +19,20 @@ use crate::error::{CONFLICT, CommandError, NOT_REACHABLE};
 use crate::output::table;
 use crate::{stderr, stdout};
 
-/// Time for the answer of a pod. `kubectl exec` can wait much longer for a lost node.
+/// How long to wait for a pod to respond. `kubectl exec` can hang for much longer if the pod's node is gone.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
-const WHAT: &str = "the cluster is not recovered";
+const WHAT: &str = "cannot recover the cluster";
 
 #[derive(Debug, Args)]
 pub(super) struct Recover {
     /// Do not ask for confirmation.
     #[arg(long)]
     yes: bool,
-    /// Give up the volumes of pods that do not answer, for example after the loss of a zone.
+    /// Abandon the volumes of unresponsive pods, for example after losing a zone.
     #[arg(long)]
     force: bool,
-    /// Continue with the volume of this pod, instead of the one with the newest log.
+    /// Recover from this pod's volume, instead of the one with the newest message log.
     #[arg(long, value_name = "POD")]
     from: Option<String>,
 }
@@ -54,10 +54,10 @@ impl Recover {
         })
     }
 
-    /// Asks each pod for its survey. A pod that the others do not reach may have a leader, or the newest log.
+    /// Surveys the cluster from every pod, since one that is partitioned from the rest may have a leader or the newest log.
     fn survey(kubectl: &Kubectl, name: &str, replicas: u64) -> anyhow::Result<Survey> {
         if replicas < 2 {
-            let why = format!("{name} has {replicas} broker pods");
+            let why = format!("{name} is not replicated (replicas: {replicas})");
             let hint = "set spec.replicas to the number of brokers that the cluster had";
             return Err(CommandError::new(WHAT, CONFLICT, why, hint).into());
         }
@@ -72,21 +72,22 @@ impl Recover {
         for answer in answers {
             match answer {
                 Ok(survey) => surveys.push(survey),
-                Err(error) => stderr::print_line(&format!("cannot ask pod {error:#}")),
+                Err(error) => stderr::print_line(&format!("cannot inspect pod {error:#}")),
             }
         }
         if surveys.is_empty() {
-            let hint =
-                "a pod with a remaining volume has to run; see `kubectl describe messagequeue`";
-            return Err(CommandError::new(WHAT, NOT_REACHABLE, "no broker answers", hint).into());
+            let hint = "start a pod that still has its volume; see `kubectl describe messagequeue`";
+            return Err(
+                CommandError::new(WHAT, NOT_REACHABLE, "no broker is responding", hint).into(),
+            );
         }
         Ok(merge(surveys))
     }
 
     fn confirm(&self, pod: &str) -> anyhow::Result<()> {
         let warning = format!(
-            "\nThe cluster will continue with the volume of {pod} alone. Confirmed messages that only the other volumes had are \
-             lost, and acknowledged messages can be delivered again. This cannot be undone.\n"
+            "\nThe cluster will continue with the volume of {pod} alone. Confirmed messages stored only on the other volumes will be \
+             lost, and acknowledged messages may be redelivered. This cannot be undone.\n"
         );
         stdout::print(warning.as_bytes())?;
         if self.yes {
@@ -97,14 +98,14 @@ impl Recover {
         io::stdin().read_line(&mut answer)?;
         if answer.trim() != "yes" {
             let hint = "answer yes, or add --yes in a script";
-            return Err(CommandError::new(WHAT, 1, "you have not confirmed it", hint).into());
+            return Err(CommandError::new(WHAT, 1, "recovery was not confirmed", hint).into());
         }
         Ok(())
     }
 
     /// Recovers in `pod`, and waits until clients can connect.
     fn recover(&self, kubectl: &Kubectl, pod: &str, survey: &Survey) -> anyhow::Result<ExitCode> {
-        // The broker checks again that the cluster has no leader, because the confirmation can take long.
+        // The broker checks again that the cluster has no leader, because the prompt may have been open for a while.
         let mut recover = kubectl.exec_in(pod, false);
         recover.args([
             "cluster",
@@ -149,14 +150,14 @@ fn inspect(kubectl: &Kubectl, pod: &str) -> anyhow::Result<Survey> {
     let Ok(json) = received.recv_timeout(ANSWER_TIMEOUT) else {
         child.kill()?;
         child.wait()?;
-        return Err(anyhow!("no answer within {} s", ANSWER_TIMEOUT.as_secs()));
+        return Err(anyhow!("no response within {} s", ANSWER_TIMEOUT.as_secs()));
     };
-    // kubectl has explained the problem.
-    ensure!(child.wait()?.success(), "`kubectl exec` has failed");
+    // kubectl has already printed the reason.
+    ensure!(child.wait()?.success(), "`kubectl exec` failed");
     Ok(serde_json::from_slice(&json?)?)
 }
 
-/// Combines the surveys of several pods. An answer replaces silence, and a leader replaces any other answer.
+/// Merges the pods' surveys. For each node, any response beats none, and a response that reports a leader beats any other.
 fn merge(surveys: Vec<Survey>) -> Survey {
     let mut nodes: Vec<ListedNode> = Vec::new();
     for new in surveys.into_iter().flat_map(|survey| survey.nodes) {
@@ -170,7 +171,7 @@ fn merge(surveys: Vec<Survey>) -> Survey {
     Survey { nodes }
 }
 
-/// Returns the node that continues the cluster. `from`: the pod that the user has chosen.
+/// Picks the node to recover from, or validates the user's choice `from`.
 fn choose<'a>(
     survey: &'a Survey,
     force: bool,
@@ -183,10 +184,10 @@ fn choose<'a>(
         )),
         Diagnosis::MayElect if !force => Err(refusal(
             "it may still elect a leader and keep all messages",
-            "start the pods that do not answer. If their volumes are lost for good, add --force",
+            "start the unresponsive pods. If their volumes are lost for good, add --force",
         )),
         _ if !force && survey.silent_node().is_some() => Err(refusal(
-            "a pod that does not answer may have the newest log",
+            "an unresponsive pod may have the newest message log",
             "start that pod. If its volume is lost for good, add --force",
         )),
         _ => match from {
@@ -201,7 +202,7 @@ fn named_node<'a>(survey: &'a Survey, pod: &str) -> Result<&'a ListedNode, Comma
     found.ok_or_else(|| {
         refusal(
             &format!("{pod} is not a broker pod of this MessageQueue"),
-            "name a pod from the table above",
+            "choose a pod from the table above",
         )
     })
 }
@@ -209,20 +210,20 @@ fn named_node<'a>(survey: &'a Survey, pod: &str) -> Result<&'a ListedNode, Comma
 fn best_node(survey: &Survey) -> Result<&ListedNode, CommandError> {
     let Some(best) = survey.best_survivor() else {
         return Err(refusal(
-            "no pod that answers has a whole log",
+            "none of the responding pods has a complete message log",
             "if all volumes are lost, restore a backup to a new MessageQueue; see docs/backup.md",
         ));
     };
     let Some(intact) = survey.intact_alternative() else {
         return Ok(best);
     };
-    let damaged = pod_of(best);
+    let corrupt = pod_of(best);
     let intact = pod_of(intact);
     Err(refusal(
-        &format!("{damaged} has the newest log, but that log is damaged"),
+        &format!("{corrupt} has the newest message log, but it is corrupt"),
         &format!(
-            "take snapshots of both volumes. Then add `--from {intact}` to lose the newest messages, or `--from {damaged}` to \
-             lose the damaged ones"
+            "take snapshots of both volumes. Then add `--from {intact}` to lose the newest messages, or `--from {corrupt}` to \
+             lose the corrupt ones"
         ),
     ))
 }
@@ -231,10 +232,11 @@ fn refusal(why: &str, hint: &str) -> CommandError {
     CommandError::new(WHAT, CONFLICT, why, hint)
 }
 
-/// Describes the result, and the volumes that the user has to delete. `flags` select their cluster and namespace.
+/// Reports success and lists the volumes that the user has to delete. `flags` is appended to the suggested kubectl commands.
 fn next_steps(survey: &Survey, survivor: &str, flags: &str) -> String {
-    let mut text =
-        format!("\n{survivor} serves clients again. Pods with empty volumes copy its messages.\n");
+    let mut text = format!(
+        "\n{survivor} is serving clients again. Pods with empty volumes will replicate from it.\n"
+    );
     for node in &survey.nodes {
         // A node without a member file joins like an empty one.
         let joins = node.state.as_ref().is_some_and(|state| {
@@ -275,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_pods_are_given_up_only_by_force() {
+    fn unresponsive_pods_are_abandoned_only_by_force() {
         let survey = survey([Value::Null, voter(1, 7, false), Value::Null]);
         let refusal = choose(&survey, false, None).unwrap_err().to_string();
         assert!(refusal.contains("--force"), "{refusal}");
@@ -287,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_pod_may_have_the_newest_log_after_a_lost_quorum() {
+    fn unresponsive_pod_may_have_the_newest_log_after_a_lost_quorum() {
         let mut states = [Value::Null, voter(1, 7, false), voter(2, 7, false)];
         states[1]["can_vouch"] = json!(false);
         states[2]["can_vouch"] = json!(false);
@@ -298,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn user_chooses_between_a_damaged_log_and_an_older_one() {
+    fn user_chooses_between_a_corrupt_log_and_an_older_one() {
         let mut damaged = voter(1, 0, false);
         damaged["log"] = json!({"damaged": {"term": 1, "index": 8}});
         let survey = survey([Value::Null, damaged, voter(2, 7, false)]);

@@ -1,4 +1,4 @@
-//! `kubectl warren explain-scale`: the consumers that the operator scales.
+//! `kubectl warren explain-scale`: shows the operator's latest scaling decision for each consumer.
 
 use serde_json::Value;
 use warren_contract::scaling::explanation;

@@ -1,7 +1,7 @@
-//! Commands of a team for its virtual host in a shared broker. They need rights in the team's namespace only.
+//! Runs a tenant's commands against its virtual host in a shared broker, using permissions in the tenant's namespace only.
 //!
-//! The command runs on this machine, with a token of a ServiceAccount that Kubernetes issues to the user. It reaches the
-//! broker through a forwarded port of a relay pod in the team's namespace. That pod has no credentials.
+//! The command runs locally and authenticates with a short-lived ServiceAccount token. It reaches the broker by port-forwarding
+//! to a relay pod in the tenant's namespace. The relay itself holds no credentials.
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;
@@ -15,7 +15,7 @@ use crate::commands::relay::RELAY_PORT;
 use crate::management_client::TOKEN_VARIABLE;
 use crate::stderr;
 
-/// The commands that concern one virtual host, and whether they name a queue in it.
+/// The commands that tenants may run, and whether each takes a queue name and therefore needs `--vhost`.
 const COMMANDS: [(&str, bool); 7] = [
     ("doctor", false),
     ("queues", false),
@@ -26,25 +26,25 @@ const COMMANDS: [(&str, bool); 7] = [
     ("move", true),
 ];
 
-/// Annotation of the ConfigMap with the CA, in which the operator names the image of the broker.
+/// Annotation on the CA ConfigMap where the operator publishes the broker's image.
 const IMAGE_ANNOTATION: &str = "warrenmq.dev/broker-image";
 
-/// A MessageQueue of another namespace, which the user names as `NAME.NAMESPACE`.
+/// A MessageQueue in another namespace, written as `NAME.NAMESPACE`.
 pub(super) struct SharedBroker<'a> {
     kubectl: &'a Kubectl,
     name: &'a str,
     namespace: &'a str,
 }
 
-/// An open way to the management API.
-pub(super) struct TeamSession {
+/// A port-forward to the management API, and the token to use with it.
+pub(super) struct TenantSession {
     pub(super) forward: Forward,
     pub(super) token: String,
     vhost: String,
 }
 
 impl<'a> SharedBroker<'a> {
-    /// Returns `None` for the name of a MessageQueue in the user's namespace.
+    /// Parses `NAME.NAMESPACE`. Returns `None` for a plain name, which is a MessageQueue in the user's own namespace.
     pub(super) fn named(kubectl: &'a Kubectl, name: &'a str) -> Option<Self> {
         let (name, namespace) = name.split_once('.')?;
         Some(Self {
@@ -54,7 +54,7 @@ impl<'a> SharedBroker<'a> {
         })
     }
 
-    /// Runs a command of `warren` in the virtual host of the team.
+    /// Runs a `warren` command in the tenant's virtual host.
     pub(super) fn run(&self, command: &[&str], arguments: &[String]) -> anyhow::Result<ExitCode> {
         let Some((command, names_queue)) = COMMANDS.iter().find(|(name, _)| command == [*name])
         else {
@@ -76,7 +76,7 @@ impl<'a> SharedBroker<'a> {
     }
 
     /// Gets a token, and forwards a port to the management API.
-    pub(super) fn open(&self) -> anyhow::Result<TeamSession> {
+    pub(super) fn open(&self) -> anyhow::Result<TenantSession> {
         let accesses = self.kubectl.get(&["queueaccesses.warrenmq.dev"])?;
         let access = self.management_access(&accesses)?;
         let account = text(&access["spec"]["serviceAccount"]);
@@ -85,15 +85,14 @@ impl<'a> SharedBroker<'a> {
             self.kubectl
                 .output(&["create", "token", account, &audience, "--duration=1h"])?;
         let pod = self.start_relay(access)?;
-        Ok(TeamSession {
+        Ok(TenantSession {
             forward: self.kubectl.forward(&pod, RELAY_PORT)?,
             token: token.trim().to_owned(),
             vhost: text(&access["metadata"]["namespace"]).to_owned(),
         })
     }
 
-    /// Returns the QueueAccess with `management`. If there are several, one with `declare` is preferred, because the others
-    /// may only look.
+    /// Finds a QueueAccess with `management: true`. Prefers one that also has `declare`, since the others are read-only.
     fn management_access<'v>(&self, accesses: &'v Value) -> anyhow::Result<&'v Value> {
         let broker = json!({"name": self.name, "namespace": self.namespace});
         let all = accesses["items"].as_array().into_iter().flatten();
@@ -101,13 +100,13 @@ impl<'a> SharedBroker<'a> {
             .min_by_key(|access| access["spec"]["declare"].is_null())
             .with_context(|| {
                 format!(
-                    "no QueueAccess of this namespace has `management: true` for the MessageQueue {} in {}; see docs/kubernetes/teams.md",
+                    "this namespace has no management access to MessageQueue {}.{}. Set `management: true` in a QueueAccess; see docs/kubernetes/teams.md",
                     self.name, self.namespace
                 )
             })
     }
 
-    /// Starts the relay pod unless it runs, and returns its name for kubectl.
+    /// Starts the relay pod unless it is already running, and returns it as `pod/NAME`.
     fn start_relay(&self, access: &Value) -> anyhow::Result<String> {
         let qualified = self.qualified_name();
         let pod = format!("pod/warren-relay.{qualified}");
@@ -117,7 +116,7 @@ impl<'a> SharedBroker<'a> {
         if !is_usable {
             let config_map = self.kubectl.get(&[&format!("configmap/{qualified}-ca")])?;
             stderr::print_line(&format!(
-                "starting {pod}, which ends after ten idle minutes"
+                "starting {pod}, which exits after ten minutes of inactivity"
             ));
             self.kubectl
                 .output(&["delete", &pod, "--ignore-not-found"])?;
@@ -133,7 +132,7 @@ impl<'a> SharedBroker<'a> {
         let server_name = config_map["data"]["server-name"].as_str();
         let server_name = server_name.map_or_else(|| self.host(), str::to_owned);
         let qualified = self.qualified_name();
-        // The Service for clients has no port for the management API.
+        // The client Service doesn't expose the management port.
         let nodes = format!("{}-nodes.{}.svc", self.name, self.namespace);
         let resources = json!({"cpu": "100m", "memory": "64Mi"});
         json!({
@@ -141,7 +140,7 @@ impl<'a> SharedBroker<'a> {
             "kind": "Pod",
             "metadata": {
                 "name": format!("warren-relay.{qualified}"),
-                // The NetworkPolicy of the broker admits pods with this label.
+                // The broker's NetworkPolicy admits pods with this label.
                 "labels": {"warrenmq.dev/relay": self.name},
                 "ownerReferences": [{
                     "apiVersion": access["apiVersion"],
@@ -153,7 +152,7 @@ impl<'a> SharedBroker<'a> {
             "spec": {
                 "restartPolicy": "Never",
                 "automountServiceAccountToken": false,
-                // The account brings its image pull Secrets.
+                // Only needed for the ServiceAccount's image pull Secrets.
                 "serviceAccountName": access["spec"]["serviceAccount"],
                 "containers": [{
                     "name": "relay",
@@ -193,7 +192,7 @@ impl<'a> SharedBroker<'a> {
         let mut input = child.stdin.take().context("kubectl has no input")?;
         input.write_all(object.to_string().as_bytes())?;
         drop(input);
-        ensure!(child.wait()?.success(), "the relay pod cannot be created");
+        ensure!(child.wait()?.success(), "cannot create the relay pod");
         Ok(())
     }
 }

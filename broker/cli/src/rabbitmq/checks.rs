@@ -12,18 +12,18 @@ use super::exit_code;
 use super::node::{FAILED, Node, failure, path, print};
 use crate::error::CommandError;
 
-/// Seconds that `await_startup` waits without `--timeout`, as in RabbitMQ.
+/// Default timeout of `await_startup` in seconds, as in RabbitMQ.
 const STARTUP_SECONDS: u64 = 300;
 
-/// Time between two attempts to reach a node that starts.
+/// Retry interval while waiting for a node to start.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// Time for a connection to a port of the node.
+/// Timeout for connecting to one of the node's ports.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum CheckCommand {
-    /// Check that the node answers.
+    /// Check that the node responds.
     Ping,
     /// Check that the node serves clients.
     #[command(name = "check_running", alias = "is_running")]
@@ -34,13 +34,13 @@ pub(super) enum CheckCommand {
     /// Check that no resource alarm is in effect on this node.
     #[command(name = "check_local_alarms")]
     LocalAlarms,
-    /// Connect to all ports of the node.
+    /// Check that all of the node's ports accept connections.
     #[command(name = "check_port_connectivity")]
     PortConnectivity,
     /// Check that the node listens on a port.
     #[command(name = "check_port_listener")]
     PortListener {
-        /// Number of the port.
+        /// Port number.
         port: u16,
     },
     /// Check that the node listens for a protocol.
@@ -49,7 +49,7 @@ pub(super) enum CheckCommand {
         /// Name of the protocol, such as amqp or http.
         protocol: String,
     },
-    /// Check that all virtual hosts run.
+    /// Check that all virtual hosts are running.
     #[command(name = "check_virtual_hosts")]
     VirtualHosts,
     /// Check that the cluster keeps its majority if this node stops.
@@ -58,16 +58,16 @@ pub(super) enum CheckCommand {
     /// Check that the node serves clients and has no alarm.
     #[command(name = "node_health_check")]
     NodeHealth,
-    /// Wait until the node answers.
+    /// Wait until the node responds.
     #[command(name = "await_startup")]
     AwaitStartup,
-    /// Wait until enough nodes of its cluster run.
+    /// Wait until enough cluster nodes are running.
     #[command(name = "await_online_nodes")]
     AwaitOnlineNodes {
         /// Number of nodes.
         count: usize,
     },
-    /// Wait until the node answers.
+    /// Wait until the node responds.
     Wait {
         /// Has no effect: the command finds the node on this host.
         #[arg(value_name = "PID_FILE")]
@@ -136,7 +136,7 @@ impl CheckCommand {
     }
 }
 
-/// A health check of the management API, with the texts of RabbitMQ. `NODE` stands for the name of the node.
+/// A management API health check, with RabbitMQ's wording. `NODE` is a placeholder for the node name.
 struct Check {
     question: &'static str,
     path: &'static str,
@@ -218,7 +218,7 @@ fn local_address(listener: &Value) -> Option<SocketAddr> {
     Some(SocketAddr::from((address, port)))
 }
 
-/// Returns the number of nodes that run, or 0 if this node does not answer.
+/// Returns the number of running nodes, or 0 if this node is unresponsive.
 fn running_nodes(node: &Node) -> usize {
     let nodes = node.get("/api/nodes").unwrap_or_default();
     nodes
@@ -229,7 +229,7 @@ fn running_nodes(node: &Node) -> usize {
         .count()
 }
 
-/// Waits for a condition. `problem` describes its absence after the timeout.
+/// Waits for a condition, and fails with `problem` on timeout.
 fn wait_until(
     node: &Node,
     problem: &str,

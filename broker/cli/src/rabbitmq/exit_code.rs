@@ -1,4 +1,4 @@
-//! The exit codes of RabbitMQ's programs, which are those of `sysexits.h`.
+//! Exit codes used by RabbitMQ's tools, which follow `sysexits.h`.
 
 /// Wrong arguments.
 pub(super) const USAGE: u8 = 64;
@@ -9,19 +9,19 @@ pub(super) const DATA: u8 = 65;
 /// The user does not exist.
 pub(super) const NO_USER: u8 = 67;
 
-/// The node does not run or refuses the command, or a check failed.
+/// The node is down or rejected the command, or a check failed.
 pub(super) const UNAVAILABLE: u8 = 69;
 
-/// The user exists already, or Warren does not have the command.
+/// The user already exists, or Warren doesn't support the command.
 pub(super) const SOFTWARE: u8 = 70;
 
-/// No answer in time.
+/// The request timed out.
 pub(super) const TEMPORARY: u8 = 75;
 
 /// The user may not use the node.
 pub(super) const NO_PERMISSION: u8 = 77;
 
-/// Returns the exit code for an exit code of `warren`.
+/// Translates a `warren` exit code to RabbitMQ's.
 pub(super) fn of_command(code: u8) -> u8 {
     match code {
         0 => 0,

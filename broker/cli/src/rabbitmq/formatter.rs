@@ -8,7 +8,7 @@ use crate::output::{column_widths, escape_control_characters};
 /// The value of `--formatter`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub(super) enum Formatter {
-    /// Columns that tabs separate.
+    /// Tab-separated columns.
     #[default]
     Table,
     /// A table with borders.
@@ -21,13 +21,13 @@ pub(super) enum Formatter {
 }
 
 impl Formatter {
-    /// Returns whether programs read the format. It then has no banner.
+    /// Returns whether the format is machine-readable, in which case the banner is omitted.
     pub(super) fn is_for_programs(self) -> bool {
         matches!(self, Self::Json | Self::Csv)
     }
 }
 
-/// Rows of JSON values below the names of their columns.
+/// Column names and rows of JSON values.
 #[derive(Debug)]
 pub(super) struct Table<'a> {
     pub(super) columns: Vec<&'a str>,
@@ -53,7 +53,7 @@ impl Table<'_> {
             .collect()
     }
 
-    /// Returns the texts of all cells, with the names of the columns in the first row.
+    /// Renders every cell as text, starting with the header row.
     fn cells(&self, has_header: bool, cell: fn(&Value) -> String) -> Vec<Vec<String>> {
         let header = has_header.then(|| {
             let names = self.columns.iter();
@@ -120,7 +120,7 @@ pub(super) fn plain(value: &Value) -> String {
     }
 }
 
-/// Returns a value for CSV. Numbers have no quotes.
+/// Formats a CSV field. Numbers are not quoted.
 fn quoted(value: &Value) -> String {
     match value {
         Value::Bool(_) | Value::Number(_) => value.to_string(),

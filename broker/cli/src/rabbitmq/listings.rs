@@ -10,17 +10,17 @@ use super::parameters::retain_vhost;
 use crate::error::{CommandError, NOT_FOUND};
 use crate::output::field;
 
-/// A list with RabbitMQ's names of columns.
+/// Describes a `list_*` command, using RabbitMQ's column names.
 struct Listing {
     /// The first line of the output. `{}` stands for the virtual host or the user.
     introduction: &'static str,
     /// The path in the management API. `{}` stands for the virtual host or the user.
     path: &'static str,
-    /// The columns without arguments.
+    /// The default columns.
     default: &'static [&'static str],
-    /// Further columns.
+    /// Columns available on request.
     others: &'static [&'static str],
-    /// The fields of the management API with other names than their columns.
+    /// Columns whose field has a different name in the management API.
     fields: &'static [(&'static str, &'static str)],
 }
 
@@ -35,10 +35,10 @@ pub(super) struct Columns {
 pub(super) struct QueueColumns {
     #[command(flatten)]
     columns: Columns,
-    /// List the queues that are available. All queues of a running node are.
+    /// List available queues. On a running node, that is all of them.
     #[arg(long = "online")]
     _online: bool,
-    /// List the queues of this node, which has all queues.
+    /// List this node's queues. Every node has all queues.
     #[arg(long = "local")]
     _local: bool,
 }
@@ -123,7 +123,7 @@ impl ListCommand {
 }
 
 impl Listing {
-    /// Prints the objects of `scope`, a virtual host or a user. No `columns` select the default ones.
+    /// Prints the objects of `scope`, a virtual host or a user. Uses the default columns if `columns` is empty.
     fn print(&self, node: &Node, scope: &str, columns: &[String]) -> Result<(), CommandError> {
         let columns = self.columns(columns)?;
         node.introduce(&self.introduction.replace("{}", scope))?;
@@ -150,7 +150,7 @@ impl Listing {
         node.print_table(&Table { columns, rows })
     }
 
-    /// Returns the columns that the user wants. They can be separated by commas.
+    /// Returns the requested columns, splitting comma-separated ones.
     fn columns<'a>(&self, wanted: &'a [String]) -> Result<Vec<&'a str>, CommandError> {
         let names = wanted.iter().flat_map(|names| names.split(','));
         let columns: Vec<_> = names.filter(|name| !name.is_empty()).collect();
@@ -174,14 +174,14 @@ impl Listing {
 
     fn value(&self, object: &Value, column: &str) -> Value {
         if column == "source_kind" {
-            // Only exchanges have bindings to other objects.
+            // The source of a binding is always an exchange.
             return "exchange".into();
         }
         let renamed = self.fields.iter().find(|(name, _)| *name == column);
         let name = renamed.map_or(column, |(_, field)| field);
         match field(object, name) {
             None | Some(Value::Null) => "".into(),
-            // RabbitMQ prints the definition of a policy as a JSON text.
+            // RabbitMQ prints a policy's definition as a JSON string.
             Some(definition @ Value::Object(_)) if column == "definition" => {
                 definition.to_string().into()
             }
@@ -193,7 +193,7 @@ impl Listing {
     }
 }
 
-/// Returns the column `pid` for the name of a connection or channel. Scripts split their rows at spaces.
+/// Derives the `pid` column from a connection or channel name. It must not contain spaces, because scripts split on them.
 pub(super) fn to_pid(name: &str) -> String {
     name.replace(' ', "")
 }

@@ -1,7 +1,7 @@
-//! RabbitMQ's programs: `rabbitmqctl`, `rabbitmq-diagnostics`, `rabbitmq-plugins` and `rabbitmq-server`.
+//! Stand-ins for RabbitMQ's tools: `rabbitmqctl`, `rabbitmq-diagnostics`, `rabbitmq-plugins` and `rabbitmq-server`.
 //!
-//! They are links to this program, so that health checks and scripts for RabbitMQ's image need no change. The commands
-//! use the management API of the node on this host, and need no password there. Output and exit codes are RabbitMQ's.
+//! They are links to this binary, so health checks and scripts written for RabbitMQ's image work unchanged. The commands
+//! call the local node's management API without a password. Their output and exit codes deliberately match RabbitMQ's.
 
 mod admin;
 mod checks;
@@ -31,13 +31,13 @@ use crate::error::CommandError;
 use crate::stderr;
 use node::{Flags, Node};
 
-/// The names of the links that run the commands of [`Control`].
+/// Program names that run [`Control`].
 const CONTROL: [&str; 3] = ["rabbitmqctl", "rabbitmq-diagnostics", "rabbitmq-queues"];
 
-/// The name of the link that runs the commands of [`plugins::Plugins`].
+/// Program name that runs [`plugins::Plugins`].
 const PLUGINS: &str = "rabbitmq-plugins";
 
-/// The name of the link for `warren serve`.
+/// Program name that runs `warren serve`.
 const SERVER: &str = "rabbitmq-server";
 
 const EXAMPLES: &str = "\
@@ -49,7 +49,7 @@ Examples:
 Exit codes: 0 success, 64 usage, 65 wrong password or unknown queue, 67 unknown user, 69 node not reachable or command refused, \
 70 not supported, 75 timeout, 77 access refused.";
 
-/// The commands of RabbitMQ for the node on this host.
+/// RabbitMQ-compatible commands for the node on this host.
 #[derive(Debug, Parser)]
 #[command(name = CONTROL[0], version = RABBITMQ_VERSION, arg_required_else_help = true, after_help = EXAMPLES)]
 struct Control {
@@ -106,7 +106,7 @@ pub fn is_control_command(name: &str) -> bool {
     Control::command().find_subcommand(name).is_some()
 }
 
-/// Runs the command if the program, which is the first argument, has one of RabbitMQ's names.
+/// Runs the command if the first argument names one of RabbitMQ's tools. Returns `None` otherwise.
 pub fn run(arguments: &[OsString]) -> Option<ExitCode> {
     let (program, rest) = arguments.split_first()?;
     let result = match file_name(program)? {
@@ -141,7 +141,7 @@ fn start_detached() -> Result<(), CommandError> {
         .map_err(|error| node::failure(error.to_string(), "run `rabbitmq-server &` instead"))
 }
 
-/// The reason why a command did not succeed.
+/// Why a command failed.
 enum Failure {
     /// Invalid arguments, or a request for help.
     Usage(clap::Error),
@@ -160,7 +160,7 @@ fn parse<P: Parser>(arguments: &[OsString]) -> Result<P, Failure> {
 
 /// Prints help or a description of invalid arguments, and returns the exit code.
 fn explain_usage(error: &clap::Error) -> u8 {
-    // The reader of the output may have closed it, as `head` does.
+    // Ignore a closed pipe, as with `| head`.
     error.print().ok();
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => 0,

@@ -1,4 +1,4 @@
-//! The node on this host, and the flags that all commands of RabbitMQ have.
+//! Access to the local node, and the flags shared by all RabbitMQ-compatible commands.
 
 use std::net::UdpSocket;
 
@@ -14,10 +14,10 @@ use crate::management_client::{Call, ManagementClient, encode, json};
 use crate::output::escape_control_characters;
 use crate::stdout;
 
-/// The failure in error messages, which continue with the reason.
+/// The prefix of error messages.
 pub(super) const FAILED: &str = "the command failed";
 
-/// Seconds to wait for a response without `--timeout`, as in RabbitMQ.
+/// Default response timeout in seconds, as in RabbitMQ.
 const TIMEOUT: u64 = 60;
 
 /// Seconds for `--timeout infinity`: ten years.
@@ -25,10 +25,10 @@ const FOREVER: u64 = 315_360_000;
 
 #[derive(Debug, Args)]
 pub(super) struct Flags {
-    /// Print no introduction.
+    /// Suppress the banner.
     #[arg(short, long, global = true)]
     quiet: bool,
-    /// Print neither an introduction nor the names of columns.
+    /// Suppress the banner and table headers.
     #[arg(short, long, global = true)]
     silent: bool,
     /// Name of the node, which must run on this host.
@@ -52,7 +52,7 @@ pub(super) struct Flags {
     /// Output format of lists.
     #[arg(long, global = true, value_enum, default_value_t)]
     formatter: Formatter,
-    /// Print no names of columns.
+    /// Suppress table headers.
     #[arg(long, global = true)]
     no_table_headers: bool,
 }
@@ -69,7 +69,7 @@ impl Node {
         let host = flags.node.as_deref().and_then(|name| name.split_once('@'));
         if let Some((_, host)) = host
             && !is_this_host(host)
-            // Compose files give the node the name of its service, which is not the host name.
+            // Compose files name the node after its service, which differs from the host name.
             && flags.node != std::env::var("RABBITMQ_NODENAME").ok()
         {
             let reason = format!("'{host}' is another host");
@@ -105,7 +105,7 @@ impl Node {
         self.flags.formatter == Formatter::Json
     }
 
-    /// Prints the first line of the output, unless the user wants only results.
+    /// Prints the banner line, unless it is suppressed.
     pub(super) fn introduce(&self, text: &str) -> Result<(), CommandError> {
         let Flags {
             quiet,
@@ -126,17 +126,17 @@ impl Node {
         stdout::print(text.as_bytes())
     }
 
-    /// Returns the answer to a request.
+    /// Returns the response to a request.
     pub(super) fn get(&self, path: &str) -> Result<Value, CommandError> {
         self.call(Method::GET, path, None)
     }
 
-    /// Returns the answer to a request, or `None` if the object does not exist.
+    /// Returns the response to a request, or `None` if the object does not exist.
     pub(super) fn find(&self, path: &str) -> Result<Option<Value>, CommandError> {
         or_missing(self.get(path))
     }
 
-    /// Returns the resources and ports of this node, also if it is a follower.
+    /// Returns the resources and ports of this node, even if it is a follower.
     pub(super) fn resources(&self) -> Result<Value, CommandError> {
         self.get("/api/warren/node")
     }
@@ -172,7 +172,7 @@ impl Node {
         match response.status() {
             StatusCode::OK => Ok(None),
             StatusCode::SERVICE_UNAVAILABLE => Ok(Some(json(&response))),
-            // The error explains the status.
+            // Repeat the request to turn the status into an error.
             _ => self.get(&path).map(Some),
         }
     }
@@ -196,12 +196,12 @@ fn call<'a>(method: Method, path: &'a str, body: Option<&Value>) -> Call<'a> {
     }
 }
 
-/// Returns the usual error: the node does not run or refuses the command.
+/// Returns the generic error for a node that is down or rejected the command.
 pub(super) fn failure(reason: impl std::fmt::Display, hint: &str) -> CommandError {
     CommandError::new(FAILED, exit_code::UNAVAILABLE, reason, hint)
 }
 
-/// Replaces the remedies that name flags of `warren`.
+/// Replaces hints that mention `warren` flags, which these tools don't have.
 pub(super) fn explain(error: CommandError) -> CommandError {
     if ![ACCESS_REFUSED, NOT_REACHABLE].contains(&error.code) {
         return error;
@@ -244,7 +244,7 @@ fn is_this_host(host: &str) -> bool {
     {
         return true;
     }
-    // Pods of different namespaces have the same host name. Only an address of this host can be bound.
+    // Pods in different namespaces can share a host name, so test the address: binding only works if it is ours.
     host.starts_with(&format!("{short}.")) && UdpSocket::bind((host, 0)).is_ok()
 }
 

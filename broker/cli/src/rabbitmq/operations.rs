@@ -1,4 +1,4 @@
-//! The commands that copy definitions, print settings, and stop the node.
+//! Commands that export and import definitions, print settings, and stop the node.
 
 use std::path::{Path, PathBuf};
 
@@ -15,7 +15,7 @@ use crate::commands::definitions;
 use crate::error::CommandError;
 use crate::stdout;
 
-/// Seconds to wait for the end of the node without `--timeout`. It is longer than the default of
+/// Default time to wait for the node to exit, in seconds. Longer than the default
 /// `shutdown.grace_seconds`.
 const STOP_SECONDS: u64 = 60;
 
@@ -24,19 +24,19 @@ pub(super) enum OperationCommand {
     /// Write virtual hosts, users, permissions, policies, exchanges, queues and bindings to a JSON file.
     #[command(name = "export_definitions")]
     ExportDefinitions {
-        /// File; - is standard output.
+        /// Output file, or - for standard output.
         file: PathBuf,
     },
-    /// Create the objects of a JSON file, and replace users, permissions and policies with the same names.
+    /// Create the objects in a JSON file, replacing users, permissions and policies of the same name.
     #[command(name = "import_definitions")]
     ImportDefinitions {
-        /// File; - is standard input.
+        /// Input file, or - for standard input.
         #[arg(default_value = "-")]
         file: PathBuf,
     },
-    /// Print the settings in the variables and the configuration file.
+    /// Print the settings from the environment and the configuration file.
     Environment,
-    /// Check that the node runs. Warren has no application that starts separately.
+    /// Check that the node is running. Warren has no separate application to start.
     #[command(name = "start_app")]
     StartApp,
     /// Has no effect: all feature flags are enabled.
@@ -51,7 +51,7 @@ pub(super) enum OperationCommand {
         /// The new name.
         name: String,
     },
-    /// Stop the node, and wait for its end.
+    /// Stop the node and wait for it to exit.
     #[command(alias = "shutdown")]
     Stop {
         /// Has no effect: the command finds the node on this host.
@@ -135,7 +135,7 @@ fn settings() -> Result<String, CommandError> {
         .map_err(|error| invalid(error.to_string()))
 }
 
-/// Loads the settings that a node would get from the variables of this process.
+/// Loads the settings that a node would get from this process's environment.
 pub(super) fn load_settings() -> Result<Settings, ConfigError> {
     Settings::load(&Sources {
         file: std::env::var_os(FILE_VARIABLE).map(PathBuf::from),
@@ -144,13 +144,13 @@ pub(super) fn load_settings() -> Result<Settings, ConfigError> {
     })
 }
 
-/// Sends SIGTERM to the node, and waits for the end of its process.
+/// Sends SIGTERM to the node, and waits for it to exit.
 fn stop(node: &Node) -> Result<(), CommandError> {
     let refused =
         |reason: &str| failure(reason, "stop its container, or send SIGTERM to its process");
     let nodes = node.get("/api/nodes")?;
     if nodes.as_array().is_some_and(|nodes| nodes.len() > 1) {
-        // The management API is that of the leader, which can run on another host.
+        // The management API is served by the leader, which may be on another host.
         return Err(refused("the node belongs to a cluster"));
     }
     let process = nodes[0]["os_pid"]
@@ -166,7 +166,7 @@ fn stop(node: &Node) -> Result<(), CommandError> {
     }
 }
 
-/// Sends SIGTERM to a process, and returns whether it ends within this time.
+/// Sends SIGTERM to a process, and returns whether it exited in time.
 fn terminate(process: Pid, seconds: u64) -> Result<bool, Errno> {
     let process = pidfd_open(process, PidfdFlags::empty())?;
     pidfd_send_signal(&process, Signal::TERM)?;

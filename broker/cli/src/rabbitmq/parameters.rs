@@ -35,7 +35,7 @@ pub(super) enum ParameterCommand {
         /// Name of the shovel.
         name: String,
     },
-    /// Let a shovel connect again.
+    /// Make a shovel reconnect.
     #[command(name = "restart_shovel")]
     RestartShovel {
         /// Name of the shovel.
@@ -85,7 +85,7 @@ impl ParameterCommand {
     }
 }
 
-/// Removes the parameters of other virtual hosts from a list. The API selects a virtual host only within one component.
+/// Filters a parameter list by virtual host. The API can only do that within a single component.
 pub(super) fn retain_vhost(parameters: &mut Value, vhost: &str) {
     if let Some(parameters) = parameters.as_array_mut() {
         parameters.retain(|parameter| parameter["vhost"] == vhost);

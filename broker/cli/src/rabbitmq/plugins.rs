@@ -1,4 +1,4 @@
-//! `rabbitmq-plugins`: RabbitMQ's plugins, whose features Warren contains or does not have.
+//! `rabbitmq-plugins`: Warren has no plugins, so this only reports whether a plugin's features are built in.
 
 use clap::{Args, Parser, Subcommand};
 use warren_config::rabbitmq::plugins::{CONTAINED, is_contained, replacement};
@@ -9,7 +9,7 @@ use super::node::{failure, print};
 use super::operations::load_settings;
 use crate::error::CommandError;
 
-/// List RabbitMQ's plugins whose features this broker has. None can be added or removed.
+/// Show which RabbitMQ plugins' features are built in. Plugins cannot be added or removed.
 #[derive(Debug, Parser)]
 #[command(name = "rabbitmq-plugins", version = RABBITMQ_VERSION, arg_required_else_help = true)]
 pub(super) struct Plugins {
@@ -19,13 +19,13 @@ pub(super) struct Plugins {
     command: PluginCommand,
 }
 
-/// The flags of RabbitMQ's program. A plugin is the same on all nodes, running or not.
+/// Flags accepted for compatibility. The built-in features are the same on every node, running or not.
 #[derive(Debug, Args)]
 struct Flags {
-    /// Print no introduction.
+    /// Suppress the banner.
     #[arg(short, long, global = true)]
     quiet: bool,
-    /// Print no introduction.
+    /// Suppress the banner.
     #[arg(short, long, global = true)]
     silent: bool,
     /// Has no effect.
@@ -51,16 +51,16 @@ struct Names {
 
 #[derive(Debug, Subcommand)]
 enum PluginCommand {
-    /// Check that this broker has the features of plugins.
+    /// Check that the plugins' features are built in.
     Enable(Names),
-    /// Check that this broker does not have the features of plugins.
+    /// Check that the plugins' features are not built in.
     Disable(Names),
     /// Check that plugins are enabled.
     #[command(name = "is_enabled")]
     IsEnabled(Names),
     /// List the plugins.
     List {
-        /// Part of the names.
+        /// Only list plugins whose name contains this text.
         #[arg(default_value = ".*")]
         pattern: String,
         /// Print only names.
@@ -122,19 +122,19 @@ impl Plugins {
     }
 }
 
-/// The meaning of the letters in a list, as RabbitMQ prints it.
+/// The legend that RabbitMQ prints above the list.
 const LEGEND: &str =
     " Configured: E = explicitly enabled; e = implicitly enabled\n | Status: * = running\n |/";
 
 impl Names {
-    /// Returns the names, which commas can separate.
+    /// Returns the plugin names, splitting comma-separated ones.
     fn plugins(&self) -> impl Iterator<Item = &str> {
         let names = self.plugins.iter().flat_map(|names| names.split(','));
         names.filter(|name| !name.is_empty())
     }
 }
 
-/// Returns an error with a replacement if Warren does not have the plugin.
+/// Fails, suggesting an alternative, if the plugin's features are not built in.
 fn require(plugin: &str) -> Result<(), CommandError> {
     if has_closed_port(plugin) {
         let hint = "add the plugin to the file enabled_plugins, or set the address in `listeners`; then restart the node";
@@ -156,7 +156,7 @@ fn require(plugin: &str) -> Result<(), CommandError> {
 }
 
 fn has_closed_port(plugin: &str) -> bool {
-    // During the build of an image, the settings can still be incomplete.
+    // The configuration may still be incomplete during an image build.
     let Ok(settings) = load_settings() else {
         return false;
     };
@@ -170,7 +170,7 @@ fn has_closed_port(plugin: &str) -> bool {
     }
 }
 
-/// Returns an error if the plugin is a part of Warren.
+/// Fails if the plugin's features are built in.
 fn refuse(plugin: &str) -> Result<(), CommandError> {
     if !is_contained(plugin) {
         return Ok(());

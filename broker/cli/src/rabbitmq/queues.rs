@@ -23,15 +23,15 @@ pub(super) enum QueueCommand {
     /// Close a client connection.
     #[command(name = "close_connection")]
     CloseConnection {
-        /// The column `pid` of `list_connections`.
+        /// The `pid` shown by `list_connections`.
         pid: String,
-        /// Reason for the client.
+        /// Reason to send to the client.
         reason: String,
     },
     /// Close all connections to a virtual host.
     #[command(name = "close_all_connections")]
     CloseAll {
-        /// Reason for the clients.
+        /// Reason to send to the clients.
         reason: String,
         /// Close the connections to all virtual hosts.
         #[arg(long)]
@@ -42,7 +42,7 @@ pub(super) enum QueueCommand {
     CloseOfUser {
         /// Name of the user.
         user: String,
-        /// Reason for the clients.
+        /// Reason to send to the clients.
         reason: String,
     },
 }
@@ -88,7 +88,7 @@ impl QueueCommand {
     }
 }
 
-/// Refuses the queues whose messages survive in RabbitMQ when a script purges all queues of a list.
+/// Rejects queues that RabbitMQ would not purge, so a script that purges every listed queue deletes no more than it did there.
 pub(super) fn check_can_be_purged(queue: &Value) -> Result<(), CommandError> {
     let reason = if queue["type"] == "stream" {
         "the queue is a stream"
@@ -110,7 +110,7 @@ fn close_all(
     print(&format!("Closed {closed} connections"))
 }
 
-/// Closes the wanted connections, and returns their number.
+/// Closes the matching connections, and returns how many.
 fn close(
     node: &Node,
     reason: &str,
@@ -137,7 +137,7 @@ impl Deletion {
         let queue = path("/api/queues/{}/{}", &[vhost, name]);
         let found = node.find(&queue)?.ok_or_else(|| {
             let reason = "No such queue was found";
-            // As in RabbitMQ, this is not the exit code of `purge_queue`.
+            // As in RabbitMQ, the exit code differs from `purge_queue`'s.
             CommandError::new(FAILED, exit_code::USAGE, reason, HINT)
         })?;
         let if_empty = self.if_empty;

@@ -92,7 +92,7 @@ fn status(node: &Node) -> Result<Value, CommandError> {
         "product_name": overview["product_name"],
         "product_version": overview["product_version"],
         "active_plugins": CONTAINED,
-        // An alarm of the leader also blocks the clients of a follower.
+        // An alarm on the leader also blocks clients connected to a follower.
         "alarms": all_alarms(&node.get("/api/nodes")?),
         "memory": own["memory"],
         "vm_memory_high_watermark_limit": own["mem_limit"],
@@ -145,7 +145,7 @@ fn all_alarms(nodes: &Value) -> Vec<Value> {
         .collect()
 }
 
-/// Returns the resources of a node whose alarms are in effect.
+/// Returns the node's resources that have an active alarm.
 fn alarms(node: &Value) -> Vec<Value> {
     let resources = [("mem_alarm", "memory"), ("disk_free_alarm", "disk")];
     let raised = resources.iter().filter(|(field, _)| node[field] == true);
@@ -256,7 +256,7 @@ fn describe_cluster(status: &Value) -> String {
     ])
 }
 
-/// Returns sections with a heading. An empty one contains `(none)`.
+/// Formats titled sections, printing `(none)` for an empty one.
 fn sections<const N: usize>(sections: [(&str, Vec<String>); N]) -> String {
     let texts = sections.map(|(heading, lines)| {
         let text = if lines.is_empty() {

@@ -1,9 +1,9 @@
-//! The commands of RabbitMQ that Warren does not have, with a replacement.
+//! RabbitMQ commands that Warren doesn't support, and what to use instead.
 
 use super::exit_code;
 use crate::error::CommandError;
 
-/// Commands with the same replacement.
+/// Commands that share an alternative.
 const REPLACEMENTS: &[(&[&str], &str)] = &[
     (
         &["stop_app"],
@@ -78,7 +78,7 @@ const REPLACEMENTS: &[(&[&str], &str)] = &[
     ),
 ];
 
-/// Returns the error for a command that Warren does not have. `known`: the names of all commands that it has.
+/// Returns the error for an unsupported command. `known` lists the supported ones.
 pub(super) fn error<'a>(command: &str, known: impl Iterator<Item = &'a str>) -> CommandError {
     let replacement = REPLACEMENTS
         .iter()

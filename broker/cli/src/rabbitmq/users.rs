@@ -1,4 +1,4 @@
-//! The commands that change users, permissions and limits of users.
+//! Commands that manage users and their permissions and limits.
 
 use std::io::Read;
 
@@ -73,7 +73,7 @@ pub(super) enum UserCommand {
     Add {
         #[command(flatten)]
         credentials: Credentials,
-        /// The password is a hash in Base64, made by `hash_password`.
+        /// Treat the password as a Base64 hash from `hash_password`.
         #[arg(long)]
         pre_hashed_password: bool,
     },
@@ -100,7 +100,7 @@ pub(super) enum UserCommand {
     SetTags {
         /// Name of the user.
         user: String,
-        /// administrator, monitoring, policymaker, management or other tags. None removes all tags.
+        /// administrator, monitoring, policymaker, management or other tags. Pass none to remove all tags.
         tags: Vec<String>,
     },
     /// Set limits of a user.
@@ -119,7 +119,7 @@ pub(super) enum UserCommand {
         #[command(flatten)]
         permissions: Permissions,
     },
-    /// Set the permissions of a user in all present virtual hosts.
+    /// Set the permissions of a user in all existing virtual hosts.
     #[command(name = "set_permissions_globally")]
     SetPermissionsGlobally {
         /// Name of the user.
@@ -217,7 +217,7 @@ impl Credentials {
     }
 }
 
-/// Returns the password of the arguments, or reads it from standard input.
+/// Returns the password argument, or reads one from standard input.
 fn password_or_input(argument: Option<&str>) -> Result<String, CommandError> {
     if let Some(password) = argument {
         return Ok(password.to_owned());
@@ -233,7 +233,7 @@ fn password_or_input(argument: Option<&str>) -> Result<String, CommandError> {
     Ok(password)
 }
 
-/// Returns RabbitMQ's default format. The broker replaces it with Argon2id at the first login.
+/// Hashes a password in RabbitMQ's default format. The broker replaces it with Argon2id at the first login.
 fn salted_hash(password: &str) -> String {
     let salt = &random().to_le_bytes()[..4];
     let digest = Sha256::new()
@@ -291,7 +291,7 @@ fn set_tags(node: &Node, user: &str, tags: &[String]) -> Result<(), CommandError
     let body = json!({
         "password_hash": present["password_hash"],
         "hashing_algorithm": present["hashing_algorithm"],
-        // With an unchanged hash, any number lets a rotation of the password continue.
+        // As long as the hash is unchanged, any number here keeps a password rotation in progress.
         "previous_password_seconds": 1,
         "tags": tags,
     });

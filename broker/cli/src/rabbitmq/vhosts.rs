@@ -56,13 +56,13 @@ pub(super) enum VhostCommand {
 pub(super) struct Vhost {
     /// Name of the virtual host.
     name: String,
-    /// Description for people.
+    /// Free-form description.
     #[arg(long, default_value = "")]
     description: String,
     /// Tags, separated by commas.
     #[arg(long, value_delimiter = ',')]
     tags: Vec<String>,
-    /// Type of queues that clients declare without a type. Default: the broker's setting `default_queue_type`.
+    /// Queue type to use when a client specifies none. Default: the broker's `default_queue_type`.
     #[arg(long, value_name = "TYPE")]
     default_queue_type: Option<String>,
 }
@@ -75,7 +75,7 @@ pub(super) struct Policy {
     pattern: String,
     /// JSON object with queue arguments, such as `{"max-length": 1000}`.
     definition: String,
-    /// Priority. The policy with the highest one applies.
+    /// If several policies match, the one with the highest priority applies.
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     priority: i64,
     /// queues, exchanges, all, classic_queues, quorum_queues or streams.
@@ -114,7 +114,7 @@ impl VhostCommand {
     }
 }
 
-/// `template`: the path of a policy or of an operator policy.
+/// `template` is the API path for either policies or operator policies.
 fn clear_policy(node: &Node, template: &str, name: &str) -> Result<(), CommandError> {
     let vhost = node.vhost();
     node.introduce(&format!(
@@ -139,13 +139,13 @@ impl Vhost {
             "tags": self.tags,
             "default_queue_type": self.default_queue_type,
         });
-        // Scripts for RabbitMQ expect that guest has no permissions in a new virtual host.
+        // Scripts written for RabbitMQ expect guest to have no permissions in a new virtual host.
         node.put(&format!("{path}?store_guest=true"), &body)
     }
 }
 
 impl Policy {
-    /// `template`: the path of a policy or of an operator policy.
+    /// `template` is the API path for either policies or operator policies.
     fn set(&self, node: &Node, template: &str) -> Result<(), CommandError> {
         let Self {
             name,
@@ -186,7 +186,7 @@ fn set_limits(node: &Node, limits: &Map<String, Value>) -> Result<(), CommandErr
     Ok(())
 }
 
-/// Parses limits with these names. Each limit needs its own request, so an error of the broker would leave some of them set.
+/// Validates limits up front. Each is set by its own request, so a rejection by the broker would leave them half applied.
 pub(super) fn parse_limits(text: &str, names: &[&str]) -> Result<Map<String, Value>, CommandError> {
     let limits = json_object(text)?;
     for (name, value) in &limits {

@@ -80,7 +80,7 @@ fn tenant_handles_its_dead_letters(tenant: Tenant<'_>, owner: Tenant<'_>) -> Res
     check_rejected(
         tenant.warren("doctor", &[], ""),
         "doctor",
-        "number of problems",
+        "the check failed: found",
     )?;
     check_rejected(tenant.warren("members", &[], ""), "members", "whole broker")
 }

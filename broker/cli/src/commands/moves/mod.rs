@@ -1,4 +1,4 @@
-//! `warren move`: moves messages to another queue or broker, or gives a queue another type.
+//! `warren move`: moves messages to another queue or broker, or changes a queue's type or arguments.
 
 mod replacement;
 mod shovel;
@@ -22,47 +22,47 @@ Examples:
   warren move orders --to amqps://app:secret@other:5671 --to-ca ca.pem
   warren move orders --type quorum --argument x-delivery-limit=50
 
-With --type or --argument, the queue keeps its name, bindings and messages. Its consumers first get the old messages, and then \
-basic.cancel: they have to subscribe again, as after a deletion. Applications that declare the queue need the new arguments. New messages \
-overtake old ones that no consumer takes; if the order matters, stop the publishers first. The command refuses a change that \
-would drop messages at once. A new TTL or maximum age applies to the old messages, too.
+With --type or --argument, the queue keeps its name, bindings and messages. Consumers receive the old messages and then \
+basic.cancel, so they have to resubscribe. Update any application that declares the queue to use the new arguments. New messages \
+can overtake unconsumed old ones, so stop the publishers first if order matters. A change that would drop messages \
+immediately is rejected, but a new TTL or maximum age does apply to the old messages.
 
-The settings of the destination apply to moved messages: they can expire there, or end with a temporary queue.
+Moved messages are subject to the destination's settings: they can expire there, or be deleted along with a temporary queue.
 
-With --to, a shovel in the broker moves the messages. It goes on if you interrupt the command.";
+With --to, a shovel in the broker moves the messages, and keeps running if you interrupt the command.";
 
-/// Pause between two looks at a running move.
+/// How often to poll a running move.
 const INTERVAL: Duration = Duration::from_millis(200);
 
-const PURPOSE: &str = "the messages cannot be moved";
+const PURPOSE: &str = "cannot move the messages";
 
 #[derive(Debug, Args)]
 pub struct Move {
     #[command(flatten)]
     queue: QueueName,
-    /// Name of the queue that gets the messages. Default with --to: the same name.
+    /// Destination queue. With --to, defaults to the source queue's name.
     #[arg(required_unless_present_any = ["to", "queue_type", "arguments"], value_parser = NonEmptyStringValueParser::new())]
     destination: Option<String>,
-    /// Number of messages. A shorter queue is emptied.
+    /// Maximum number of messages to move.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
-    /// Move all messages that the queue has now.
+    /// Move all messages currently in the queue.
     #[arg(long, conflicts_with = "count")]
     all: bool,
-    /// Move all messages to another broker: its AMQP URI with user and password; - reads it from standard input. First
-    /// check that the queue there has no length limit that drops messages.
+    /// Move all messages to the broker at this AMQP URI (with credentials), or - to read the URI from standard input. First
+    /// make sure that the destination queue has no length limit that drops messages.
     #[arg(long, value_name = "URI", conflicts_with = "count")]
     to: Option<String>,
-    /// PEM file with the CAs for the other broker. Default: those of the operating system.
+    /// CA bundle (PEM) for verifying the other broker. Default: the system trust store.
     #[arg(long, value_name = "FILE", requires = "to")]
     to_ca: Option<PathBuf>,
-    /// Give the queue another type: classic, quorum or stream.
+    /// Change the queue's type to classic, quorum or stream.
     #[arg(long = "type", value_name = "TYPE", conflicts_with_all = ["destination", "count", "all", "to"])]
     queue_type: Option<String>,
-    /// Give the queue another argument, such as x-max-length=5. The value null removes it.
+    /// Set a queue argument, such as x-max-length=5. Use the value null to remove one.
     #[arg(long = "argument", value_name = "NAME=VALUE", conflicts_with_all = ["destination", "count", "all", "to"])]
     arguments: Vec<String>,
-    /// Confirm that no client publishes to the queue. Required if it has an ordering key, a single active consumer, or a length
+    /// Confirm that nothing is publishing to the queue. Required if it has an ordering key, a single active consumer, or a length
     /// limit that drops messages.
     #[arg(long)]
     publishers_are_stopped: bool,
@@ -81,7 +81,7 @@ impl Move {
             return Ok(replacement::run(self, &source)?);
         }
         if source["type"] == "stream" {
-            let reason = "a stream keeps its messages, so this command could not check that all have arrived";
+            let reason = "reading a stream does not remove its messages, so there is no way to check that they all arrived";
             let hint = "copy them with a shovel; see docs/shovels.md";
             return Err(CommandError::new(PURPOSE, 1, reason, hint).into());
         }
@@ -96,10 +96,12 @@ impl Move {
         let Self { queue, client, .. } = self;
         let destination = self.destination.as_deref().unwrap_or(&queue.queue);
         if destination == queue.queue {
-            let reason = format!("the messages already are in queue '{destination}'");
-            return Err(CommandError::new(PURPOSE, 1, reason, "name another destination").into());
+            let reason = format!("they are already in queue '{destination}'");
+            return Err(
+                CommandError::new(PURPOSE, 1, reason, "choose a different destination").into(),
+            );
         }
-        // This error suggests a similar name.
+        // Look the destination up first, so that a typo gets a "did you mean" hint.
         ObjectName::queue(&queue.vhost, destination).read(client, PURPOSE)?;
         let amount = Amount::of_flags(self.all, self.count);
         queue.move_messages(client, amount, |count| {
@@ -108,7 +110,7 @@ impl Move {
         if self.all {
             queue.check_empty(client)?;
         } else {
-            queue.report_rest(client);
+            queue.report_remaining(client);
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! `move --type` and `--argument`: a new queue takes the name of the old one, and then its messages.
+//! `move --type` and `--argument`: replaces a queue with a new one of the same name, then moves the messages over.
 
 use std::thread::sleep;
 
@@ -6,7 +6,7 @@ use hyper::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 
 use super::{INTERVAL, Move, PURPOSE, print, shovel};
-use crate::commands::messages::{QueueName, REQUEST_MESSAGES, describe_rest};
+use crate::commands::messages::{QueueName, REQUEST_MESSAGES, describe_remaining};
 use crate::error::CommandError;
 use crate::management_client::{Call, MANAGEMENT, ManagementClient};
 use crate::stderr;
@@ -24,12 +24,15 @@ pub(super) fn run(command: &Move, current: &Value) -> Result<(), CommandError> {
         let body = json!({ "arguments": arguments, "publishers_are_stopped": command.publishers_are_stopped });
         queue.change(client, "replace", &body)?;
         stderr::print_line(
-            "applications that declare this queue now need its new arguments and type. Otherwise the broker refuses them with 406",
+            "update applications that declare this queue to use its new type and arguments, or their declarations will fail with 406",
         );
     }
-    let hint = "the queue has its new arguments; remove the cause, and repeat the command to move the other messages";
+    let hint = "the queue already has its new arguments. Fix the problem, then run the command again to move the remaining messages";
     finish(queue, client, current).map_err(|error| error.with_hint(hint))?;
-    print(&format!("queue '{}' has its new arguments\n", queue.queue))
+    print(&format!(
+        "updated the arguments of queue '{}'\n",
+        queue.queue
+    ))
 }
 
 fn changed_arguments(command: &Move, current: &Value) -> Result<Map<String, Value>, CommandError> {
@@ -43,11 +46,11 @@ fn changed_arguments(command: &Move, current: &Value) -> Result<Map<String, Valu
             CommandError::new(PURPOSE, 2, reason, "write --argument NAME=VALUE")
         })?;
         if name == QUEUE_TYPE && command.queue_type.is_some() {
-            let reason = format!("both --type and {QUEUE_TYPE} name the type");
+            let reason = format!("--type and {QUEUE_TYPE} both set the queue type");
             return Err(CommandError::new(PURPOSE, 2, reason, "remove one of them"));
         }
         let value: Value = serde_json::from_str(value).unwrap_or_else(|_| value.into());
-        // This is no error, because an interrupted command may have removed it.
+        // Not an error: an interrupted run may have removed it already.
         if value.is_null() && !arguments.contains_key(name) {
             stderr::print_line(&format!("the queue has no argument {name} to remove"));
         }
@@ -57,7 +60,7 @@ fn changed_arguments(command: &Move, current: &Value) -> Result<Map<String, Valu
     Ok(arguments)
 }
 
-/// Ends the replacement of a queue. `before`: its state at the start of the command.
+/// Completes the replacement. `before` is the queue as it was when the command started.
 fn finish(
     queue: &QueueName,
     client: &ManagementClient,
@@ -75,7 +78,7 @@ fn finish(
         return Ok(());
     };
     stderr::print_line(&format!(
-        "new messages go to the new queue; the others wait in '{name}' until they are consumed or moved"
+        "new messages now go to the new queue; older ones stay in '{name}' until they are consumed or moved"
     ));
     let old = QueueName {
         queue: name.to_owned(),
@@ -84,7 +87,7 @@ fn finish(
     move_and_delete(&old, &queue.queue, client)
 }
 
-/// Moves the messages of the old queue whenever it has no consumers, until it can be deleted.
+/// Deletes the old queue once it is empty. Its consumers drain it; while it has none, this function moves the messages.
 fn move_and_delete(
     old: &QueueName,
     destination: &str,
@@ -98,11 +101,11 @@ fn move_and_delete(
             continue;
         }
         if !has_explained_wait && state["messages"] != 0 {
-            stderr::print_line(&format!("the command waits; {}", describe_rest(&state)));
+            stderr::print_line(&format!("waiting: {}", describe_remaining(&state)));
             if has_consumers {
                 stderr::print_line(
-                    "the consumers of this queue get no new messages until it is empty. If they return the same messages again \
-                     and again, close their connections",
+                    "the old queue's consumers get no new messages until it is empty. If they keep requeueing the same \
+                     messages, close their connections",
                 );
             }
             has_explained_wait = true;
@@ -112,7 +115,7 @@ fn move_and_delete(
     Ok(())
 }
 
-/// Deletes a queue without messages, and returns whether it is gone.
+/// Deletes the queue if it is empty, and returns whether it did.
 fn delete_if_empty(queue: &QueueName, client: &ManagementClient) -> Result<bool, CommandError> {
     let path = queue.name().path() + "?if-no-messages=true";
     let call = Call {

@@ -14,14 +14,15 @@ use crate::error::{self, CommandError};
 use crate::management_client::{
     ADMINISTRATOR, Call, ManagementClient, encode, json as response_json,
 };
+use crate::output::plural;
 use crate::stderr;
 
 /// Moves all messages of the queue `source` to the broker at `uri`.
 pub(super) fn run(command: &Move, uri: &str, source: &Value) -> Result<(), CommandError> {
     let Move { queue, client, .. } = command;
     if !client.is_administrator(PURPOSE)? {
-        let reason = "--to needs the tag administrator";
-        let hint = "set --user and --password-file of an administrator";
+        let reason = "--to requires the administrator tag";
+        let hint = "log in as an administrator with --user and --password-file";
         return Err(CommandError::new(
             PURPOSE,
             error::ACCESS_REFUSED,
@@ -40,7 +41,7 @@ pub(super) fn run(command: &Move, uri: &str, source: &Value) -> Result<(), Comma
         check_local_destination(queue, client, vhost, destination)?;
     }
     let ca = match &command.to_ca {
-        Some(file) => Some(read_text(file, "certificates in PEM")?),
+        Some(file) => Some(read_text(file, "PEM certificates")?),
         None => None,
     };
     let definition = json!({
@@ -56,53 +57,53 @@ pub(super) fn run(command: &Move, uri: &str, source: &Value) -> Result<(), Comma
     });
     run_shovel(queue, client, &definition)?;
     if let Some(vhost) = local_vhost {
-        let hint = "the destination has changed during the move, so messages may be lost; compare the lengths of both queues";
+        let hint = "the destination changed during the move, so messages may have been lost. Compare the depths of the two queues";
         check_local_destination(queue, client, vhost, destination)
             .map_err(|error| error.with_hint(hint))?;
     }
-    check_none_set_aside(queue, client)?;
+    check_none_quarantined(queue, client)?;
     // Publishers may have added messages, or an administrator may have deleted the shovel.
     queue.check_empty(client)?;
     print(
-        "the queue is empty; the destination has confirmed its messages, unless they expired or others consumed or purged them meanwhile\n",
+        "the queue is empty: the destination confirmed every message that was not consumed, purged or expired in the meantime\n",
     )?;
     if local_vhost.is_none() {
-        // AMQP does not reveal the limits of a queue, and a broker confirms a message that pushes out another.
+        // AMQP doesn't expose a queue's limits, and a broker confirms a message even if it displaces an older one.
         stderr::print_line(&format!(
-            "this command has not checked that '{destination}' has kept them: a length limit, a TTL or deduplication there can drop confirmed messages"
+            "check that '{destination}' kept them all: a length limit, a TTL or deduplication there can drop confirmed messages"
         ));
     }
     Ok(())
 }
 
-/// Refuses a source whose messages a shovel would wait for, or could lose.
+/// Rejects a source queue on which the shovel would hang or could lose messages.
 fn check_source(
     queue: &QueueName,
     client: &ManagementClient,
     source: &Value,
 ) -> Result<(), CommandError> {
-    // A user without permissions in the virtual host could start the shovel, and would not see its state.
+    // Without permissions in the virtual host, the user could start the shovel but not watch it.
     queue.check_readable(client, PURPOSE)?;
     if source["auto_delete"] == true {
-        let reason = "the broker would delete this auto-delete queue with its messages if the move is interrupted";
-        let hint = "first move them to a durable queue of this virtual host";
+        let reason = "this is an auto-delete queue, so an interrupted move would delete it along with its messages";
+        let hint = "move them to a durable queue in this virtual host first";
         return Err(CommandError::new(PURPOSE, 1, reason, hint));
     }
-    // The shovel of an interrupted move is a consumer, too.
+    // The active consumer may be our own shovel, left over from an interrupted move.
     if let Some(tag) = source["single_active_consumer_tag"].as_str()
         && find(queue, client)?.is_none()
     {
-        let reason = format!("only the single active consumer {tag:?} gets messages of this queue");
+        let reason = format!("the queue only delivers to its single active consumer, {tag:?}");
         let hint = "stop the consumers first";
         return Err(CommandError::new(PURPOSE, 1, reason, hint));
     }
     Ok(())
 }
 
-/// Returns the percent-encoded virtual host of a URI without a host, which names this broker.
+/// Returns the percent-encoded virtual host if the URI has no host, which means this broker.
 ///
 /// # Errors
-/// The URI has a login or TLS, and no host. A shovel would accept it, but the usual cause is an empty variable.
+/// The URI has credentials or TLS but no host. A shovel would accept that, but it usually means an unset shell variable.
 fn local_vhost(uri: &str) -> Result<Option<&str>, CommandError> {
     let without_query = uri.split('?').next().unwrap_or_default();
     let Some((scheme, rest)) = without_query.split_once("://") else {
@@ -129,9 +130,9 @@ fn check_local_destination(
     let path = format!("/api/queues/{vhost}/{}", encode(name));
     let call = Call::get(PURPOSE, &path, ADMINISTRATOR);
     let response = client.call_accepting(&call, StatusCode::NOT_FOUND)?;
-    // A policy could give a new queue a limit.
+    // Don't let the shovel create the queue: a policy might give it a limit that we haven't checked.
     if response.status() == StatusCode::NOT_FOUND {
-        let reason = format!("the virtual host of --to has no queue '{name}'");
+        let reason = format!("the destination virtual host has no queue '{name}'");
         let hint = "create it with `warren create queue`";
         return Err(call.error(error::NOT_FOUND, reason, hint));
     }
@@ -142,16 +143,16 @@ fn check_local_destination(
     }
     if may_drop_messages(&queue) {
         let reason = format!(
-            "the queue '{name}' could drop messages by its length limit, its deduplication or its TTL of 0"
+            "the queue '{name}' could drop messages, because it has a length limit, deduplication or a TTL of 0"
         );
         let hint =
-            "choose a queue without these, or set overflow to reject-publish for a length limit";
+            "choose another queue. A length limit is fine if overflow is set to reject-publish";
         return Err(call.error(1, reason, hint));
     }
     Ok(())
 }
 
-/// Returns whether a queue has the TTL 0, deduplication, or a length limit at which it may drop messages instead of refusing them.
+/// Returns whether a queue has a TTL of 0, deduplication, or a length limit that drops messages instead of rejecting them.
 fn may_drop_messages(queue: &Value) -> bool {
     let values = |key| values_of(queue, key);
     let has_limit = !values("max-length").is_empty() || !values("max-length-bytes").is_empty();
@@ -164,14 +165,14 @@ fn may_drop_messages(queue: &Value) -> bool {
     expires_at_once || deduplicates || (has_limit && (!rejects || queue["type"] == "stream"))
 }
 
-/// Returns the values of a setting in the arguments and the policy of a queue. Its type decides between them, so both count here.
+/// Returns a setting from both the queue's arguments and its policy. Which one wins depends on the queue type, so check both.
 fn values_of<'a>(queue: &'a Value, key: &str) -> Vec<&'a Value> {
     let argument = queue["arguments"].get(format!("x-{key}"));
     let of_policy = queue["effective_policy_definition"].get(key);
     argument.into_iter().chain(of_policy).collect()
 }
 
-/// Starts the shovel of a queue, waits for its end, and deletes it.
+/// Starts the shovel, waits for it to finish, and deletes it.
 fn run_shovel(
     queue: &QueueName,
     client: &ManagementClient,
@@ -195,11 +196,11 @@ fn run_shovel(
     };
     if let Some(earlier) = find(queue, client)? {
         if earlier["state"] == "terminated" {
-            // The same definition would not restart a failed shovel.
+            // Putting the same definition again would not restart a failed shovel.
             client.call_accepting(&delete, StatusCode::NOT_FOUND)?;
         }
         stderr::print_line(&format!(
-            "an earlier move of '{}' has not ended; its destination keeps the messages that it has got",
+            "an earlier move of '{}' did not finish; the messages it moved stay at its destination",
             queue.queue
         ));
     }
@@ -207,31 +208,31 @@ fn run_shovel(
         return Err(other_move(queue));
     }
     stderr::print_line(&format!(
-        "the shovel '{name}' moves the messages; a restart or failover can repeat some. If you interrupt this command, repeat it or delete the shovel"
+        "moving messages with shovel '{name}'; a restart or failover may duplicate some. If you interrupt this command, run it again or delete the shovel"
     ));
-    let hint = "the move has begun, and its shovel continues after a restart, which can repeat messages; repeat the command";
+    let hint = "run the command again. The shovel has started and resumes after a restart, which may duplicate messages";
     let unknown = "the result of the move is unknown";
     let failure =
         wait(queue, client).map_err(|error| error.with_failure(unknown).with_hint(hint))?;
     client.call_accepting(&delete, StatusCode::NOT_FOUND)?;
-    let hint = "solve the problem and repeat the command; the source keeps each message that the destination has not confirmed";
+    let hint = "fix the problem and run the command again. Messages stay in the source until the destination confirms them";
     match failure {
         Some(reason) => Err(put.error(1, reason, hint)),
         None => Ok(()),
     }
 }
 
-/// Waits until the shovel of a queue has ended or the queue is empty. Returns the reason if the shovel has failed.
+/// Waits until the shovel finishes or the queue is empty. Returns the reason if the shovel failed.
 fn wait(queue: &QueueName, client: &ManagementClient) -> Result<Option<String>, CommandError> {
     let mut was_blocked = false;
     while let Some(shovel) = find(queue, client)? {
         let reason = shovel["reason"].as_str().unwrap_or_default();
         match shovel["state"].as_str().unwrap_or_default() {
             "terminated" => return Ok(Some(reason.to_owned())),
-            // Messages that have expired or that a consumer has taken do not reach the shovel.
+            // The shovel would wait forever for messages that expired or went to another consumer.
             "running" if !has_deliverable_messages(queue, client)? => break,
             "blocked" if !was_blocked => {
-                stderr::print_line(&format!("the move waits: {reason}"));
+                stderr::print_line(&format!("the move is blocked: {reason}"));
                 was_blocked = true;
             }
             _ => {}
@@ -241,7 +242,7 @@ fn wait(queue: &QueueName, client: &ManagementClient) -> Result<Option<String>, 
     Ok(None)
 }
 
-/// Returns whether a queue has a message that is no dead letter on its way to another queue.
+/// Returns whether the queue has any messages other than dead letters in transit.
 fn has_deliverable_messages(
     queue: &QueueName,
     client: &ManagementClient,
@@ -250,17 +251,23 @@ fn has_deliverable_messages(
     Ok(state["messages"] != state["messages_dlx"])
 }
 
-/// Fails if the destination has refused messages of a queue.
-fn check_none_set_aside(queue: &QueueName, client: &ManagementClient) -> Result<(), CommandError> {
+/// Fails if the shovel quarantined messages that the destination rejected.
+fn check_none_quarantined(
+    queue: &QueueName,
+    client: &ManagementClient,
+) -> Result<(), CommandError> {
     let name = set_aside_queue(&queue.queue);
     let path = ObjectName::queue(&queue.vhost, &name).path();
-    let call = Call::get("some messages have not moved", &path, ADMINISTRATOR);
+    let call = Call::get("some messages were not moved", &path, ADMINISTRATOR);
     let state = response_json(&client.call_accepting(&call, StatusCode::NOT_FOUND)?);
     let Some(messages @ 1..) = state["messages"].as_u64() else {
         return Ok(());
     };
-    let reason = format!("the queue '{name}' has {messages} that a destination has refused");
-    let hint = "their header x-set-aside has the reason; move or delete them";
+    let reason = format!(
+        "queue '{name}' has {} that the destination rejected",
+        plural(messages, "message")
+    );
+    let hint = "see the x-set-aside header for the reason, then move or delete them";
     Err(call.error(1, reason, hint))
 }
 
@@ -277,9 +284,9 @@ pub(super) fn find(
     Ok(shovels.find(|shovel| shovel["name"] == name).cloned())
 }
 
-/// Returns the error for a queue whose messages are on their way to another destination.
+/// The error for a queue that is already being moved elsewhere.
 pub(super) fn other_move(queue: &QueueName) -> CommandError {
-    let reason = format!("another move of '{}' has not ended", queue.queue);
+    let reason = format!("another move of '{}' is still in progress", queue.queue);
     let hint = format!(
         "wait for it, or run `rabbitmqctl delete_shovel '{}'` in its virtual host",
         move_shovel(&queue.queue)

@@ -9,7 +9,7 @@ use crate::management_client::{ADMINISTRATOR, Call, ManagementClient, json};
 use crate::rabbitmq::exit_code;
 use crate::rabbitmq::node::print;
 
-/// The failure in error messages, which continue with the reason.
+/// The prefix of error messages.
 pub(super) const PURPOSE: &str = "rabbitmqadmin failed";
 
 /// The management API that the options select.
@@ -32,7 +32,7 @@ impl Api {
         self.call(Method::POST, path, Some(body))
     }
 
-    /// Declares an object. The broker has the defaults for the fields that are `null`.
+    /// Declares an object. The broker fills in defaults for `null` fields.
     pub(super) fn put(&self, path: &str, mut body: Value) -> Result<(), CommandError> {
         if let Some(fields) = body.as_object_mut() {
             fields.retain(|_, value| !value.is_null());
@@ -67,7 +67,7 @@ impl Api {
     }
 }
 
-/// Replaces the remedies that name flags of `warren`.
+/// Replaces hints that mention `warren` flags, which `rabbitmqadmin` doesn't have.
 pub(super) fn explain(error: CommandError) -> CommandError {
     match error.code {
         ACCESS_REFUSED => error

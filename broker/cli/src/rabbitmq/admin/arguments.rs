@@ -5,7 +5,7 @@
 //! | 1 | `declare user name=app password=secret` | anywhere, so `--password` always belongs to the login |
 //! | 2 | `declare user --name app --password secret` | before the command, except `--vhost` and `--non-interactive` |
 //!
-//! A command line has to be valid in one of them as a whole.
+//! A command line cannot mix the two.
 
 use std::ffi::OsString;
 
@@ -49,7 +49,7 @@ struct Words {
     /// Virtual host.
     #[arg(short = 'V', long, global = true)]
     vhost: Option<String>,
-    /// Print lists without borders and names of columns.
+    /// Print tables without borders or headers.
     #[arg(long, global = true)]
     non_interactive: bool,
     #[command(subcommand)]
@@ -63,7 +63,7 @@ pub(super) fn parse(arguments: &[OsString]) -> Result<(Options, Command), clap::
         Err(error) => error,
     };
     match parse_version_1(arguments) {
-        // The error of the other version would only mislead.
+        // The other version's error would only be misleading.
         Err(_)
             if !arguments
                 .iter()
@@ -150,7 +150,7 @@ impl CommandLine {
 mod tests {
     use super::*;
 
-    /// Returns all parsed values as a text.
+    /// Formats all parsed values as a string.
     fn parsed(line: &str) -> Result<String, clap::Error> {
         let arguments: Vec<_> = format!("{NAME} {line}")
             .split(' ')

@@ -38,7 +38,7 @@ pub(super) enum Command {
     Close(Close),
     /// Write the definitions of the broker or of a virtual host to a file.
     Export(DefinitionsFile),
-    /// Create the objects of a file.
+    /// Create the objects in a definitions file.
     Import(DefinitionsFile),
     /// Check the node.
     #[command(subcommand)]
@@ -76,7 +76,7 @@ pub(super) enum HealthCheck {
     NodeIsQuorumCritical,
     /// Check that the node listens on a port.
     PortListener {
-        /// Number of the port.
+        /// Port number.
         #[arg(long)]
         port: u16,
     },

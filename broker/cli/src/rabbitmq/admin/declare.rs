@@ -134,7 +134,7 @@ struct Properties {
     /// Whether the object survives a restart.
     #[arg(long, action = ArgAction::Set, default_value_t = true, value_parser = BoolishValueParser::new())]
     durable: bool,
-    /// Whether the object ends with its last consumer or binding.
+    /// Whether to delete the object when its last consumer or binding is gone.
     #[arg(long, action = ArgAction::Set, default_value_t = false, value_parser = BoolishValueParser::new())]
     auto_delete: bool,
     /// Arguments as a JSON object.
@@ -152,7 +152,7 @@ impl Properties {
 pub(super) struct Queue {
     #[command(flatten)]
     name: Name,
-    /// classic, quorum or stream. Default: that of the virtual host.
+    /// classic, quorum or stream. Default: the virtual host's default type.
     #[arg(long = "type", alias = "queue-type", value_name = "TYPE")]
     kind: Option<String>,
     /// Name of the node that leads the queue.
@@ -200,13 +200,13 @@ impl Exchange {
 pub(super) struct Vhost {
     #[command(flatten)]
     name: Name,
-    /// Description for people.
+    /// Free-form description.
     #[arg(long)]
     description: Option<String>,
     /// Tags, separated by commas.
     #[arg(long)]
     tags: Option<String>,
-    /// Type of queues that clients declare without a type.
+    /// Queue type to use when a client specifies none.
     #[arg(long, value_name = "TYPE")]
     default_queue_type: Option<String>,
     /// Warren accepts only false.
@@ -232,7 +232,7 @@ pub(super) struct User {
     /// Password of this user.
     #[arg(long, required_unless_present = "password_hash")]
     password: Option<String>,
-    /// Its hash in Base64, instead of the password.
+    /// Base64 password hash, instead of the password.
     #[arg(long, conflicts_with = "password")]
     password_hash: Option<String>,
     /// Algorithm of the hash, such as SHA512.
@@ -281,7 +281,7 @@ pub(super) struct Policy {
     /// JSON object with settings, such as `{"max-length": 1000}`.
     #[arg(long, value_parser = json_object)]
     definition: JsonObject,
-    /// Priority. The policy with the highest one applies.
+    /// If several policies match, the one with the highest priority applies.
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     priority: i64,
     /// queues, exchanges, all, classic_queues, quorum_queues or streams.

@@ -11,7 +11,7 @@ use crate::rabbitmq::operations::write_definitions;
 
 #[derive(Debug, Args)]
 pub(super) struct DefinitionsFile {
-    /// The file, or the word `definitions` of version 2.
+    /// The file, or the keyword `definitions` in version 2 syntax.
     #[arg(value_name = "FILE")]
     word: PathBuf,
     /// The file after the word `definitions`. Default: -, which is standard input or output.

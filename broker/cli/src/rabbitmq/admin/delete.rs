@@ -30,7 +30,7 @@ enum Object {
     Binding {
         #[command(flatten)]
         binding: Binding,
-        /// The column of `list bindings`, instead of the routing key and the arguments.
+        /// The key shown by `list bindings`, instead of the routing key and arguments.
         #[arg(long, conflicts_with_all = ["routing_key", "arguments"])]
         properties_key: Option<String>,
     },
@@ -43,7 +43,7 @@ enum Object {
     /// Remove the permissions of a user in a virtual host.
     #[command(alias = "permissions")]
     Permission(UserName),
-    /// Allow a user all routing keys of a topic exchange.
+    /// Remove a user's routing key restrictions on a topic exchange.
     #[command(name = "topic_permission", alias = "topic_permissions")]
     TopicPermission {
         #[command(flatten)]

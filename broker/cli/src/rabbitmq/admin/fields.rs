@@ -1,4 +1,4 @@
-//! The fields that several commands have.
+//! Fields shared by several commands.
 
 use clap::{Args, ValueEnum};
 use serde_json::{Map, Value};

@@ -99,7 +99,7 @@ pub(super) fn show_overview(api: &Api, columns: &Columns) -> Result<(), CommandE
 }
 
 impl Columns {
-    /// Returns the columns of the arguments, or else `default`.
+    /// Returns the requested columns, or else `default`.
     fn or<'a>(&'a self, default: &[&'a str]) -> Vec<&'a str> {
         if self.words.is_empty() && self.columns.is_empty() {
             return default.to_vec();
@@ -112,7 +112,7 @@ impl Columns {
     }
 }
 
-/// Refuses a word such as `vhost=shop`, which is a field of version 1.
+/// Rejects a column such as `vhost=shop`, which is really a version 1 field.
 fn column(word: &str) -> Result<String, &'static str> {
     if word.contains('=') {
         return Err("the name of a column contains no =");

@@ -16,7 +16,7 @@ use crate::rabbitmq::node::{failure, path, print};
 
 #[derive(Debug, Args)]
 pub(super) struct Publish {
-    /// The word of version 2.
+    /// The version 2 keyword.
     #[arg(value_name = "message", value_parser = ["message"], hide_possible_values = true)]
     noun: Option<String>,
     /// Name of the exchange. Default: the default exchange.
@@ -31,7 +31,7 @@ pub(super) struct Publish {
     /// Encoding of --payload.
     #[arg(long, default_value = "string", value_parser = ["string", "base64"], requires = "payload")]
     payload_encoding: String,
-    /// File with the body; - is standard input.
+    /// File containing the body, or - for standard input.
     #[arg(short = 'f', long, value_name = "FILE", default_value = "-")]
     payload_file: PathBuf,
     /// Properties as a JSON object. With `{"delivery_mode": 2}`, the message survives a restart.
@@ -69,7 +69,7 @@ impl Publish {
 
 #[derive(Debug, Args)]
 pub(super) struct Get {
-    /// The word of version 2, with which the command removes the messages by default.
+    /// The version 2 keyword. With it, the command removes the messages by default.
     #[arg(value_name = "messages", value_parser = ["messages"], hide_possible_values = true)]
     noun: Option<String>,
     /// Name of the queue.
@@ -113,14 +113,14 @@ impl Get {
         ];
         let messages = api.post(&path, &body)?;
         print_rows(&api.options, &messages, &columns)?;
-        // After a removal, an error could make a script discard the only copy.
+        // Once the messages are removed, failing could make a script discard the only copy.
         if mode.ends_with("requeue_true") {
             self.check_complete(&messages)?;
         }
         Ok(())
     }
 
-    /// Fails if the size limit of a response has omitted messages. A script may purge the queue after a success.
+    /// Fails if the response size limit cut off messages, because a script may take success as permission to purge the queue.
     fn check_complete(&self, messages: &Value) -> Result<(), CommandError> {
         if let Some(messages) = messages.as_array()
             && messages.len() < self.count

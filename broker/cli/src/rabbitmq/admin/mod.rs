@@ -19,7 +19,7 @@ use std::ffi::OsString;
 use super::Failure;
 use api::Api;
 
-/// The name of the link that runs these commands.
+/// Program name that runs these commands.
 pub(super) const NAME: &str = "rabbitmqadmin";
 
 /// Runs a command line, which begins with the name of the binary.

@@ -9,7 +9,7 @@ use super::api::usage;
 use crate::error::CommandError;
 use crate::management_client::ManagementClient;
 
-/// Prefixes of the variables with which version 2 selects a broker or a virtual host.
+/// Prefixes of the environment variables that version 2 uses to select a broker or a virtual host.
 const TARGET_VARIABLES: [&str; 5] = [
     "RABBITMQADMIN_API_PATH_PREFIX",
     "RABBITMQADMIN_BASE_URI",
@@ -26,16 +26,16 @@ pub(super) struct Options {
     /// Output format. Default: table.
     #[arg(short, long)]
     format: Option<Format>,
-    /// Print lists without borders and names of columns.
+    /// Print tables without borders or headers.
     #[arg(long, env = "RABBITMQADMIN_NON_INTERACTIVE_MODE")]
     pub(super) non_interactive: bool,
-    /// Column by which a list is sorted.
+    /// Column to sort by.
     #[arg(short = 'S', long, value_name = "COLUMN")]
     pub(super) sort: Option<String>,
     /// Reverse the order of a list.
     #[arg(short = 'R', long)]
     pub(super) sort_reverse: bool,
-    /// Print no confirmation, and no names of columns in the format tsv.
+    /// Suppress confirmations, and the header in tsv format.
     #[arg(short, long)]
     pub(super) quiet: bool,
     /// Seconds to wait for a response.
@@ -47,10 +47,10 @@ pub(super) struct Options {
         default_value_t = 60
     )]
     timeout: u64,
-    /// Refused with its own error.
+    /// Unsupported. Parsed only to give a helpful error.
     #[arg(short, long, hide = true)]
     config: Option<String>,
-    /// Refused with its own error.
+    /// Unsupported. Parsed only to give a helpful error.
     #[arg(short = 'N', long, hide = true)]
     node: Option<String>,
     #[command(
@@ -65,10 +65,10 @@ struct Server {
     /// Host of the management API. Default: localhost.
     #[arg(short = 'H', long, alias = "hostname")]
     host: Option<String>,
-    /// Its port. Default: 15672, or 15671 with TLS.
+    /// Management API port. Default: 15672, or 15671 with TLS.
     #[arg(short = 'P', long)]
     port: Option<u16>,
-    /// Its path behind a reverse proxy.
+    /// Path prefix, if the API is behind a reverse proxy.
     #[arg(long, value_name = "PATH")]
     path_prefix: Option<String>,
     /// Connect with HTTPS.
@@ -77,13 +77,13 @@ struct Server {
     /// URL of the management API, instead of the four options above.
     #[arg(short = 'U', long, value_name = "URL", conflicts_with_all = ["host", "port", "path_prefix", "use_tls"])]
     base_uri: Option<String>,
-    /// PEM file with the CAs for the server. Default: those of the operating system.
+    /// CA bundle (PEM) for verifying the server. Default: the system trust store.
     #[arg(long, alias = "ssl-ca-cert-file", value_name = "FILE")]
     tls_ca_cert_file: Option<PathBuf>,
-    /// User for the login. Default: guest.
+    /// User to log in as. Default: guest.
     #[arg(short, long, alias = "user", env = "RABBITMQADMIN_USERNAME")]
     username: Option<String>,
-    /// Password for the login. Default: guest.
+    /// Password to log in with. Default: guest.
     #[arg(
         short,
         long,
@@ -100,13 +100,13 @@ struct Server {
 pub(super) enum Format {
     /// A table with borders.
     Table,
-    /// Columns that tabs separate.
+    /// Tab-separated columns.
     Tsv,
     /// JSON in one line.
     RawJson,
     /// Indented JSON.
     PrettyJson,
-    /// The names in one line, for the loop of a shell script.
+    /// All names on one line, for use in a shell loop.
     Bash,
 }
 
@@ -122,8 +122,8 @@ impl Options {
     /// Returns a client for the server that the options name, or for the node on this host.
     ///
     /// # Errors
-    /// A file or variable of RabbitMQ's tool exists. It can name another broker or virtual host, so that a command without it
-    /// would change the wrong one.
+    /// A configuration file or variable for the real `rabbitmqadmin` exists. It may select another broker or virtual host, so ignoring it
+    /// could change the wrong one.
     pub(super) fn client(&self) -> Result<ManagementClient, CommandError> {
         if let Some(source) = self.find_configuration() {
             return Err(usage(

@@ -1,4 +1,4 @@
-//! The output of lists. Scripts parse it, so borders and cells are those of version 1.
+//! Table output. Scripts parse it, so borders and cells match version 1 exactly.
 
 use serde_json::Value;
 
@@ -7,7 +7,7 @@ use crate::error::CommandError;
 use crate::output::{column_widths, escape_control_characters, field};
 use crate::stdout;
 
-/// Prints columns of JSON objects, or all fields in the formats for JSON.
+/// Prints columns of JSON objects, or every field if the output format is JSON.
 pub(super) fn print_rows(
     options: &Options,
     objects: &Value,
@@ -37,7 +37,7 @@ pub(super) fn print_rows(
 
 fn cell(object: &Value, column: &str) -> String {
     let text = field(object, column).map(text_of).unwrap_or_default();
-    // The output can be the only copy of a message. A terminal would obey its control characters.
+    // The output may be the only copy of a message, so only escape control characters for a terminal.
     if column == "payload" && !stdout::is_terminal() {
         return text;
     }
@@ -59,7 +59,7 @@ fn with_tabs(rows: &[Vec<String>]) -> String {
     rows.iter().map(|row| row.join("\t") + "\n").collect()
 }
 
-/// The first row has the names of the columns.
+/// The first row is the header.
 fn with_borders(rows: &[Vec<String>]) -> String {
     let widths = column_widths(rows);
     let dashes: Vec<_> = widths.iter().map(|width| "-".repeat(width + 2)).collect();
