@@ -58,6 +58,9 @@ pub struct ManagementClient {
     /// Set by `rabbitmqadmin`, or cached from the password file, since standard input can only be read once.
     #[arg(skip)]
     password: OnceLock<String>,
+    /// A bearer token, which takes precedence over [`TOKEN_VARIABLE`].
+    #[arg(skip)]
+    token: Option<String>,
     /// CA bundle (PEM) for verifying the server. Default: the system trust store.
     #[arg(long, value_name = "FILE", help_heading = "Connection")]
     ca: Option<PathBuf>,
@@ -172,10 +175,20 @@ impl ManagementClient {
             user: None,
             password_file: None,
             password: OnceLock::new(),
+            token: None,
             ca: None,
             timeout,
             data_directory: DataDirectory::from_settings(),
             may_use_default_port: false,
+        }
+    }
+
+    /// Returns a client that authenticates to `url` with a bearer token, and waits `timeout` seconds for each response.
+    pub(crate) fn with_token(url: String, token: String, timeout: u64) -> Self {
+        Self {
+            url: Some(url),
+            token: Some(token),
+            ..Self::of_this_host(timeout)
         }
     }
 
@@ -286,8 +299,12 @@ impl ManagementClient {
         let Some(url) = &self.url else {
             return self.local_server(call);
         };
-        let authorization = match (&self.user, std::env::var(TOKEN_VARIABLE)) {
-            (None, Ok(token)) => format!("Bearer {token}"),
+        let token = self
+            .token
+            .clone()
+            .or_else(|| std::env::var(TOKEN_VARIABLE).ok());
+        let authorization = match (&self.user, token) {
+            (None, Some(token)) => format!("Bearer {token}"),
             (user, _) => basic(user.as_deref().unwrap_or("guest"), &self.password(call)?),
         };
         Ok(Server {

@@ -42,6 +42,8 @@ pub(crate) enum Proof {
     Credentials(Secret),
     /// A session token.
     Session(SessionId),
+    /// A login code, which this request has used up. Holds the credentials that the code was issued for.
+    LoginCode(Secret),
 }
 
 impl Caller {
@@ -137,9 +139,16 @@ impl Caller {
     }
 }
 
-/// Returns the credentials of a request or of its session.
+/// Returns the request's credentials, or those behind its session token or login code.
 fn read_authorization(headers: &HeaderMap, sessions: &Sessions) -> Option<(Credentials, Proof)> {
     let value = headers.get(AUTHORIZATION)?.as_bytes();
+    if let Some(code) = value.strip_prefix(b"Code ") {
+        let authorization = sessions.redeem_code(code, Instant::now())?;
+        return Some((
+            credentials(authorization.expose())?,
+            Proof::LoginCode(authorization),
+        ));
+    }
     let Some(token) = value.strip_prefix(b"Session ") else {
         return Some((credentials(value)?, Proof::Credentials(value.into())));
     };

@@ -114,6 +114,9 @@ pub(crate) const SESSION_TIME: Duration = Duration::from_secs(8 * 3_600);
 /// Idle timeout of a UI session.
 pub(crate) const SESSION_IDLE_TIME: Duration = Duration::from_secs(3_600);
 
+/// How long a one-time login code stays valid: long enough to start a browser, or to paste the link into one.
+pub(crate) const LOGIN_CODE_TIME: Duration = Duration::from_secs(120);
+
 /// Maximum UI sessions. A new login evicts the least recently used.
 pub(crate) const SESSIONS: usize = 1_024;
 

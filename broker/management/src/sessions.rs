@@ -5,6 +5,10 @@
 //! a deleted user or an expired access token then ends the session.
 //!
 //! A token is the Base64 of a session id of 16 bytes and the AES-256-GCM ciphertext.
+//!
+//! A login code is the token of a short-lived session that ends on first use. `kubectl warren ui` puts one in the link it opens,
+//! and the UI trades it for an ordinary session. Using the code destroys its key, so the copy in the browser's history is
+//! worthless. Codes count towards the same limits as sessions.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -18,7 +22,8 @@ use warren_platform::random::random;
 use warren_platform::sync::Mutex;
 
 use crate::limits::{
-    SESSION_IDLE_TIME, SESSION_REQUEST_IDS, SESSION_TIME, SESSIONS, SESSIONS_OF_TENANT,
+    LOGIN_CODE_TIME, SESSION_IDLE_TIME, SESSION_REQUEST_IDS, SESSION_TIME, SESSIONS,
+    SESSIONS_OF_TENANT,
 };
 
 /// Credentials are padded with spaces to a multiple of this length, so that a token hides the length of a password.
@@ -32,7 +37,14 @@ pub(crate) struct Sessions(Mutex<HashMap<SessionId, Session>>);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct SessionId([u8; 16]);
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Session,
+    LoginCode,
+}
+
 struct Session {
+    kind: Kind,
     tenant: Arc<str>,
     key: LessSafeKey,
     opened: Instant,
@@ -46,6 +58,20 @@ impl Sessions {
     ///
     /// At a limit, the least recently used session ends.
     pub(crate) fn open(&self, tenant: Arc<str>, authorization: &Secret, now: Instant) -> String {
+        self.insert(Kind::Session, tenant, authorization, now)
+    }
+
+    /// Like [`Self::open`], but returns a login code for [`Self::redeem_code`].
+    pub(super) fn issue_code(
+        &self,
+        tenant: Arc<str>,
+        authorization: &Secret,
+        now: Instant,
+    ) -> String {
+        self.insert(Kind::LoginCode, tenant, authorization, now)
+    }
+
+    fn insert(&self, kind: Kind, tenant: Arc<str>, authorization: &Secret, now: Instant) -> String {
         let id = SessionId(random().to_le_bytes());
         let key = random_key();
         let token = [&id.0[..], &encrypt(&key, authorization.expose())].concat();
@@ -56,6 +82,7 @@ impl Sessions {
         sessions.insert(
             id,
             Session {
+                kind,
                 tenant,
                 key,
                 opened: now,
@@ -68,12 +95,22 @@ impl Sessions {
 
     /// Returns the session of a token with its header `Authorization`. `None`: the token is invalid, or the session has ended.
     pub(crate) fn resume(&self, token: &[u8], now: Instant) -> Option<(SessionId, Secret)> {
+        self.use_token(Kind::Session, token, now)
+    }
+
+    /// Consumes a login code and returns its `Authorization` header, or `None` if the code is invalid, expired or already used.
+    pub(super) fn redeem_code(&self, code: &[u8], now: Instant) -> Option<Secret> {
+        let (_, authorization) = self.use_token(Kind::LoginCode, code, now)?;
+        Some(authorization)
+    }
+
+    fn use_token(&self, kind: Kind, token: &[u8], now: Instant) -> Option<(SessionId, Secret)> {
         let mut token = BASE64_URL_SAFE_NO_PAD.decode(token).ok()?;
         let (id, encrypted) = token.split_first_chunk_mut()?;
         let id = SessionId(*id);
         let mut sessions = self.0.lock();
         let session = sessions.get_mut(&id)?;
-        if session.is_expired(now) {
+        if session.kind != kind || session.is_expired(now) {
             return None;
         }
         let padded = session
@@ -83,7 +120,11 @@ impl Sessions {
         let authorization = Secret::from(padded.trim_ascii_end());
         // The buffer has the plain credentials now, and `Secret` overwrites it.
         drop(Secret::from(token));
-        session.used = now;
+        match kind {
+            Kind::Session => session.used = now,
+            // Remove it under the same lock, so that only one of two concurrent requests succeeds.
+            Kind::LoginCode => drop(sessions.remove(&id)),
+        }
         Some((id, authorization))
     }
 
@@ -111,7 +152,12 @@ impl Sessions {
 
 impl Session {
     fn is_expired(&self, now: Instant) -> bool {
-        now >= self.opened + SESSION_TIME || now >= self.used + SESSION_IDLE_TIME
+        match self.kind {
+            Kind::Session => {
+                now >= self.opened + SESSION_TIME || now >= self.used + SESSION_IDLE_TIME
+            }
+            Kind::LoginCode => now >= self.opened + LOGIN_CODE_TIME,
+        }
     }
 }
 
@@ -193,6 +239,61 @@ mod tests {
             now += SESSION_IDLE_TIME / 2;
         }
         assert!(sessions.resume(&busy, now).is_none());
+    }
+
+    fn issue_code(sessions: &Sessions, now: Instant) -> Vec<u8> {
+        sessions
+            .issue_code("a".into(), &AUTHORIZATION.into(), now)
+            .into_bytes()
+    }
+
+    #[test]
+    fn login_code_works_only_once() {
+        let sessions = Sessions::default();
+        let now = Instant::now();
+        let code = issue_code(&sessions, now);
+        let authorization = sessions.redeem_code(&code, now).expect("a valid code");
+        assert_eq!(authorization.expose(), AUTHORIZATION);
+        assert!(sessions.redeem_code(&code, now).is_none());
+    }
+
+    #[test]
+    fn login_code_expires() {
+        let sessions = Sessions::default();
+        let start = Instant::now();
+        let in_time = issue_code(&sessions, start);
+        let late = issue_code(&sessions, start);
+        assert!(
+            sessions
+                .redeem_code(&in_time, start + LOGIN_CODE_TIME / 2)
+                .is_some()
+        );
+        assert!(
+            sessions
+                .redeem_code(&late, start + LOGIN_CODE_TIME)
+                .is_none()
+        );
+    }
+
+    #[test]
+    fn login_codes_and_session_tokens_are_not_interchangeable() {
+        let sessions = Sessions::default();
+        let now = Instant::now();
+        assert!(sessions.resume(&issue_code(&sessions, now), now).is_none());
+        assert!(
+            sessions
+                .redeem_code(&open(&sessions, "a", now), now)
+                .is_none()
+        );
+    }
+
+    #[test]
+    fn login_codes_count_towards_the_session_limit() {
+        let sessions = Sessions::default();
+        for _ in 0..2 * SESSIONS_OF_TENANT {
+            issue_code(&sessions, Instant::now());
+        }
+        assert_eq!(sessions.0.lock().len(), SESSIONS_OF_TENANT);
     }
 
     #[test]

@@ -62,11 +62,11 @@ fn check_page(kubernetes: &Kubernetes) -> Result<()> {
         .spawn()?;
     let mut address = String::new();
     BufReader::new(page.stdout.take().context("an output")?).read_line(&mut address)?;
-    let (url, token) = address
+    let (url, code) = address
         .trim()
-        .split_once("#token=")
-        .context("the address has a token")?;
-    let authorization = format!("authorization: Bearer {token}");
+        .split_once("#code=")
+        .context("the address has a login code")?;
+    let authorization = format!("authorization: Code {code}");
     let user = output_of(Command::new("curl").args([
         "-sS",
         "-H",
@@ -75,7 +75,7 @@ fn check_page(kubernetes: &Kubernetes) -> Result<()> {
     ]));
     kill_process_group(Pid::from_child(&page), Signal::TERM)?;
     page.wait()?;
-    ensure!(user?.contains("administrator"), "the token is not accepted");
+    ensure!(user?.contains("administrator"), "the code is not accepted");
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use warren_testkit::{AUDIENCE, HANG, IdentityProvider, Key, http_request};
+use warren_testkit::{AUDIENCE, HANG, IdentityProvider, Key, http_request, status_and_body};
 
 use super::UiSession;
 
@@ -24,23 +24,32 @@ fn wrong_password_is_refused_and_no_address_contains_it() -> Result<()> {
 }
 
 #[test]
-fn token_in_the_address_logs_in_only_on_localhost_and_after_a_question() -> Result<()> {
+fn login_link_works_once_on_localhost_after_confirmation() -> Result<()> {
     let ui = UiSession::start_logged_out("")?;
     let access = std::fs::read(ui.directory.path().join("local-access.json"))?;
     let access: Value = serde_json::from_slice(&access)?;
-    let token = access["token"].as_str().context("a token")?;
+    let bearer = format!("Bearer {}", access["token"].as_str().context("a token")?);
+    let request = "POST /api/warren/session/code";
+    let (_, body) = status_and_body(&http_request(ui.broker.management, request, &bearer, "")?)?;
+    let body: Value = serde_json::from_str(&body)?;
+    let code = body["code"].as_str().context("a code")?;
     let page = format!("http://{}/", ui.broker.management);
     let port = ui.broker.management.port();
     ui.browser
-        .open(&format!("http://broker.localhost:{port}/#token={token}"))?;
+        .open(&format!("http://broker.localhost:{port}/#code={code}"))?;
     ui.browser.wait_for("works only on localhost")?;
-    ui.browser.open(&format!("{page}#token={token}"))?;
+    ui.browser.open(&format!("{page}#code={code}"))?;
     ui.browser.wait_for("You will act as local command.")?;
     ensure!(ui.browser.run("return localStorage.length")? == 0);
     ui.browser.click("Continue")?;
     ui.browser.wait_for("Ready for the first queue")?;
     let address = ui.browser.run("return location.href")?;
-    ensure!(!address.to_string().contains(token), "{address}");
+    ensure!(!address.to_string().contains(code), "{address}");
+
+    // Leave the page first, because changing only the fragment would not reload it.
+    ui.browser.open("about:blank")?;
+    ui.browser.open(&format!("{page}#code={code}"))?;
+    ui.browser.wait_for("has expired or was already used")?;
     Ok(())
 }
 

@@ -9,6 +9,7 @@ mod recover;
 mod scale;
 mod select;
 mod tenant;
+mod ui;
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, BufRead, BufReader};
@@ -21,11 +22,11 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use serde_json::Value;
 
-use crate::stderr;
 use crate::{manual, stdout};
 use pause::Pause;
 use recover::Recover;
 use tenant::SharedBroker;
+use ui::Ui;
 
 /// The file name that kubectl looks for.
 const PLUGIN: &str = "kubectl-warren";
@@ -117,13 +118,6 @@ struct Drain {
     arguments: Vec<String>,
 }
 
-#[derive(Debug, Args)]
-struct Ui {
-    /// Print the address instead of opening a browser.
-    #[arg(long)]
-    print: bool,
-}
-
 /// kubectl's flags for selecting the cluster and namespace, which are passed on to every kubectl call.
 #[derive(Debug, Args)]
 struct Kubectl {
@@ -206,7 +200,7 @@ impl Plugin {
                 return consumer.run(&self.kubectl, &self.message_queue()?, false);
             }
             Command::ExplainScale => return self.kubectl.explain_scale(&self.message_queue()?),
-            Command::Ui(ui) => return self.kubectl.open_ui(&self.message_queue()?, ui),
+            Command::Ui(ui) => return ui.run(&self.kubectl, &self.message_queue()?),
             Command::Completions { shell } => {
                 return manual::completions(*shell, Self::command(), PLUGIN)
                     .map(|()| ExitCode::SUCCESS);
@@ -341,32 +335,6 @@ impl Kubectl {
         })
     }
 
-    /// Forwards a port to the management UI until the user ends the command.
-    fn open_ui(&self, name: &str, ui: &Ui) -> anyhow::Result<ExitCode> {
-        let (token, mut forward) = if let Some(shared) = SharedBroker::named(self, name) {
-            let session = shared.open()?;
-            (session.token, session.forward)
-        } else {
-            let mut process = self.exec(name, false);
-            let token = process
-                .arg("token")
-                .stderr(Stdio::inherit())
-                .output()
-                .context(MISSING)?;
-            if !token.status.success() {
-                return Ok(exit_code(token.status));
-            }
-            let token = String::from_utf8_lossy(&token.stdout).trim().to_owned();
-            (token, self.forward(&format!("statefulset/{name}"), 15672)?)
-        };
-        let url = format!("http://{}/#token={token}", forward.address);
-        if ui.print || !open_browser(&url) {
-            stdout::print(format!("{url}\n").as_bytes())?;
-        }
-        stderr::print_line("the management UI is available until you end this command");
-        Ok(exit_code(forward.process.wait()?))
-    }
-
     /// Forwards a free local port to a port of a pod.
     fn forward(&self, pod: &str, port: u16) -> anyhow::Result<Forward> {
         let mut command = self.process();
@@ -431,17 +399,6 @@ fn forwarded_address(line: &str) -> Option<&str> {
     line.strip_prefix("Forwarding from ")?
         .split_once(" -> ")
         .map(|(address, _)| address)
-}
-
-/// Opens `url` in the default browser, and returns whether that worked.
-fn open_browser(url: &str) -> bool {
-    let program = if cfg!(target_os = "macos") {
-        "open"
-    } else {
-        "xdg-open"
-    };
-    let opened = Process::new(program).arg(url).status();
-    opened.is_ok_and(|status| status.success())
 }
 
 fn exit_code(status: ExitStatus) -> ExitCode {

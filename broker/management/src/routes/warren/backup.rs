@@ -88,7 +88,7 @@ async fn end_demotion(request: ApiRequest) -> ApiResult {
 pub(crate) fn check_demotion(route: &Route, handles: &ApiHandles) -> Result<(), ApiError> {
     let is_permitted = route.method == Method::Get
         || route.path == DEMOTION
-        || route.path == super::session::PATH
+        || route.path.starts_with(super::session::PATH)
         || route.path == "/api/warren/hand-over"
         || route.path.starts_with("/api/warren/members");
     if !handles.parameters.has_started_demoted() || is_permitted {

@@ -18,6 +18,12 @@ pub(crate) const ROUTES: &[Route] = &[
         "Open a session. Further requests can send its `token` as `Authorization: Session <token>`, instead of the credentials.",
         Sync(open),
     ),
+    post(
+        "/api/warren/session/code",
+        Access::Management,
+        "Get a one-time login `code`, valid for two minutes. To open a session with it, send `Authorization: Code <code>`.",
+        Sync(issue_code),
+    ),
     delete(
         PATH,
         Access::Login,
@@ -28,7 +34,9 @@ pub(crate) const ROUTES: &[Route] = &[
 
 fn open(request: &ApiRequest) -> ApiResult {
     // Otherwise a stolen token could be renewed for ever.
-    let Proof::Credentials(authorization) = &request.caller.proof else {
+    let (Proof::Credentials(authorization) | Proof::LoginCode(authorization)) =
+        &request.caller.proof
+    else {
         return Err(ApiError::bad_request(
             "a session cannot open another one; send a password or an access token",
         ));
@@ -36,6 +44,18 @@ fn open(request: &ApiRequest) -> ApiResult {
     let sessions = &request.handles.sessions;
     let token = sessions.open(request.caller.tenant(), authorization, Instant::now());
     Ok(ApiResponse::Json(json!({"token": token})))
+}
+
+fn issue_code(request: &ApiRequest) -> ApiResult {
+    // If a session or a code could get another code, a stolen one could be renewed forever.
+    let Proof::Credentials(authorization) = &request.caller.proof else {
+        return Err(ApiError::bad_request(
+            "getting a login code requires a password or an access token",
+        ));
+    };
+    let sessions = &request.handles.sessions;
+    let code = sessions.issue_code(request.caller.tenant(), authorization, Instant::now());
+    Ok(ApiResponse::Json(json!({"code": code})))
 }
 
 fn close(request: &ApiRequest) -> ApiResult {

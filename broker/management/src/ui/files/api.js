@@ -49,7 +49,17 @@ export function isLoggedIn() {
 
 /** Exchanges credentials for a session. `authorization`: the value of the HTTP header. */
 export async function openSession(authorization) {
+  useSession(await requestSession(authorization));
+}
+
+/** Like `openSession`, but only returns the session's token, without logging the browser in. */
+export async function requestSession(authorization) {
   const { token } = await send('POST', 'warren/session', undefined, { headers: { authorization } });
+  return token;
+}
+
+/** Logs the browser in with a session's token. */
+export function useSession(token) {
   session = token;
   localStorage.setItem(SESSION_KEY, token);
 }

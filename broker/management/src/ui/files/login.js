@@ -1,6 +1,6 @@
 // The login with a password, with a token issuer or with a link, and the logout.
 
-import { forgetSession, isLoggedIn, openSession, send, storageKey } from './api.js';
+import { forgetSession, isLoggedIn, openSession, requestSession, send, storageKey, useSession } from './api.js';
 import { clearNotes, notifyFailure } from './dialog.js';
 import { element } from './elements.js';
 import { textField } from './fields.js';
@@ -18,7 +18,8 @@ export async function logIn() {
   let notice = sessionStorage.getItem(NOTICE_KEY);
   sessionStorage.removeItem(NOTICE_KEY);
   try {
-    const token = (await tokenOfLink()) ?? (await completeLogin());
+    await logInWithLink();
+    const token = await completeLogin();
     if (token) await openSession(`Bearer ${token}`);
   } catch (error) {
     notice = error.isLoginNeeded ? 'The broker has refused the token. Its log has the reason.' : error.message;
@@ -47,13 +48,25 @@ export function leave(notice) {
   location.reload();
 }
 
-/** Returns the token of a link with `#token=`, if the visitor agrees. Anybody can send a link with their own token. */
-async function tokenOfLink() {
-  const token = location.hash.match(/^#token=(.+)/)?.[1];
-  if (!token) return null;
+/** Logs in with the one-time code in a `#code=` link, if there is one. */
+async function logInWithLink() {
+  const code = location.hash.match(/^#code=(.+)/)?.[1];
+  if (!code) return;
   history.replaceState(null, '', '#/');
-  if (!LOOPBACK.includes(location.hostname)) throw new Error('A link with a token works only on localhost.');
-  const { name } = await send('GET', 'whoami', undefined, { headers: { authorization: `Bearer ${token}` } });
+  if (!LOOPBACK.includes(location.hostname)) throw new Error('A login link works only on localhost.');
+  // Redeem the code before asking, so that nobody else can use it while the question is on screen.
+  const token = await requestSession(`Code ${code}`).catch((error) => {
+    if (!error.isLoginNeeded) throw error;
+    throw new Error('This login link has expired or was already used. Run kubectl warren ui again.');
+  });
+  const headers = { authorization: `Session ${token}` };
+  const { name } = await send('GET', 'whoami', undefined, { headers });
+  if (await confirmUser(name)) useSession(token);
+  else await send('DELETE', 'warren/session', undefined, { headers });
+}
+
+/** Asks whether to log in as `name`. Anybody can send a link to their own account, so never skip this. */
+function confirmUser(name) {
   return new Promise((resolve) => {
     show(
       element(
@@ -73,8 +86,8 @@ async function tokenOfLink() {
             element('code', {}, 'kubectl warren ui'),
             ' yourself.',
           ),
-          button('Continue', () => resolve(token), { class: 'primary' }),
-          button('Cancel', () => resolve(null)),
+          button('Continue', () => resolve(true), { class: 'primary' }),
+          button('Cancel', () => resolve(false)),
         ),
       ),
     );
