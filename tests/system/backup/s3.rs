@@ -161,7 +161,7 @@ fn idle_broker_reports_a_failing_store(proxy: &S3Proxy) -> Result<()> {
     archived(&node.broker)?;
     proxy.set(S3Fault::Unavailable);
     wait_for_problem(&node.broker, "backup_failed", true)?;
-    assert_fails(node.run(&["status"]), "its backup fails");
+    assert_fails(node.run(&["status"]), "backups are failing");
     proxy.set(S3Fault::None);
     wait_for_problem(&node.broker, "backup_failed", false)
 }

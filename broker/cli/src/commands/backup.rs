@@ -1,4 +1,4 @@
-//! `warren backup`: the commands for a running node.
+//! `warren backup`: the subcommands that talk to a running node.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 use warren_contract::names::SHOVELS_STOPPED;
 
-use crate::error::{CommandError, NOT_FOUND};
+use crate::error::{CommandError, NOT_FOUND, TIMEOUT};
 use crate::management_client::{
     ADMINISTRATOR, Call, MANAGEMENT, ManagementClient, json as response_json,
 };
@@ -20,22 +20,19 @@ const DEMOTION: &str = "/api/warren/backup/demotion";
 const FULL_COPY: &str = "/api/warren/backup/full-copy";
 const QUEUE_RESTORE: &str = "/api/warren/backup/queue-restore";
 
-/// Pause between two looks at work that runs in the node.
+/// How often to poll an operation that runs in the node.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Time for which a command waits for a node that has stopped responding during a restore.
-const PATIENCE: Duration = Duration::from_secs(120);
-
-/// The exit code after a timeout.
-const TIMEOUT: u8 = 7;
+/// How long to keep polling a node that has become unresponsive during a restore.
+const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The flags of `backup demote`.
 #[derive(Debug, Args)]
 pub struct Demote {
-    /// Serve clients again. Do this only if no standby has taken over.
+    /// End the demotion and serve clients again. Only do this if no standby has taken over.
     #[arg(long)]
     end: bool,
-    /// Seconds to wait for the token.
+    /// Seconds to wait for the demotion token.
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
     #[command(flatten)]
@@ -45,22 +42,22 @@ pub struct Demote {
 /// The flags of `backup restore-queue` and `backup restore-vhost`.
 #[derive(Debug, Args)]
 pub struct QueueRestore {
-    /// A moment before the loss, such as 2026-12-23T09:00:00Z. The audit log has the times of purges and deletions.
+    /// Point in time to restore to, such as 2026-12-23T09:00:00Z. The audit log shows when a queue was purged or deleted.
     #[arg(long)]
     time: String,
-    /// Add the messages to queues that are not empty. Messages that a queue still has are then duplicated.
+    /// Restore into queues that are not empty. Messages that are still in a queue will be duplicated.
     #[arg(long)]
     append: bool,
-    /// Omit this number of messages, to continue an interrupted restore. Implies --append.
+    /// Skip this many messages, to resume an interrupted restore. Implies --append.
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     skip: u64,
-    /// Fail unless the moment has this number of messages. Otherwise new or repaired damage lets --skip omit the wrong ones.
+    /// Fail unless the recovery point has this many messages. Guards --skip against the backup being corrupted or repaired in between.
     #[arg(long, value_name = "COUNT")]
     total: Option<u64>,
-    /// Give messages their whole time to live again, instead of the rest that they had at the moment.
+    /// Reset each message's TTL, instead of keeping the time it had left.
     #[arg(long)]
     renew_ttl: bool,
-    /// Continue without damaged objects of the backup, and list the loss. Also restore queues that have lost their dead-letter
+    /// Skip corrupt backup objects, and list what was lost. Also restore queues that have lost their dead-letter
     /// route, restore expired messages, and let full streams drop their oldest messages.
     #[arg(long)]
     accept_loss: bool,
@@ -71,9 +68,9 @@ pub struct QueueRestore {
 }
 
 impl QueueRestore {
-    /// Restores a queue, or all queues of a virtual host, and prints the numbers of their messages.
+    /// Restores a queue, or all queues of a virtual host, and prints the message counts.
     pub fn run(&self, vhost: &str, queue: Option<&str>) -> anyhow::Result<()> {
-        let purpose = "the restore has failed";
+        let purpose = "the restore failed";
         let body = json!({
             "vhost": vhost,
             "queue": queue,
@@ -100,7 +97,7 @@ impl QueueRestore {
                     answered = Instant::now();
                 }
                 Err(error) if error.code != NOT_FOUND => {
-                    if answered.elapsed() > PATIENCE {
+                    if answered.elapsed() > UNRESPONSIVE_TIMEOUT {
                         let hint = format!(
                             "it may still be running; GET {QUEUE_RESTORE} shows its progress"
                         );
@@ -115,7 +112,7 @@ impl QueueRestore {
                 }
                 _ => {
                     report["state"] = "failed".into();
-                    report["reason"] = "the broker has restarted or has another leader. A repeated command may need --append".into();
+                    report["reason"] = "the broker has restarted or changed leader. To try again, you may need --append".into();
                 }
             }
         }
@@ -124,7 +121,7 @@ impl QueueRestore {
             let hint = match report["handled"].as_u64().unwrap_or_default() {
                 handled if handled == self.skip || report["total"] == handled => ERRORS.to_owned(),
                 handled => format!(
-                    "to continue, repeat the command with --skip {handled} --total {}, unless the restored messages were deleted meanwhile",
+                    "to resume, run the command again with --skip {handled} --total {}, unless the restored messages have been deleted since",
                     report["total"]
                 ),
             };
@@ -133,12 +130,12 @@ impl QueueRestore {
         let queues = report["queues"].as_array().map_or(&[][..], Vec::as_slice);
         if queues.is_empty() {
             stderr::print_line(
-                "no message was restored; the backup of a single broker has no transient ones",
+                "no messages were restored. Note that a single broker does not back up transient messages",
             );
         }
         if !self.accept_loss && queues.iter().any(|queue| queue["damaged"] != 0) {
-            let reason = "some messages were already damaged when they were uploaded";
-            let hint = "all others are restored, so do not repeat the command";
+            let reason = "some messages were already corrupt when they were uploaded";
+            let hint = "all other messages were restored, so don't run the command again";
             return Err(CommandError::new("the restore is incomplete", 1, reason, hint).into());
         }
         Ok(())
@@ -168,17 +165,17 @@ pub fn full_copy(client: &ManagementClient) -> anyhow::Result<()> {
         if backup["state"] == "failing" || backup["state"] == "refused" {
             let reason = backup["last_failure_reason"].as_str().unwrap_or_default();
             return Err(
-                CommandError::new(purpose, 1, reason, "the node tries again by itself").into(),
+                CommandError::new(purpose, 1, reason, "the node will retry automatically").into(),
             );
         }
         if backup["full_copy_requested"].as_str() < requested["time"].as_str() {
             let reason = "the broker has restarted or has another leader";
-            return Err(CommandError::new(purpose, 1, reason, "repeat the command").into());
+            return Err(CommandError::new(purpose, 1, reason, "try again").into());
         }
     }
 }
 
-/// Fails if the latest moment can only be restored with a loss.
+/// Fails if the latest recovery point cannot be restored without losing data.
 fn check_records(backup: &Value, purpose: &str) -> Result<(), CommandError> {
     if backup["damaged_records"] == true {
         let reason = "the backup has damaged records from the node's disk";
@@ -189,12 +186,12 @@ fn check_records(backup: &Value, purpose: &str) -> Result<(), CommandError> {
 
 /// Prints the state of a node's backup.
 pub fn status(output: &OutputFlags, client: &ManagementClient) -> anyhow::Result<()> {
-    let purpose = "the state of the backup cannot be read";
+    let purpose = "cannot read the backup status";
     let answer = response_json(&client.call(&Call::get(purpose, PATH, MANAGEMENT))?);
     let backup = &answer["backup"];
     if answer["demoted"] == true {
         stderr::print_line(
-            "the node is demoted and refuses clients; `warren backup demote --end` ends that",
+            "the node is demoted and refuses clients; run `warren backup demote --end` to undo that",
         );
     }
     if let Some(reason) = answer["restore_problem"].as_str() {
@@ -202,18 +199,20 @@ pub fn status(output: &OutputFlags, client: &ManagementClient) -> anyhow::Result
         return Err(CommandError::unhealthy(reason.to_owned(), ERRORS).into());
     }
     if backup.is_null() {
-        let hint = "set backup.destination, or spec.backup of the MessageQueue";
-        return Err(CommandError::new(purpose, NOT_FOUND, "the node writes none", hint).into());
+        let hint = "set backup.destination, or spec.backup in the MessageQueue";
+        return Err(
+            CommandError::new(purpose, NOT_FOUND, "backups are not configured", hint).into(),
+        );
     }
     print(output, backup)?;
     if backup["state"] == "failing" || backup["state"] == "refused" {
-        let hint = "see last_failure_reason; the node tries again";
-        return Err(CommandError::unhealthy("its backup fails".to_owned(), hint).into());
+        let hint = "see last_failure_reason. The node will retry automatically";
+        return Err(CommandError::unhealthy("backups are failing".to_owned(), hint).into());
     }
     if backup["state"] == "damaged" {
         let hint = "the node uploads its log again";
         return Err(CommandError::unhealthy(
-            "the latest moment of its backup is damaged".to_owned(),
+            "the latest recovery point is corrupt".to_owned(),
             hint,
         )
         .into());
@@ -228,27 +227,27 @@ pub fn status(output: &OutputFlags, client: &ManagementClient) -> anyhow::Result
     match problem(client, &kinds)?.or(damage) {
         Some(reason) => Err(CommandError::unhealthy(reason, ERRORS).into()),
         None if backup["state"] == "starting" => {
-            let reason = "it has not completed an upload since its start".to_owned();
-            Err(CommandError::unhealthy(reason, "repeat the command").into())
+            let reason = "it has not completed an upload since it started".to_owned();
+            Err(CommandError::unhealthy(reason, "try again").into())
         }
         None if backup["last_checked"].is_null() => {
-            let reason = "it has not checked the objects of its backup since its start".to_owned();
-            Err(CommandError::unhealthy(reason, "repeat the command").into())
+            let reason = "it has not verified the backup since it started".to_owned();
+            Err(CommandError::unhealthy(reason, "try again").into())
         }
         None => Ok(()),
     }
 }
 
-/// The hint for errors of a backup.
-pub const ERRORS: &str = "docs/backup.md lists the errors with their remedies";
+/// The default hint for backup errors.
+pub const ERRORS: &str = "docs/backup.md explains how to fix each error";
 
-/// The problem of a backup whose latest moment may be damaged.
+/// The health issue raised when the latest recovery point may be corrupt.
 const UNVERIFIED: &str = "backup_unverified";
 
-/// Returns the message of the node's first problem with one of these kinds.
+/// Returns the message of the node's first health issue of one of these kinds.
 fn problem(client: &ManagementClient, kinds: &[&str]) -> Result<Option<String>, CommandError> {
     let call = Call::get(
-        "the problems cannot be read",
+        "cannot read health issues",
         "/api/warren/problems",
         MANAGEMENT,
     );
@@ -266,10 +265,10 @@ pub fn start_shovels(client: &ManagementClient) -> anyhow::Result<()> {
     let path = format!("/api/global-parameters/{SHOVELS_STOPPED}");
     let call = Call {
         method: Method::DELETE,
-        ..Call::get("the shovels cannot be started", &path, ADMINISTRATOR)
+        ..Call::get("cannot start the shovels", &path, ADMINISTRATOR)
     };
     match client.call(&call) {
-        // The shovels are not stopped.
+        // They weren't stopped in the first place.
         Err(error) if error.code == NOT_FOUND => Ok(()),
         answer => Ok(answer.map(drop)?),
     }
@@ -278,7 +277,7 @@ pub fn start_shovels(client: &ManagementClient) -> anyhow::Result<()> {
 impl Demote {
     /// Begins or ends the demotion.
     pub fn run(&self) -> anyhow::Result<()> {
-        let purpose = "the demotion cannot be changed";
+        let purpose = "cannot change the demotion";
         if !self.end {
             self.check_backup(purpose)?;
         }
@@ -295,18 +294,22 @@ impl Demote {
         }
         let deadline = Instant::now() + Duration::from_secs(self.seconds);
         while Instant::now() < deadline {
-            // The node starts again meanwhile.
+            // Ignore errors: the node restarts as part of the demotion.
             let response = self.client.call(&Call::get(purpose, PATH, MANAGEMENT));
             let answer = response.as_ref().map(response_json).unwrap_or_default();
             if answer["demoted"] == false {
-                let reason = "somebody has cancelled the demotion, or the node's disk has lost it with other records";
+                let reason = "the demotion was cancelled, or the node's disk lost it along with other records";
                 let hint = "run `warren backup status`";
-                return Err(
-                    CommandError::new("the node serves clients again", 1, reason, hint).into(),
-                );
+                return Err(CommandError::new(
+                    "the node is serving clients again",
+                    1,
+                    reason,
+                    hint,
+                )
+                .into());
             }
             if let Some(reason) = answer["backup"]["demotion_failure"].as_str() {
-                let failure = "the node is demoted, but a planned swap would lose messages";
+                let failure = "the node is demoted, but a switchover would lose messages";
                 return Err(CommandError::new(failure, 1, reason, ERRORS).into());
             }
             if let Some(token) = answer["backup"]["demotion_token"].as_str() {
@@ -318,7 +321,7 @@ impl Demote {
             }
             sleep(POLL_INTERVAL);
         }
-        let why = format!("its backup is not complete after {} s", self.seconds);
+        let why = format!("the backup is still incomplete after {} s", self.seconds);
         let hint = "run `warren backup status`; to serve clients again, add --end";
         Err(CommandError::new("the node is demoted, but has no token", TIMEOUT, why, hint).into())
     }
@@ -343,7 +346,7 @@ impl Demote {
     }
 }
 
-/// Prints a JSON object, or a line for each of its fields with a value, and for each item of a list.
+/// Prints `fields` as JSON, or as text with one line per non-null field or list item.
 pub fn print(output: &OutputFlags, fields: &Value) -> anyhow::Result<()> {
     if output.format() == Format::Json {
         return Ok(stdout::print(format!("{fields:#}\n").as_bytes())?);
@@ -363,7 +366,7 @@ pub fn print(output: &OutputFlags, fields: &Value) -> anyhow::Result<()> {
     Ok(stdout::print(text.as_bytes())?)
 }
 
-/// Returns a value in one line. An object becomes pairs of name and value.
+/// Formats a value on one line, with objects as `name: value` pairs.
 fn show(value: &Value) -> String {
     match value {
         Value::String(text) => escape_control_characters(text),
