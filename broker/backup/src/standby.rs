@@ -13,13 +13,13 @@
 use std::convert::Infallible;
 use std::fs;
 use std::io::{self, ErrorKind};
+use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail, ensure};
 use axum::Router;
-use axum::extract::State;
+use axum::extract;
 use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::get;
@@ -89,23 +89,70 @@ pub struct Standby {
     destination: Option<Destination>,
     /// The place of the backup that the broker will write.
     next_backup: Option<Location>,
-    /// True until the broker knows whether it restores its own backup.
-    is_waiting: AtomicBool,
     metrics: Metrics,
-    /// The last downloaded moment.
-    moment: Mutex<Option<Moment>>,
-    /// True if this moment ends a demotion.
-    is_writer_demoted: AtomicBool,
-    /// The last failure of the [`LagWatch`], while it lasts.
-    lag: Mutex<Option<String>>,
-    /// The first damage whose loss is accepted.
-    damage: Mutex<Option<String>>,
-    /// See [`Source::missing_until`].
-    missing_until: Mutex<Option<String>>,
-    /// The time at which the problem was set.
-    problem_since: Mutex<Instant>,
+    progress: Mutex<Progress>,
     /// Notified after each successful request to the source.
     reads: Arc<Notify>,
+}
+
+/// What the broker is doing until it may serve clients. [`Standby::run`] makes all transitions.
+///
+/// | state | initial state if | leaves when | to |
+/// | --- | --- | --- | --- |
+/// | `Waiting` | the broker's own destination may hold a backup | the destination is empty | done, with no data |
+/// | | | the writer is unresponsive and `backup.if_exists` is `restore` | `Restoring` |
+/// | `Restoring` | `[restore]` is set without `standby` | the download is complete | done |
+/// | | | the same, but the destination is no longer abandoned | `Waiting` |
+/// | `Following` | `restore.standby` is set | the backup ends with the promotion token | done (switchover) |
+/// | `FailingOver` | `restore.standby` and `accept_loss` are set | nothing more can be downloaded | done (failover) |
+///
+/// There is no transition from `Following` to `FailingOver`: changing `[restore]` restarts the process, which picks its
+/// initial state again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum State {
+    /// Waiting to learn whether to restore the backup at the broker's own destination.
+    Waiting,
+    /// Downloading one recovery point, retrying until that succeeds.
+    Restoring,
+    /// Downloading each new recovery point as a standby.
+    Following {
+        /// Whether the last downloaded manifest ends a demotion.
+        is_writer_demoted: bool,
+        /// Why the [`LagWatch`] considers this standby behind, if it does.
+        lag: Option<String>,
+    },
+    /// Downloading whatever is still readable before taking over without a token.
+    FailingOver,
+}
+
+impl State {
+    fn initial(config: &RestoreConfig, destination: Option<&Destination>) -> Self {
+        if destination.is_some() {
+            Self::Waiting
+        } else if !config.standby {
+            Self::Restoring
+        } else if config.accept_loss {
+            Self::FailingOver
+        } else {
+            Self::Following {
+                is_writer_demoted: false,
+                lag: None,
+            }
+        }
+    }
+}
+
+/// The current [`State`], and the results that carry over from one state to the next.
+struct Progress {
+    state: State,
+    /// The newest recovery point that is completely downloaded.
+    moment: Option<Moment>,
+    /// The first corruption that was accepted as a loss.
+    damage: Option<String>,
+    /// See [`Source::missing_until`].
+    missing_until: Option<String>,
+    /// When the health issue's text last changed.
+    problem_since: Instant,
 }
 
 /// The last moment of the source that a standby knows.
@@ -198,18 +245,19 @@ impl Standby {
         next_backup: Option<Location>,
         metrics: &Metrics,
     ) -> Arc<Self> {
+        let progress = Progress {
+            state: State::initial(&config, destination.as_ref()),
+            moment: None,
+            damage: None,
+            missing_until: None,
+            problem_since: Instant::now(),
+        };
         Arc::new(Self {
             config,
-            is_waiting: AtomicBool::new(destination.is_some()),
             destination,
             next_backup,
             metrics: metrics.clone(),
-            moment: Mutex::new(None),
-            is_writer_demoted: AtomicBool::new(false),
-            lag: Mutex::new(None),
-            damage: Mutex::new(None),
-            missing_until: Mutex::new(None),
-            problem_since: Mutex::new(Instant::now()),
+            progress: Mutex::new(progress),
             reads: Arc::default(),
         })
     }
@@ -236,7 +284,7 @@ impl Standby {
     ///
     /// # Errors
     /// The data directory cannot be changed.
-    pub async fn run(&self, data_dir: &std::path::Path) -> anyhow::Result<bool> {
+    pub async fn run(&self, data_dir: &Path) -> anyhow::Result<bool> {
         if self.config.standby && !data_dir.join(STANDBY_FILE).try_exists()? {
             self.set_problem(LEFTOVER_PROMOTION.to_owned());
             // A change of the settings restarts the process.
@@ -244,36 +292,49 @@ impl Standby {
         }
         let mut destination = self.destination.clone();
         let (directory, takeover) = loop {
-            if let Some(destination) = &mut destination {
-                self.is_waiting.store(true, Ordering::Relaxed);
-                if destination.wait(|reason| self.set_problem(reason)).await == Finding::Empty {
-                    return Ok(false);
+            match self.state() {
+                State::Waiting => {
+                    let destination = destination
+                        .as_mut()
+                        .expect("only a broker with a destination waits");
+                    if destination.wait(|reason| self.set_problem(reason)).await == Finding::Empty {
+                        return Ok(false);
+                    }
+                    self.progress.lock().state = State::Restoring;
+                    self.metrics.problems.clear(ProblemKind::RestoreFailed);
                 }
-                self.is_waiting.store(false, Ordering::Relaxed);
-                self.metrics.problems.clear(ProblemKind::RestoreFailed);
-            }
-            let mut directory = RestoredDirectory::open(data_dir)?;
-            self.report(&directory);
-            if self.config.standby && self.config.accept_loss {
-                self.follow_while_possible(&mut directory).await;
-                // An older backup must not delay an emergency. A later one may have the messages since an earlier promotion.
-                while let Err(error) = self.check_next_backup(directory.moment()).await {
-                    self.failed(&error);
-                    sleep(RETRY_DELAY_MAX).await;
+                State::Restoring => {
+                    let mut directory = self.open_directory(data_dir)?;
+                    let takeover = self.follow(&mut directory).await;
+                    // The writer may have come back during the download.
+                    if let Some(destination) = &mut destination
+                        && destination.examine().await != Finding::Abandoned
+                    {
+                        self.progress.lock().state = State::Waiting;
+                        continue;
+                    }
+                    break (directory, takeover);
                 }
-                break (directory, Takeover::Forced);
+                State::Following { .. } => {
+                    let mut directory = self.open_directory(data_dir)?;
+                    let takeover = tokio::select! {
+                        takeover = self.follow(&mut directory) => takeover,
+                        never = self.watch_lag() => match never {},
+                    };
+                    break (directory, takeover);
+                }
+                State::FailingOver => {
+                    let mut directory = self.open_directory(data_dir)?;
+                    self.follow_while_possible(&mut directory).await;
+                    // An older backup at our own destination must not delay an emergency. A newer one has to, because it may
+                    // hold the messages published since an earlier promotion.
+                    while let Err(error) = self.check_next_backup(directory.moment()).await {
+                        self.failed(&error);
+                        sleep(RETRY_DELAY_MAX).await;
+                    }
+                    break (directory, Takeover::Forced);
+                }
             }
-            let takeover = tokio::select! {
-                takeover = self.follow(&mut directory) => takeover,
-                never = self.watch_lag(), if self.config.standby => match never {},
-            };
-            // The writer may have returned during the download.
-            if let Some(destination) = &mut destination
-                && destination.examine().await != Finding::Abandoned
-            {
-                continue;
-            }
-            break (directory, takeover);
         };
         if let Some(loss) = directory.recent_loss() {
             self.accept_loss(loss.to_string());
@@ -285,8 +346,8 @@ impl Standby {
                 .unwrap_or_default(),
             None => RestoreSettings::of(&self.config),
         };
-        let damage = self.damage.lock().take();
-        let missing_until = self.missing_until.lock().take();
+        let damage = self.progress.lock().damage.take();
+        let missing_until = self.progress.lock().missing_until.take();
         if missing_until.is_some() {
             warn!(
                 missing_until,
@@ -322,6 +383,16 @@ impl Standby {
         Ok(self.config.standby)
     }
 
+    fn state(&self) -> State {
+        self.progress.lock().state.clone()
+    }
+
+    fn open_directory(&self, data_dir: &Path) -> anyhow::Result<RestoredDirectory> {
+        let directory = RestoredDirectory::open(data_dir)?;
+        self.report(&directory);
+        Ok(directory)
+    }
+
     /// Downloads moments until this broker may serve clients.
     async fn follow(&self, directory: &mut RestoredDirectory) -> Takeover {
         let mut source = None;
@@ -351,14 +422,22 @@ impl Standby {
         let mut watch = LagWatch::default();
         loop {
             sleep(POLL_INTERVAL).await;
-            let Some(own) = *self.moment.lock() else {
+            let Some(own) = self.progress.lock().moment else {
                 continue;
             };
-            let is_demoted = self.is_writer_demoted.load(Ordering::Relaxed);
+            let is_demoted = matches!(
+                self.state(),
+                State::Following {
+                    is_writer_demoted: true,
+                    ..
+                }
+            );
             let failure = catch_panic(watch.check(&source, &own, is_demoted))
                 .await
                 .err();
-            *self.lag.lock() = failure.as_ref().map(reason);
+            if let State::Following { lag, .. } = &mut self.progress.lock().state {
+                *lag = failure.as_ref().map(reason);
+            }
             // A failed download is the more exact reason.
             if let Some(error) = failure
                 && self.problem().is_none()
@@ -376,8 +455,12 @@ impl Standby {
         checks: &mut Checks,
     ) -> anyhow::Result<Option<Takeover>> {
         let source = self.download(directory, source).await?;
-        let is_demoted = source.point.manifest.demotion.is_some();
-        self.is_writer_demoted.store(is_demoted, Ordering::Relaxed);
+        if let State::Following {
+            is_writer_demoted, ..
+        } = &mut self.progress.lock().state
+        {
+            *is_writer_demoted = source.point.manifest.demotion.is_some();
+        }
         let takeover = self.takeover(&source.point.manifest)?;
         checks
             .volume
@@ -388,7 +471,7 @@ impl Standby {
                 !source.point.contents.has_damaged_records(),
                 "{DAMAGED_RECORDS}. `warren backup status` there shows the remedy"
             );
-            if let Some(lag) = &*self.lag.lock() {
+            if let State::Following { lag: Some(lag), .. } = self.state() {
                 bail!("{lag}");
             }
         }
@@ -421,7 +504,7 @@ impl Standby {
             lost,
             "the restore continues past damage, so messages from before its moment may be missing"
         );
-        self.damage.lock().get_or_insert(lost);
+        self.progress.lock().damage.get_or_insert(lost);
     }
 
     fn remedy_for_damage(&self) -> &'static str {
@@ -552,7 +635,10 @@ impl Standby {
             Some(source) => source.advance().await?,
             None => Source::open(&self.config, &self.reads).await?,
         };
-        self.missing_until.lock().clone_from(&source.missing_until);
+        self.progress
+            .lock()
+            .missing_until
+            .clone_from(&source.missing_until);
         if self.config.standby {
             directory.follow(&source.bucket, &source.point).await?;
         } else {
@@ -582,7 +668,7 @@ impl Standby {
 
     fn report(&self, directory: &RestoredDirectory) {
         let time = directory.moment().map(|moment| moment.time);
-        *self.moment.lock() = directory.moment();
+        self.progress.lock().moment = directory.moment();
         let seconds = time.unwrap_or_default() / 1_000;
         self.metrics.backup.restored.set(seconds as i64);
     }
@@ -598,9 +684,9 @@ impl Standby {
 
     /// Each change of the problem is logged, and reasons contain durations and ids of requests. So it changes only now and then.
     fn set_problem(&self, message: String) {
-        let is_recent = self.problem_since.lock().elapsed() < PROBLEM_PERIOD;
+        let is_recent = self.progress.lock().problem_since.elapsed() < PROBLEM_PERIOD;
         if !is_recent || self.problem().is_none() {
-            *self.problem_since.lock() = Instant::now();
+            self.progress.lock().problem_since = Instant::now();
             self.metrics
                 .problems
                 .set(ProblemKind::RestoreFailed, message);
@@ -609,7 +695,10 @@ impl Standby {
 
     /// Returns the time of the last downloaded moment in RFC 3339.
     fn time(&self) -> Option<String> {
-        self.moment.lock().map(|moment| rfc3339(moment.time))
+        self.progress
+            .lock()
+            .moment
+            .map(|moment| rfc3339(moment.time))
     }
 
     fn problem(&self) -> Option<String> {
@@ -717,7 +806,7 @@ async fn while_reading<T>(
     }
 }
 
-async fn readyz(State(standby): State<Arc<Standby>>) -> (StatusCode, String) {
+async fn readyz(standby: extract::State<Arc<Standby>>) -> (StatusCode, String) {
     let source = &standby.config.source;
     let state = match standby.time() {
         Some(time) => format!("this standby has the backup at {source} up to {time}"),
@@ -727,13 +816,13 @@ async fn readyz(State(standby): State<Arc<Standby>>) -> (StatusCode, String) {
     (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))
 }
 
-async fn progress(State(standby): State<Arc<Standby>>) -> String {
+async fn progress(standby: extract::State<Arc<Standby>>) -> String {
     let time = standby.time();
-    let is_waiting = standby.is_waiting.load(Ordering::Relaxed);
+    let is_waiting = standby.state() == State::Waiting;
     json!({"source": standby.config.source, "time": time, "problem": standby.problem(), "waiting": is_waiting}).to_string()
 }
 
-async fn metrics(State(standby): State<Arc<Standby>>) -> Response {
+async fn metrics(standby: extract::State<Arc<Standby>>) -> Response {
     page_response(standby.metrics.render(0, 0).map(Into::into))
 }
 
