@@ -29,7 +29,7 @@
 //! | --- | --- |
 //! | `archiver`, `standby` | the thread that copies committed records; a restore that continues until its promotion |
 //! | `maintenance`, `restore`, `stored_queues`, `upload` | the deletion of old objects; a data directory from a backup; some queues for a running broker; the parts of a manifest |
-//! | `verify`, `history` | the replay of a backup without a data directory; a backup that does not continue its download |
+//! | `verify`, `timeline` | the replay of a backup without a data directory; a backup that does not continue its download |
 //! | `stored_log`, `downloaded_log`, `parameters` | a backup or its download as the directory of a log; a restore, a demotion or a refusal that all nodes need to know |
 //! | `destination`, `scheduled_check` | a new broker that finds a backup at its destination; the pauses between the checks of a standby |
 //! | `status` | the progress of the archiver |
@@ -48,7 +48,7 @@ mod disk_loss;
 mod downloaded_log;
 mod files;
 mod heartbeat;
-mod history;
+mod timeline;
 mod http;
 mod lag;
 mod location;

@@ -37,7 +37,7 @@ use crate::catalog::RestorePoint;
 use crate::disk_loss::DiskLoss;
 use crate::downloaded_log::DownloadedLog;
 use crate::files::{remove_if_present, replace_file};
-use crate::history::{Downloaded, Relation};
+use crate::timeline::{Downloaded, Relation};
 use crate::location::Location;
 use crate::manifest::{Manifest, Moment, Part, StoredFile, cluster_name};
 use crate::parameters::{Predecessor, Restored, Takeover};
