@@ -171,7 +171,7 @@ fn gaps(listed: &Value) -> impl Iterator<Item = &Value> {
 }
 
 pub(crate) fn has_damage(listed: &Value) -> bool {
-    gaps(listed).any(|gap| gap["damaged"] == true)
+    gaps(listed).any(|gap| gap["corrupt"] == true)
 }
 
 fn time_of(value: &Value) -> Option<Timestamp> {

@@ -73,7 +73,7 @@ fn check(mut random: Random) -> Result<()> {
     store.run("verify", &[]).map(drop)
 }
 
-/// Publishes, consumes, kills the broker before its uploads, and makes a full copy.
+/// Publishes, consumes, kills the broker before its uploads, and makes a full backup.
 fn write_history(store: &Store, random: &mut Random) -> Result<Vec<Period>> {
     let config = format!("{SMALL_LOG}{}", store.backup());
     let mut node = Node::start(&config)?;
@@ -83,7 +83,7 @@ fn write_history(store: &Store, random: &mut Random) -> Result<Vec<Period>> {
     for step in 0..6 {
         if step == 3 {
             first_object = last_manifest(store)? + 1;
-            node.run(&["full-copy"])?;
+            node.run(&["full-backup"])?;
         }
         let mut publisher = Publisher::connect(node.broker.address)?;
         for _ in 0..random.below(20).min(messages.clone().count()) {

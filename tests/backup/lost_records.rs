@@ -43,7 +43,7 @@ fn lost_segment_with_queued_messages_fails_each_check() -> Result<()> {
     let node = Node::start_on(node.directory, &config)?;
     // Until the backup has a checkpoint without the segment, it reports the loss only as a gap.
     write_two_checkpoints(&node)?;
-    wait_for(&node.broker, |it| it["backup"]["damaged_records"] == true)?;
+    wait_for(&node.broker, |it| it["backup"]["corrupt_records"] == true)?;
 
     // The next process finds no damage on its disk.
     let node = node.restart(&config)?;
@@ -80,7 +80,7 @@ fn lost_segment_with_queued_messages_fails_each_check() -> Result<()> {
         take_messages(node.broker.address, "orders")?,
         numbers(0..2_000)
     );
-    wait_until(HANG, || Ok(node.run(&["full-copy"]).is_ok()))
+    wait_until(HANG, || Ok(node.run(&["full-backup"]).is_ok()))
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn start_without_a_damaged_record_names_the_last_moment_that_has_it() -> Result<
     let restored = Node::start(&store.source())?;
     for report in [
         store.restore(None)?.1["lost"].to_string(),
-        wait_for(&restored.broker, |it| it["restored"].is_object())?["restored"]["damage"]
+        wait_for(&restored.broker, |it| it["restored"].is_object())?["restored"]["corruption"]
             .to_string(),
         node.run(&["restore-queue", "orders", "--time", later, "--append"])?,
     ] {
@@ -162,10 +162,10 @@ fn demotion_that_drops_a_record_has_no_token() -> Result<()> {
     let token = node.run(&["demote"])?;
     let standby = standby.restart(&format!("{following}promotion_token = {token:?}"))?;
     let state = wait_for(&standby.broker, |it| {
-        it["restored"]["takeover"] == "planned"
+        it["restored"]["takeover"] == "switchover"
     })?;
     assert!(
-        state["restored"]["damage"]
+        state["restored"]["corruption"]
             .to_string()
             .contains("its disk had damaged"),
         "{state}"
@@ -203,7 +203,7 @@ fn message_that_is_dropped_at_its_delivery_is_reported() -> Result<()> {
     let listed = store.run("list", &[])?;
     let gap = listed["gaps"]
         .as_array()
-        .and_then(|gaps| gaps.iter().find(|gap| gap["damaged"] == true));
+        .and_then(|gaps| gaps.iter().find(|gap| gap["corrupt"] == true));
     assert_eq!(
         store.restore(gap.context("a gap")?["after"].as_str())?.1["messages"],
         2

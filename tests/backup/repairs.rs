@@ -38,7 +38,7 @@ fn verification_replaces_a_damaged_part() -> Result<()> {
 #[test]
 fn missing_part_is_replaced_without_a_verification() -> Result<()> {
     let store = Store::in_directory()?;
-    let _node = with_backup(&store, &format!("{}keep_seconds = 10", store.backup()))?;
+    let _node = with_backup(&store, &format!("{}retention_seconds = 10", store.backup()))?;
     fs::remove_file(store.objects("parts")?.last().context("a part")?)?;
     wait_for_repair(&store)
 }
@@ -81,19 +81,19 @@ fn lost_last_manifest_is_a_gap() -> Result<()> {
 }
 
 #[test]
-fn moments_after_a_full_copy_need_no_earlier_object() -> Result<()> {
-    for schedule in ["", "full_copy_seconds = 1"] {
+fn moments_after_a_full_backup_need_no_earlier_object() -> Result<()> {
+    for schedule in ["", "full_backup_seconds = 1"] {
         let store = Store::in_directory()?;
         let node = with_backup(&store, &format!("{SMALL_LOG}{}{schedule}", store.backup()))?;
         publish(&node.broker, 30..400)?;
         archived(&node.broker)?;
         let earlier = [store.objects("parts")?, store.objects("manifests")?].concat();
         if schedule.is_empty() {
-            node.run(&["full-copy"])?;
+            node.run(&["full-backup"])?;
         } else {
             let now = k8s_openapi::jiff::Timestamp::now();
             wait_for(&node.broker, |state| {
-                let copied = state["backup"]["last_full_copy"].as_str();
+                let copied = state["backup"]["last_full_backup"].as_str();
                 copied.and_then(|time| time.parse().ok()) > Some(now)
             })?;
         }
@@ -113,7 +113,7 @@ fn damage_of_earlier_moments_stays_a_problem() -> Result<()> {
     let store = Store::in_directory()?;
     let node = with_backup(&store, &store.backup())?;
     let part = store.objects("parts")?.pop().context("a part")?;
-    node.run(&["full-copy"])?;
+    node.run(&["full-backup"])?;
     flip_bit(&part)?;
     assert_fails(store.run("verify", &[]), "the latest moment is intact, but");
 
@@ -126,10 +126,10 @@ fn damage_of_earlier_moments_stays_a_problem() -> Result<()> {
     let node = node.restart(&store.backup())?;
     wait_for_problem(&node.broker, "backup_window_broken", true)?;
     assert_fails(node.run(&["status"]), "does not match its checksum");
-    assert_eq!(store.run("list", &[])?["gaps"][0]["damaged"], true);
+    assert_eq!(store.run("list", &[])?["gaps"][0]["corrupt"], true);
     flip_bit(&part)?;
-    assert_ne!(store.run("list", &[])?["gaps"][0]["damaged"], true);
-    node.run(&["full-copy"])?;
+    assert_ne!(store.run("list", &[])?["gaps"][0]["corrupt"], true);
+    node.run(&["full-backup"])?;
     wait_for_problem(&node.broker, "backup_window_broken", false)
 }
 
@@ -232,11 +232,11 @@ fn restore_continues_without_a_damaged_object_if_the_loss_is_accepted() -> Resul
 }
 
 #[test]
-fn full_copy_keeps_the_messages_that_the_disk_has_damaged_since_their_upload() -> Result<()> {
+fn full_backup_keeps_the_messages_that_the_disk_has_damaged_since_their_upload() -> Result<()> {
     let store = Store::in_directory()?;
     let node = with_several_parts(&store)?;
     damage_message(&node.directory.path().join("log"), 30)?;
-    node.run(&["full-copy"])?;
+    node.run(&["full-backup"])?;
     assert_eq!(store.messages("orders")?, numbers(0..200));
     Ok(())
 }
@@ -274,7 +274,7 @@ fn records_that_are_damaged_before_their_upload_are_reported() -> Result<()> {
     publish(&node.broker, 0..50)?;
     publish(&node.broker, 50..51)?;
     damage_message(&node.directory.path().join("log"), 30)?;
-    assert_fails(node.run(&["full-copy"]), "damaged records");
+    assert_fails(node.run(&["full-backup"]), "damaged records");
     assert_fails(node.run(&["demote"]), "damaged records");
     wait_for_problem(&node.broker, "backup_failed", true)?;
     let gaps = store.run("list", &[])?["gaps"].to_string();
@@ -301,13 +301,13 @@ fn demoted_broker_fills_an_emptied_destination_again() -> Result<()> {
     wait_for_repair(&store)?;
     let standby = Node::promoted(&store, &format!("promotion_token = {token:?}"))?;
     wait_for(&standby.broker, |it| {
-        it["restored"]["takeover"] == "planned"
+        it["restored"]["takeover"] == "switchover"
     })
     .map(drop)
 }
 
 #[test]
-fn full_copy_does_not_upload_a_damaged_checkpoint() -> Result<()> {
+fn full_backup_does_not_upload_a_damaged_checkpoint() -> Result<()> {
     let store = Store::in_directory()?;
     let node = with_several_parts(&store)?;
     let log = node.directory.path().join("log");
@@ -319,7 +319,7 @@ fn full_copy_does_not_upload_a_damaged_checkpoint() -> Result<()> {
             flip_bit(&log.join(name))?;
         }
         // Without an intact copy, the command fails until the node has written a new checkpoint.
-        wait_until(HANG, || Ok(node.run(&["full-copy"]).is_ok()))?;
+        wait_until(HANG, || Ok(node.run(&["full-backup"]).is_ok()))?;
         assert_eq!(store.messages("orders")?, numbers(0..200));
     }
     Ok(())
@@ -330,7 +330,7 @@ fn verification_marks_each_damaged_part_despite_a_time_in_the_future() -> Result
     let store = Store::in_directory()?;
     let node = with_backup(&store, &store.backup())?;
     let parts = store.objects("parts")?;
-    node.run(&["full-copy"])?;
+    node.run(&["full-backup"])?;
     flip_bit(&parts[0])?;
     flip_bit(&parts[1])?;
     fs::create_dir(store.path("verified"))?;
@@ -405,7 +405,7 @@ fn truncated_part_is_listed_and_replaced_without_a_verification() -> Result<()> 
     for part in &parts {
         let intact = fs::read(part)?;
         fs::write(part, &intact[1..])?;
-        assert_eq!(store.run("list", &[])?["gaps"][0]["damaged"], true);
+        assert_eq!(store.run("list", &[])?["gaps"][0]["corrupt"], true);
         fs::write(part, intact)?;
     }
     fs::write(&parts[0], "")?;

@@ -63,7 +63,7 @@ fn standby_takes_over_with_the_current_token_and_all_messages() -> Result<()> {
     assert_eq!(primary.run(&["demote"])?, token);
     standby.directory.configure(&with_token(&token))?;
     let state = wait_for(&standby.broker, |state| state["backup"]["complete"] == true)?;
-    assert_eq!(state["restored"]["takeover"], "planned");
+    assert_eq!(state["restored"]["takeover"], "switchover");
     assert_eq!(state["demoted"], false);
     assert_eq!(west.messages("orders")?, numbers(0..200));
     let served = take_messages(standby.broker.address, "orders")?;
@@ -105,7 +105,7 @@ fn forced_standby_needs_no_bucket_and_names_its_last_moment() -> Result<()> {
     fs::remove_dir_all(store.path(""))?;
     let standby = standby.restart(&format!("{following}accept_loss = true"))?;
     let state = wait_for(&standby.broker, |state| state["restored"].is_object())?;
-    let expected = json!({"source": store.url, "time": latest, "takeover": "forced"});
+    let expected = json!({"source": store.url, "time": latest, "takeover": "failover"});
     assert_eq!(state["restored"], expected);
     // The old broker may still run its shovel.
     let shovels = standby.broker.api("/api/shovels")?.to_string();
@@ -268,7 +268,7 @@ fn forced_standby_without_a_bucket_reports_the_damage_of_its_volume() -> Result<
 
     let standby = standby.restart(&format!("{following}accept_loss = true"))?;
     let state = wait_for(&standby.broker, |state| state["restored"].is_object())?;
-    let damage = state["restored"]["damage"].to_string();
+    let damage = state["restored"]["corruption"].to_string();
     assert!(damage.contains("wal-00000001"), "{state}");
     assert!(
         Connection::with_channel(standby.broker.address)?

@@ -59,7 +59,7 @@ fn commands_list_verify_and_restore_a_backup() -> Result<()> {
 #[test]
 fn restored_broker_cannot_write_to_the_backup_of_the_original() -> Result<()> {
     let store = Store::in_directory()?;
-    let config = format!("{}keep_seconds = 1", store.backup());
+    let config = format!("{}retention_seconds = 1", store.backup());
     let original = Node::start(&store.backup())?;
     publish(&original.broker, 0..10)?;
     archived(&original.broker)?;
@@ -133,7 +133,10 @@ fn only_one_of_two_copies_of_a_volume_continues_the_backup() -> Result<()> {
 #[test]
 fn old_objects_are_deleted_unless_the_window_needs_them() -> Result<()> {
     let store = Store::in_directory()?;
-    let node = Node::start(&format!("{SMALL_LOG}{}keep_seconds = 1", store.backup()))?;
+    let node = Node::start(&format!(
+        "{SMALL_LOG}{}retention_seconds = 1",
+        store.backup()
+    ))?;
     let mut publisher = Publisher::connect(node.broker.address)?;
     publisher.publish("old", 0..3, 100)?;
     archived(&node.broker)?;
@@ -253,7 +256,7 @@ fn shovels_of_a_restored_broker_wait_for_an_administrator() -> Result<()> {
     let token = copy.run(&["demote"])?;
     let restored = Node::promoted(&next, &format!("promotion_token = {token:?}"))?;
     wait_for(&restored.broker, |it| {
-        it["restored"]["takeover"] == "planned"
+        it["restored"]["takeover"] == "switchover"
     })?;
     let broker = &restored.broker;
     let shovels = broker.api("/api/shovels")?;

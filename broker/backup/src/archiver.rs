@@ -25,12 +25,14 @@ use warren_replication::{Member, SharedMember};
 use warren_storage::{FileDisk, ReadError, RecoveryFiles, Retention};
 
 use crate::bucket::Bucket;
-use crate::catalog::{RestorePoint, last_intact, last_number};
+use crate::catalog::{RestorePlan, last_intact, last_number};
 use crate::disk_loss::DiskLoss;
 use crate::heartbeat::{Heartbeat, Written};
 use crate::location::Location;
 use crate::maintenance::{find_missing_objects, maintain};
-use crate::manifest::{Contents, Damaged, FORMAT, MANIFESTS_PER_BASE, Manifest, Moment, Segments};
+use crate::manifest::{
+    Contents, Corrupt, FORMAT, MANIFESTS_PER_BASE, Manifest, RecoveryPoint, Segments,
+};
 use crate::parameters::Parameters;
 use crate::status::{Backup, catch_panic, reason};
 use crate::upload::{Upload, checkpoint_id};
@@ -127,11 +129,11 @@ struct Progress {
     /// True if `staged` has a checkpoint that no manifest names.
     needs_base: bool,
     /// The full copy that is running.
-    copy: Option<FullCopy>,
+    full_backup: Option<FullBackup>,
 }
 
 #[derive(Clone, Copy)]
-struct FullCopy {
+struct FullBackup {
     /// Its start in milliseconds since 1970.
     began: u64,
     /// It replaces the parts for manifests before this one.
@@ -152,7 +154,7 @@ impl Archiver {
                     if self
                         .progress
                         .as_ref()
-                        .is_none_or(|progress| progress.copy.is_none())
+                        .is_none_or(|progress| progress.full_backup.is_none())
                     {
                         let _ = timeout_at(next, self.backup.urgent.notified()).await;
                     }
@@ -185,7 +187,7 @@ impl Archiver {
         let heartbeat = Arc::clone(&self.heartbeat);
         let uploads = async {
             self.archive(&bucket).await?;
-            self.continue_full_copy(&bucket, next).await
+            self.continue_full_backup(&bucket, next).await
         };
         // A long upload must not look like the end of this broker.
         let beats = async {
@@ -196,7 +198,7 @@ impl Archiver {
                     let _ = heartbeat
                         .lock()
                         .await
-                        .write_if_due(&bucket, &backup.note_moment())
+                        .write_if_due(&bucket, &backup.note_recovery_point())
                         .await;
                 }
             }
@@ -215,7 +217,7 @@ impl Archiver {
             return;
         }
         // A backup with damaged records reports them already, and has no intact copy to offer.
-        if self.backup.has_damaged_records()
+        if self.backup.has_corrupt_records()
             || matches!(
                 timeout(RETRY_DELAY, self.parameters.record_loss()).await,
                 Ok(Ok(()))
@@ -228,28 +230,29 @@ impl Archiver {
     async fn beat(&self, bucket: &Bucket) -> anyhow::Result<()> {
         let mut heartbeat = self.heartbeat.lock().await;
         heartbeat
-            .write_if_due(bucket, &self.backup.note_moment())
+            .write_if_due(bucket, &self.backup.note_recovery_point())
             .await
     }
 
     /// Begins a full copy if one is due. Uploads at least one of its segments, and further ones until `end`.
-    async fn continue_full_copy(&mut self, bucket: &Bucket, end: Instant) -> anyhow::Result<()> {
+    async fn continue_full_backup(&mut self, bucket: &Bucket, end: Instant) -> anyhow::Result<()> {
         let Some(Progress {
             last: Some(last),
             staged,
-            copy,
+            full_backup,
             needs_base,
             ..
         }) = &mut self.progress
         else {
             return Ok(());
         };
-        if self.demotion.is_some() || (copy.is_none() && !self.backup.needs_full_copy(last.copied))
+        if self.demotion.is_some()
+            || (full_backup.is_none() && !self.backup.needs_full_backup(last.full_backup_started))
         {
             return Ok(());
         }
-        let copy = copy.get_or_insert(FullCopy {
-            began: self.backup.full_copy_time(),
+        let full_backup = full_backup.get_or_insert(FullBackup {
+            began: self.backup.full_backup_time(),
             number: last.number + 1,
             has_segments: false,
         });
@@ -262,7 +265,7 @@ impl Archiver {
             concurrency: self.concurrency,
         };
         loop {
-            match upload.renew_segment(staged, copy.number).await {
+            match upload.renew_segment(staged, full_backup.number).await {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(error) if is_deleted(&error) => {}
@@ -272,7 +275,7 @@ impl Archiver {
                 return Ok(());
             }
         }
-        copy.has_segments = true;
+        full_backup.has_segments = true;
         staged.checkpoint = None;
         *needs_base = true;
         Ok(())
@@ -287,7 +290,7 @@ impl Archiver {
             };
             if let Some(last) = progress
                 .last
-                .take_if(|last| progress.shares_parts && self.backup.check_damage(last))
+                .take_if(|last| progress.shares_parts && self.backup.check_corruption(last))
             {
                 progress = Progress::after_gap(last);
             }
@@ -328,7 +331,7 @@ impl Archiver {
         let mut last = last_intact(bucket, number).await?;
         if self.backup.is_stopping()
             && last.cluster == self.backup.cluster
-            && last.end.last() > self.backup.note_moment().last()
+            && last.end.last() > self.backup.note_recovery_point().last()
         {
             // The next leader was faster.
             self.backup.continues(&last, false);
@@ -348,17 +351,17 @@ impl Archiver {
             if self.demotion.is_some() && !self.ends_demotion(&last) {
                 find_missing_objects(bucket, number).await?;
             }
-            RestorePoint::at_end(bucket, number).await
+            RestorePlan::at_end(bucket, number).await
         };
         let staged = match end.await {
-            Err(error) if error.is::<Damaged>() => {
-                self.backup.set_damaged(number, &error);
+            Err(error) if error.is::<Corrupt>() => {
+                self.backup.set_corrupt(number, &error);
                 return Ok(Progress::after_gap(last));
             }
-            point => point?.contents,
+            plan => plan?.contents,
         };
         self.backup
-            .set_damaged_records(staged.has_damaged_records());
+            .set_corrupt_records(staged.has_corrupt_records());
         self.backup.continues(&last, self.ends_demotion(&last));
         Ok(Progress {
             last: Some(last),
@@ -376,7 +379,7 @@ impl Archiver {
             }
             bail!(Refusal::OtherCluster(last.cluster.clone()));
         }
-        let committed = self.backup.note_moment();
+        let committed = self.backup.note_recovery_point();
         let is_behind = committed.point() < last.end.point() || committed.last() < last.end.last();
         let digests = self.log.digest(last.end.point())?.zip(last.digest);
         let destination = &self.backup.config.destination;
@@ -413,7 +416,7 @@ impl Archiver {
         if !progress.has_gap
             && let Some(last) = &progress.last
         {
-            let is_idle = self.backup.note_moment().index <= last.end.index;
+            let is_idle = self.backup.note_recovery_point().index <= last.end.index;
             if self.ends_demotion(last)
                 || (is_idle && self.demotion.is_none() && !progress.needs_base)
             {
@@ -423,7 +426,7 @@ impl Archiver {
             }
         }
         let files = self.recovery_files(&progress.staged)?;
-        let end = self.moment_after_checkpoint().await;
+        let end = self.recovery_point_after_checkpoint().await;
         // The first manifest without a message has to report its loss.
         self.record_losses().await;
         let manifest = self.upload(bucket, progress, files, end).await?;
@@ -464,17 +467,17 @@ impl Archiver {
         heartbeat.set_written(&manifest.end, is_last);
         // The end of the round tries again, and reports a failure.
         let _ = heartbeat
-            .write_if_due(bucket, &self.backup.note_moment())
+            .write_if_due(bucket, &self.backup.note_recovery_point())
             .await;
     }
 
     /// Returns a moment with all records that the snapshots of the current checkpoint contain.
-    async fn moment_after_checkpoint(&self) -> Moment {
+    async fn recovery_point_after_checkpoint(&self) -> RecoveryPoint {
         let released = self.backup.consensus.read(Member::last_released);
         loop {
-            let moment = self.backup.note_moment();
-            if moment.index >= released.index {
-                return moment;
+            let recovery_point = self.backup.note_recovery_point();
+            if recovery_point.index >= released.index {
+                return recovery_point;
             }
             sleep(Duration::from_millis(10)).await;
         }
@@ -486,7 +489,7 @@ impl Archiver {
         bucket: &Bucket,
         progress: &mut Progress,
         files: RecoveryFiles<FileDisk>,
-        end: Moment,
+        end: RecoveryPoint,
     ) -> anyhow::Result<Manifest> {
         let mut manifest = self.next_manifest(progress, end)?;
         let upload = Upload {
@@ -521,24 +524,28 @@ impl Archiver {
     }
 
     /// Returns the next manifest as a base without parts.
-    fn next_manifest(&self, progress: &Progress, mut end: Moment) -> anyhow::Result<Manifest> {
+    fn next_manifest(
+        &self,
+        progress: &Progress,
+        mut end: RecoveryPoint,
+    ) -> anyhow::Result<Manifest> {
         let last = progress.last.as_ref();
         let number = last.map_or(1, |last| last.number + 1);
-        let mut earlier = self.backup.moments_before(&end);
-        earlier.retain(|moment| {
-            !progress.has_gap && last.is_some_and(|last| last.end.index < moment.index)
+        let mut earlier = self.backup.recovery_points_before(&end);
+        earlier.retain(|recovery_point| {
+            !progress.has_gap && last.is_some_and(|last| last.end.index < recovery_point.index)
         });
         // The search for a time needs their order, also if the clock of the last leader was ahead.
         // The full copy of an idle broker gets a time of its own, so that a restore can choose the copy that is intact.
         let mut time = last.map_or(0, |last| last.end.time.saturating_add(1));
-        for moment in earlier.iter_mut().chain([&mut end]) {
-            time = time.max(moment.time);
-            moment.time = time;
+        for recovery_point in earlier.iter_mut().chain([&mut end]) {
+            time = time.max(recovery_point.time);
+            recovery_point.time = time;
         }
         let shared = if progress.shares_parts { last } else { None };
-        let copied = match (progress.copy, shared) {
-            (Some(copy), _) if copy.has_segments => copy.began,
-            (_, Some(last)) => last.copied,
+        let full_backup_started = match (progress.full_backup, shared) {
+            (Some(full_backup), _) if full_backup.has_segments => full_backup.began,
+            (_, Some(last)) => last.full_backup_started,
             (_, None) => wall_clock_ms(),
         };
         let loss = self.parameters.loss();
@@ -558,9 +565,9 @@ impl Archiver {
             loss,
             recent_loss: last.and_then(|last| self.recent_loss(last, follows_loss)),
             follows_restart: follows_loss
-                || last.is_some_and(|last| !self.backup.has_moments_after(&last.end)),
+                || last.is_some_and(|last| !self.backup.has_recovery_points_after(&last.end)),
             demotion: self.demotion.clone(),
-            copied,
+            full_backup_started,
             start: last.map(|last| last.end),
             earlier,
             end,
@@ -582,7 +589,7 @@ impl Archiver {
                 demotion: self.demotion.clone(),
             });
         }
-        let oldest = wall_clock_ms().saturating_sub(self.backup.config.keep_seconds * 1_000);
+        let oldest = wall_clock_ms().saturating_sub(self.backup.config.retention_seconds * 1_000);
         last.recent_loss
             .clone()
             .filter(|loss| loss.noticed >= oldest)
@@ -610,10 +617,10 @@ impl Archiver {
         }
         let contents = manifest.contents.as_ref().unwrap_or(&progress.staged);
         self.backup
-            .set_damaged_records(contents.has_damaged_records());
+            .set_corrupt_records(contents.has_corrupt_records());
         self.backup
             .continues(manifest, self.ends_demotion(manifest));
-        if manifest.token().is_some() && !contents.has_damaged_records() {
+        if manifest.token().is_some() && !contents.has_corrupt_records() {
             info!("the backup has all messages of this demoted broker");
         }
     }
@@ -634,7 +641,8 @@ impl Progress {
         if let Some(contents) = manifest.contents.take() {
             self.staged = contents;
         }
-        self.copy.take_if(|copy| copy.has_segments);
+        self.full_backup
+            .take_if(|full_backup| full_backup.has_segments);
         self.last = Some(manifest);
         self.has_gap = false;
         self.shares_parts = true;

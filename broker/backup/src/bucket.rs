@@ -14,7 +14,7 @@ use warren_platform::random::random;
 
 use crate::http::ObjectLimit;
 use crate::location::Location;
-use crate::manifest::{Damaged, Manifest, PART_BYTES, Part};
+use crate::manifest::{Corrupt, Manifest, PART_BYTES, Part};
 
 /// Directory of the manifests.
 pub(crate) const MANIFESTS: &str = "manifests";
@@ -23,7 +23,7 @@ pub(crate) const MANIFESTS: &str = "manifests";
 pub(crate) const PARTS: &str = "parts";
 
 /// Directory with the names of the parts that a leader has found damaged.
-pub(crate) const DAMAGED: &str = "damaged";
+pub(crate) const CORRUPT: &str = "damaged";
 
 /// Directory with the time of the last scheduled verification.
 pub(crate) const VERIFIED: &str = "verified";
@@ -44,7 +44,7 @@ const SAMPLE_BYTES: usize = 64 << 10;
 const MANIFEST_BYTES: u64 = 64 << 20;
 
 /// A manifest may also have at most the memory limit divided by this number. Decoding needs several times its length.
-const MANIFEST_SHARE: u64 = 32;
+const MANIFEST_MEMORY_DIVISOR: u64 = 32;
 
 /// Number of manifests that are downloaded at once.
 const MANIFEST_DOWNLOADS: usize = 16;
@@ -66,8 +66,8 @@ pub(crate) struct Bucket {
     store: Arc<dyn ObjectStore>,
     /// Notified after each successful read.
     reads: Arc<Notify>,
-    /// See [`Self::reporting_damage`].
-    damage: Option<Arc<Notify>>,
+    /// See [`Self::reporting_corruption`].
+    corruption: Option<Arc<Notify>>,
     /// Maximum length of a manifest for the memory of this process, in bytes.
     pub(crate) manifest_bytes: u64,
 }
@@ -86,8 +86,8 @@ impl Bucket {
         Ok(Self {
             store: location.open()?,
             reads: Arc::default(),
-            damage: None,
-            manifest_bytes: MANIFEST_BYTES.min(process_memory_limit()? / MANIFEST_SHARE),
+            corruption: None,
+            manifest_bytes: MANIFEST_BYTES.min(process_memory_limit()? / MANIFEST_MEMORY_DIVISOR),
         })
     }
 
@@ -96,10 +96,10 @@ impl Bucket {
         Self { reads, ..self }
     }
 
-    /// Marks each damaged or missing part that a download meets, and then notifies `damage`. Only for the writer of the backup.
-    pub(crate) fn reporting_damage(self, damage: Arc<Notify>) -> Self {
+    /// Marks each damaged or missing part that a download meets, and then notifies `corruption`. Only for the writer of the backup.
+    pub(crate) fn reporting_corruption(self, corruption: Arc<Notify>) -> Self {
         Self {
-            damage: Some(damage),
+            corruption: Some(corruption),
             ..self
         }
     }
@@ -149,13 +149,13 @@ impl Bucket {
     /// Returns a manifest that has to exist.
     pub(crate) async fn manifest(&self, number: u64) -> anyhow::Result<Manifest> {
         let found = self.find_manifest(number).await?;
-        found.with_context(|| Damaged(format!("manifest {number} is missing")))
+        found.with_context(|| Corrupt(format!("manifest {number} is missing")))
     }
 
     /// Returns a manifest, or `None` if it is missing or damaged.
     pub(crate) async fn intact_manifest(&self, number: u64) -> anyhow::Result<Option<Manifest>> {
         match self.find_manifest(number).await {
-            Err(error) if error.is::<Damaged>() => Ok(None),
+            Err(error) if error.is::<Corrupt>() => Ok(None),
             found => found,
         }
     }
@@ -248,7 +248,7 @@ impl Bucket {
             crc32c: crc32c::crc32c(&bytes),
             lz4: compressed.is_some(),
             lz4_len: compressed.as_ref().map(|block| block.len() as u32),
-            has_damaged_records: false,
+            has_corrupt_records: false,
         };
         let object = compressed.unwrap_or(bytes);
         let len = object.len() as u64;
@@ -259,12 +259,12 @@ impl Bucket {
     /// Downloads the bytes of a part, and verifies their checksum.
     pub(crate) async fn part(&self, part: &Part) -> anyhow::Result<Bytes> {
         let download = self.download_part(part).await;
-        if let Some(damage) = &self.damage
-            && download.as_ref().is_err_and(anyhow::Error::is::<Damaged>)
+        if let Some(corruption) = &self.corruption
+            && download.as_ref().is_err_and(anyhow::Error::is::<Corrupt>)
         {
             // The archiver reports a store that refuses writes, and a restore must work with one.
-            let _ = self.put(DAMAGED, &part.object, Vec::new()).await;
-            damage.notify_one();
+            let _ = self.put(CORRUPT, &part.object, Vec::new()).await;
+            corruption.notify_one();
         }
         download
     }
@@ -273,7 +273,7 @@ impl Bucket {
         let name = &part.object;
         let object = self.get(PARTS, name, PART_BYTES).await?;
         let mut bytes =
-            object.with_context(|| Damaged(format!("the object {PARTS}/{name} is missing")))?;
+            object.with_context(|| Corrupt(format!("the object {PARTS}/{name} is missing")))?;
         if part.lz4 {
             let len = u64::from(part.len).min(PART_BYTES) as usize;
             let decompressed = lz4_flex::block::decompress(&bytes, len);
@@ -281,7 +281,7 @@ impl Bucket {
         }
         ensure!(
             bytes.len() == part.len as usize && crc32c::crc32c(&bytes) == part.crc32c,
-            Damaged(format!(
+            Corrupt(format!(
                 "the object {PARTS}/{name} does not match its checksum"
             ))
         );
@@ -330,7 +330,7 @@ impl Bucket {
     /// Returns a small object that the writer replaces, or `None` if it is missing or too long.
     async fn note(&self, (directory, name): (&str, &str)) -> anyhow::Result<Option<Bytes>> {
         match self.get(directory, name, NOTE_BYTES).await {
-            Err(error) if error.is::<Damaged>() => Ok(None),
+            Err(error) if error.is::<Corrupt>() => Ok(None),
             found => found,
         }
     }
@@ -339,7 +339,7 @@ impl Bucket {
     pub(crate) async fn has_intact_part(&self, part: &Part) -> anyhow::Result<bool> {
         match self.part(part).await {
             Ok(_) => Ok(true),
-            Err(error) if error.is::<Damaged>() => Ok(false),
+            Err(error) if error.is::<Corrupt>() => Ok(false),
             Err(error) => Err(error),
         }
     }
@@ -359,7 +359,7 @@ impl Bucket {
         Ok(())
     }
 
-    /// Downloads an object of up to `limit` bytes. The error for a longer one is [`TooLarge`] or [`Damaged`].
+    /// Downloads an object of up to `limit` bytes. The error for a longer one is [`TooLarge`] or [`Corrupt`].
     async fn get(&self, directory: &str, name: &str, limit: u64) -> anyhow::Result<Option<Bytes>> {
         let mut options = GetOptions::default();
         options.extensions.insert(ObjectLimit(limit));
@@ -374,7 +374,7 @@ impl Bucket {
                         limit
                     });
                 }
-                bail!(Damaged(format!(
+                bail!(Corrupt(format!(
                     "the object {object} has {bytes} bytes, so Warren has not written it. Check who can write to the bucket"
                 )));
             }
@@ -461,7 +461,7 @@ mod tests {
             bucket.part(&part).await.unwrap_err(),
         ];
         for (error, object) in errors.iter().zip(&objects) {
-            assert!(error.is::<Damaged>(), "{error}");
+            assert!(error.is::<Corrupt>(), "{error}");
             assert!(error.to_string().contains(object), "{error}");
         }
     }

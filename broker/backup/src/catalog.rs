@@ -7,7 +7,7 @@ use futures::TryStreamExt;
 use warren_platform::wall_clock::rfc3339;
 
 use crate::bucket::{Bucket, MANIFESTS};
-use crate::manifest::{Contents, Damaged, MANIFESTS_PER_BASE, Manifest, Moment};
+use crate::manifest::{Contents, Corrupt, MANIFESTS_PER_BASE, Manifest, RecoveryPoint};
 
 const NO_BACKUP: &str =
     "there is no backup at this URL. Use the destination of the broker that writes the backup";
@@ -35,10 +35,10 @@ pub(crate) struct Catalog {
 
 /// A moment with all files that it needs.
 #[derive(Debug, Clone)]
-pub(crate) struct RestorePoint {
+pub(crate) struct RestorePlan {
     /// The manifest with the moment.
     pub(crate) manifest: Manifest,
-    pub(crate) moment: Moment,
+    pub(crate) recovery_point: RecoveryPoint,
     pub(crate) contents: Contents,
     /// See [`apply`].
     pub(crate) contents_bytes: u64,
@@ -177,7 +177,7 @@ impl Catalog {
     }
 
     /// Returns the last moment up to `time`. Fails unless the backup proves that no later change preceded `time`.
-    async fn restore_point(&self, time: u64) -> anyhow::Result<RestorePoint> {
+    async fn restore_plan(&self, time: u64) -> anyhow::Result<RestorePlan> {
         let before = self.last_intact_until(time).await?;
         let Some(before) = before.filter(|before| before.base >= self.oldest) else {
             bail!(
@@ -186,20 +186,20 @@ impl Catalog {
                 rfc3339(self.first_base().await?.end.time)
             );
         };
-        let mut point = RestorePoint::at_end(&self.bucket, before.number).await?;
+        let mut plan = RestorePlan::at_end(&self.bucket, before.number).await?;
         loop {
-            let number = point.manifest.number + 1;
-            let nearest = rfc3339(point.moment.time);
+            let number = plan.manifest.number + 1;
+            let nearest = rfc3339(plan.recovery_point.time);
             match self.bucket.intact_manifest(number).await? {
                 // It was written after the listing.
-                Some(next) if next.end.time <= time => point.advance(&self.bucket, next)?,
-                _ if point.moment.time == time => return Ok(point),
-                Some(next) => return point.advance_until(next, time).map(|()| point),
+                Some(next) if next.end.time <= time => plan.advance(&self.bucket, next)?,
+                _ if plan.recovery_point.time == time => return Ok(plan),
+                Some(next) => return plan.advance_until(next, time).map(|()| plan),
                 None if number > self.last() => bail!(
                     "{} is after the latest moment of the backup, so later changes may be missing. Choose {nearest}",
                     rfc3339(time)
                 ),
-                None => bail!(Damaged(format!(
+                None => bail!(Corrupt(format!(
                     "manifest {number} is missing or damaged, so the changes after {nearest} are unknown. Choose this time"
                 ))),
             }
@@ -251,7 +251,7 @@ impl Catalog {
     }
 }
 
-impl RestorePoint {
+impl RestorePlan {
     /// Returns the last moment up to `time`, or the latest one.
     pub(crate) async fn find(bucket: &Bucket, time: Option<u64>) -> anyhow::Result<Self> {
         let Some(time) = time else {
@@ -259,9 +259,9 @@ impl RestorePoint {
         };
         loop {
             let catalog = Catalog::read(bucket).await?;
-            let point = catalog.restore_point(time).await;
-            if point.is_ok() || !catalog.is_outdated().await? {
-                return point;
+            let plan = catalog.restore_plan(time).await;
+            if plan.is_ok() || !catalog.is_outdated().await? {
+                return plan;
             }
         }
     }
@@ -269,10 +269,10 @@ impl RestorePoint {
     async fn latest(bucket: &Bucket) -> anyhow::Result<Self> {
         loop {
             let last = last_number(bucket).await?.context(NO_BACKUP)?;
-            let point = Self::at_end(bucket, last).await;
+            let plan = Self::at_end(bucket, last).await;
             // The maintenance can only delete these manifests after a later base.
-            if point.is_ok() || last_number(bucket).await? == Some(last) {
-                return point;
+            if plan.is_ok() || last_number(bucket).await? == Some(last) {
+                return plan;
             }
         }
     }
@@ -283,15 +283,15 @@ impl RestorePoint {
         if manifest.base == number {
             return Self::at_base(bucket, manifest);
         }
-        let missing = |number| Damaged(format!("manifest {number} is missing or damaged"));
+        let missing = |number| Corrupt(format!("manifest {number} is missing or damaged"));
         let base = bucket.intact_manifest(manifest.base).await?;
-        let mut point = Self::at_base(bucket, base.with_context(|| missing(manifest.base))?)?;
+        let mut plan = Self::at_base(bucket, base.with_context(|| missing(manifest.base))?)?;
         let mut chain = bucket.intact_manifests(manifest.base + 1..number);
         while let Some((number, next)) = chain.try_next().await? {
-            point.advance(bucket, next.with_context(|| missing(number))?)?;
+            plan.advance(bucket, next.with_context(|| missing(number))?)?;
         }
-        point.advance(bucket, manifest)?;
-        Ok(point)
+        plan.advance(bucket, manifest)?;
+        Ok(plan)
     }
 
     /// Returns the last moment of a base.
@@ -300,7 +300,7 @@ impl RestorePoint {
         let mut contents_bytes = 0;
         apply(bucket, &manifest, &mut contents, &mut contents_bytes)?;
         Ok(Self {
-            moment: manifest.end,
+            recovery_point: manifest.end,
             manifest,
             contents,
             contents_bytes,
@@ -310,22 +310,24 @@ impl RestorePoint {
     /// Moves from the end of a manifest to the end of a later one. The records of any manifests between them are omitted.
     pub(crate) fn advance(&mut self, bucket: &Bucket, next: Manifest) -> anyhow::Result<()> {
         if next.number == self.manifest.number + 1 {
-            next.check_start(&self.moment)?;
+            next.check_start(&self.recovery_point)?;
         }
         apply(bucket, &next, &mut self.contents, &mut self.contents_bytes)?;
-        self.moment = next.end;
+        self.recovery_point = next.end;
         self.manifest = next;
         Ok(())
     }
 
     /// Moves from the end of a manifest to the last moment up to `time` in the next one.
     fn advance_until(&mut self, next: Manifest, time: u64) -> anyhow::Result<()> {
-        next.check_start(&self.moment)?;
-        let mut moments = next.earlier.iter().copied();
-        if let Some(moment) = moments.rfind(|moment| moment.time <= time) {
+        next.check_start(&self.recovery_point)?;
+        let mut recovery_points = next.earlier.iter().copied();
+        if let Some(recovery_point) =
+            recovery_points.rfind(|recovery_point| recovery_point.time <= time)
+        {
             self.contents.append(&next.appended);
-            self.contents.cut(&moment);
-            self.moment = moment;
+            self.contents.cut(&recovery_point);
+            self.recovery_point = recovery_point;
             self.manifest = next;
             return Ok(());
         }
@@ -337,7 +339,7 @@ impl RestorePoint {
         ensure!(
             !next.follows_gap && !next.follows_restart,
             "the backup has no moments between {} and {}, because {cause}. Choose one of these two times",
-            rfc3339(self.moment.time),
+            rfc3339(self.recovery_point.time),
             rfc3339(next.earlier.first().unwrap_or(&next.end).time)
         );
         Ok(())
@@ -407,19 +409,21 @@ pub(crate) mod tests {
     }
 
     async fn restored(catalog: &Catalog, time: u64) -> Result<u64, String> {
-        let point = catalog.restore_point(time).await;
-        point
-            .map(|point| point.moment.time)
+        let plan = catalog.restore_plan(time).await;
+        plan.map(|plan| plan.recovery_point.time)
             .map_err(|error| error.to_string())
     }
 
     #[tokio::test]
-    async fn restore_uses_the_last_moment_up_to_its_time() {
+    async fn restore_uses_the_last_recovery_point_up_to_its_time() {
         let (_directory, bucket) = backup().await;
         let catalog = Catalog::read(&bucket).await.unwrap();
-        let moments = [10, 12, 16, 20, 25, 30, 40, 90];
+        let recovery_points = [10, 12, 16, 20, 25, 30, 40, 90];
         for time in (10..=40).chain([90]) {
-            let expected = moments.iter().rfind(|moment| **moment <= time).unwrap();
+            let expected = recovery_points
+                .iter()
+                .rfind(|recovery_point| **recovery_point <= time)
+                .unwrap();
             assert_eq!(restored(&catalog, time).await, Ok(*expected));
         }
         let too_early = restored(&catalog, 9).await.unwrap_err();
@@ -434,7 +438,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn times_before_the_first_moment_of_a_restart_are_refused() {
+    async fn times_before_the_first_recovery_point_of_a_restart_are_refused() {
         let (_directory, bucket) = backup().await;
         let restarted = Manifest {
             follows_restart: true,
@@ -452,9 +456,9 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn lost_or_damaged_manifests_cost_only_the_moments_that_need_them() {
+    async fn lost_or_corrupt_manifests_cost_only_the_recovery_points_that_need_them() {
         // Each moment with the manifests that it needs.
-        let moments: [(u64, &[u64]); 8] = [
+        let recovery_points: [(u64, &[u64]); 8] = [
             (10, &[1]),
             (12, &[1, 2]),
             (16, &[1, 2]),
@@ -475,10 +479,10 @@ pub(crate) mod tests {
                     _ => {}
                 }
             }
-            for (time, needed) in moments {
-                let point = RestorePoint::find(&bucket, Some(time)).await;
+            for (time, needed) in recovery_points {
+                let plan = RestorePlan::find(&bucket, Some(time)).await;
                 let is_intact = needed.iter().all(|number| fault(*number) == 0);
-                let restored = point.ok().map(|point| point.moment.time);
+                let restored = plan.ok().map(|plan| plan.recovery_point.time);
                 assert_eq!(restored, is_intact.then_some(time), "{faults}");
             }
         }
@@ -503,7 +507,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn window_begins_after_a_damaged_oldest_base() {
+    async fn window_begins_after_a_corrupt_oldest_base() {
         let (directory, bucket) = backup().await;
         std::fs::write(directory.path().join(MANIFESTS).join(numbered(1)), "").unwrap();
         let catalog = Catalog::read(&bucket).await.unwrap();
@@ -549,7 +553,7 @@ pub(crate) mod tests {
             crc32c: 0,
             lz4: false,
             lz4_len: None,
-            has_damaged_records: false,
+            has_corrupt_records: false,
         };
         for number in 1..=6 {
             let mut next = manifest(number, 1, &[number]);
@@ -557,8 +561,8 @@ pub(crate) mod tests {
             next.appended.insert(1, StoredFile { len: 0, parts });
             bucket.create_manifest(&next).await.unwrap();
         }
-        assert!(RestorePoint::at_end(&bucket, 3).await.is_ok());
-        let error = RestorePoint::at_end(&bucket, 6).await.unwrap_err();
+        assert!(RestorePlan::at_end(&bucket, 3).await.is_ok());
+        let error = RestorePlan::at_end(&bucket, 6).await.unwrap_err();
         assert!(error.to_string().contains("too many parts"), "{error}");
     }
 }

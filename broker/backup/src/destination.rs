@@ -103,7 +103,7 @@ impl Destination {
             ));
         };
         let last = last_intact(&bucket, number).await?;
-        let remedy = if last.demotion.is_some() {
+        let fix = if last.demotion.is_some() {
             "Its writer was demoted, so a standby may have the messages now. Choose an empty destination, and make this \
              broker a standby or restore the backup. A new standby needs the current broker's backup as its source"
                 .to_owned()
@@ -117,13 +117,13 @@ impl Destination {
             "To restore it, set backup.if_exists = \"restore\" (spec.backup.ifExists: Restore). To begin without its \
              messages, choose an empty destination"
                 .to_owned()
-        } else if self.is_writer_silent(&bucket).await? {
+        } else if self.is_writer_unresponsive(&bucket).await? {
             return Ok(Finding::Abandoned);
         } else {
-            let seconds = self.watch.silence().as_secs();
+            let seconds = self.watch.timeout().as_secs();
             format!("The broker restores it after its writer has been silent for {seconds} s")
         };
-        Ok(self.blocked(&remedy))
+        Ok(self.blocked(&fix))
     }
 
     /// Returns whether the section `[restore]` asks for other messages than those of the `last` manifest of the destination.
@@ -141,22 +141,22 @@ impl Destination {
         source.is_some_and(|source| source.end.time > last.end.time)
     }
 
-    async fn is_writer_silent(&mut self, bucket: &Bucket) -> anyhow::Result<bool> {
+    async fn is_writer_unresponsive(&mut self, bucket: &Bucket) -> anyhow::Result<bool> {
         bucket
             .check_writes()
             .await
             .context("the store refuses writes, so a running writer would be silent, too")?;
-        self.watch.is_silent(bucket).await
+        self.watch.is_unresponsive(bucket).await
     }
 
-    fn blocked(&self, remedy: &str) -> Finding {
+    fn blocked(&self, fix: &str) -> Finding {
         let peers = if self.has_peers {
             ". Without Kubernetes, if the other nodes still have their data, remove cluster.bootstrap instead, so that this node joins them"
         } else {
             ""
         };
         Finding::Blocked(format!(
-            "this new broker serves no clients, because {} has a backup. {remedy}{peers}",
+            "this new broker serves no clients, because {} has a backup. {fix}{peers}",
             self.config.destination
         ))
     }

@@ -7,12 +7,12 @@ use std::io::{self, ErrorKind};
 use warren_storage::segment::file_name;
 use warren_storage::{Files, ReadOnlyDirectory, checkpoint, inspect, lost_segments};
 
-use crate::manifest::{LOST_SEGMENT, Moment};
+use crate::manifest::{LOST_SEGMENT, RecoveryPoint};
 
 /// The files of a downloaded moment.
 pub(crate) struct DownloadedLog {
     pub(crate) directory: ReadOnlyDirectory,
-    pub(crate) moment: Moment,
+    pub(crate) recovery_point: RecoveryPoint,
     /// Name of the file with the checkpoint.
     pub(crate) checkpoint: Option<String>,
     /// Number of bytes of the moment in each file. Later ones read as zeros.
@@ -26,15 +26,15 @@ pub(crate) struct OpenFile {
 
 impl DownloadedLog {
     /// Returns the names of damaged files, each with a reason. Further damage can hide behind them. Blocks the thread.
-    pub(crate) fn damaged_files(&self) -> anyhow::Result<BTreeMap<String, String>> {
-        let mut damaged = BTreeMap::new();
+    pub(crate) fn corrupt_files(&self) -> anyhow::Result<BTreeMap<String, String>> {
+        let mut corrupt = BTreeMap::new();
         for name in self.used.keys() {
             if let Err(error) = self.directory.open(name) {
-                damaged.insert(name.clone(), format!("{name} cannot be opened: {error}"));
+                corrupt.insert(name.clone(), format!("{name} cannot be opened: {error}"));
             }
         }
-        if !damaged.is_empty() {
-            return Ok(damaged);
+        if !corrupt.is_empty() {
+            return Ok(corrupt);
         }
         let found = inspect(self)?;
         for fault in found.faults {
@@ -43,22 +43,22 @@ impl DownloadedLog {
                 "{name} is damaged at byte {}: {}",
                 fault.offset, fault.reason
             );
-            damaged.entry(name.to_owned()).or_insert(reason);
+            corrupt.entry(name.to_owned()).or_insert(reason);
         }
         // Damage to the last records looks like an interrupted write.
-        let expected = self.moment.last();
-        if damaged.is_empty() && found.tail.and_then(|tail| tail.last) != Some(expected) {
-            let name = file_name(self.moment.segment);
+        let expected = self.recovery_point.last();
+        if corrupt.is_empty() && found.tail.and_then(|tail| tail.last) != Some(expected) {
+            let name = file_name(self.recovery_point.segment);
             let reason = format!("{name} does not end with record {expected}");
-            damaged.insert(name, reason);
+            corrupt.insert(name, reason);
         }
-        if damaged.is_empty()
+        if corrupt.is_empty()
             && let Some(name) = &self.checkpoint
             && lost_segments(self)? > 0
         {
-            damaged.insert(name.clone(), LOST_SEGMENT.to_owned());
+            corrupt.insert(name.clone(), LOST_SEGMENT.to_owned());
         }
-        Ok(damaged)
+        Ok(corrupt)
     }
 
     fn name_on_disk<'a>(&'a self, name: &'a str) -> &'a str {

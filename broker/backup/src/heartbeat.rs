@@ -13,7 +13,7 @@ use warren_platform::random::random;
 use warren_platform::wall_clock::{rfc3339, wall_clock_ms};
 
 use crate::bucket::Bucket;
-use crate::manifest::{Damaged, Manifest, Moment};
+use crate::manifest::{Corrupt, Manifest, RecoveryPoint};
 
 /// Number of the backup's intervals between two heartbeats.
 const INTERVALS_PER_BEAT: u64 = 3;
@@ -67,7 +67,7 @@ impl Beat {
     }
 
     /// Returns the time without a further heartbeat after which the writer is silent.
-    pub(crate) fn silence(&self) -> Duration {
+    pub(crate) fn timeout(&self) -> Duration {
         self.period() * MISSED_BEATS
     }
 }
@@ -82,10 +82,10 @@ pub(crate) struct Written {
 }
 
 impl Written {
-    fn of(moment: &Moment) -> Self {
+    fn of(recovery_point: &RecoveryPoint) -> Self {
         Self {
-            index: moment.index,
-            time: moment.time,
+            index: recovery_point.index,
+            time: recovery_point.time,
         }
     }
 
@@ -94,14 +94,14 @@ impl Written {
         Ok(Beat::read(bucket).await?.and_then(|beat| beat.written))
     }
 
-    pub(crate) fn is_after(self, moment: &Moment) -> bool {
-        self.index > moment.index
+    pub(crate) fn is_after(self, recovery_point: &RecoveryPoint) -> bool {
+        self.index > recovery_point.index
     }
 
     /// Fails if this end of a manifest is later than the `end` of another one, but has fewer records.
-    pub(crate) fn check_history(self, end: &Moment) -> Result<(), Damaged> {
+    pub(crate) fn check_timeline(self, end: &RecoveryPoint) -> Result<(), Corrupt> {
         if self.time > end.time && self.index < end.index {
-            return Err(Damaged(format!(
+            return Err(Corrupt(format!(
                 "the last manifest ends at {}, and belongs to another history than the writer's upload of {}",
                 rfc3339(end.time),
                 rfc3339(self.time)
@@ -134,7 +134,7 @@ impl Heartbeat {
     }
 
     /// Makes a heartbeat with the end of a new manifest due. `is_last`: the archiver may end now.
-    pub(crate) fn set_written(&mut self, end: &Moment, is_last: bool) {
+    pub(crate) fn set_written(&mut self, end: &RecoveryPoint, is_last: bool) {
         self.written = Some(Written::of(end));
         self.due = if is_last {
             Instant::now()
@@ -146,7 +146,7 @@ impl Heartbeat {
     pub(crate) async fn write_if_due(
         &mut self,
         bucket: &Bucket,
-        committed: &Moment,
+        committed: &RecoveryPoint,
     ) -> anyhow::Result<()> {
         if Instant::now() < self.due {
             return Ok(());
@@ -187,7 +187,7 @@ impl WriterWatch {
     ///
     /// # Errors
     /// The store fails. The time begins again then, because the writer could not write either.
-    pub(crate) async fn is_silent(&mut self, bucket: &Bucket) -> anyhow::Result<bool> {
+    pub(crate) async fn is_unresponsive(&mut self, bucket: &Bucket) -> anyhow::Result<bool> {
         let observation = match self.0.take() {
             Some(known) if known.last.elapsed() < known.period() / 2 => known,
             known => {
@@ -204,11 +204,11 @@ impl WriterWatch {
             .last
             .saturating_duration_since(observation.first);
         self.0 = Some(observation);
-        Ok(unchanged >= self.silence())
+        Ok(unchanged >= self.timeout())
     }
 
     /// Returns the time without a heartbeat after which the writer is silent.
-    pub(crate) fn silence(&self) -> Duration {
+    pub(crate) fn timeout(&self) -> Duration {
         let period = self.0.as_ref().map(Observation::period);
         period.unwrap_or(Duration::from_secs(DEFAULT_SECONDS)) * MISSED_BEATS
     }
@@ -227,19 +227,22 @@ mod tests {
 
     use super::*;
     use crate::catalog::tests::empty_bucket;
-    use crate::manifest::tests::moment;
+    use crate::manifest::tests::recovery_point;
 
     #[tokio::test(start_paused = true)]
-    async fn writer_is_silent_after_four_periods_without_a_heartbeat() {
+    async fn writer_is_unresponsive_after_four_missed_heartbeats() {
         let (_directory, bucket) = empty_bucket();
         let mut heartbeat = Heartbeat::new(20);
         let mut watch = WriterWatch::default();
         for minute in 0..20 {
             if minute <= 10 || minute == 19 {
-                heartbeat.write_if_due(&bucket, &moment(1)).await.unwrap();
+                heartbeat
+                    .write_if_due(&bucket, &recovery_point(1))
+                    .await
+                    .unwrap();
             }
-            let is_silent = watch.is_silent(&bucket).await.unwrap();
-            assert_eq!(is_silent, (14..19).contains(&minute), "{minute}");
+            let is_unresponsive = watch.is_unresponsive(&bucket).await.unwrap();
+            assert_eq!(is_unresponsive, (14..19).contains(&minute), "{minute}");
             advance(Duration::from_secs(60)).await;
         }
     }

@@ -30,7 +30,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time without a sent or received byte after which a request fails. It includes the time in which the last bytes of an
 /// upload leave the buffers of this host. The duration of a request has no limit, so slow lines make progress.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum length in bytes of a response that is not an object, such as a page of a listing or a token.
 const RESPONSE_BYTES: u64 = 8 << 20;
@@ -112,9 +112,9 @@ impl Connector {
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
         let proxies = Arc::new(Matcher::from_env());
         let mut timed = TimeoutConnector::new(Dialer { tcp, proxies });
-        timed.set_connect_timeout(Some(SILENCE_TIMEOUT));
-        timed.set_read_timeout(Some(SILENCE_TIMEOUT));
-        timed.set_write_timeout(Some(SILENCE_TIMEOUT));
+        timed.set_connect_timeout(Some(IDLE_TIMEOUT));
+        timed.set_read_timeout(Some(IDLE_TIMEOUT));
+        timed.set_write_timeout(Some(IDLE_TIMEOUT));
         // The server is silent while it receives an upload.
         timed.set_reset_reader_on_write(true);
         let connector = HttpsConnectorBuilder::new()
@@ -217,11 +217,11 @@ mod tests {
 
     #[tokio::test]
     async fn slow_response_may_take_any_time() {
-        download(SILENCE_TIMEOUT / 10).await.unwrap();
+        download(IDLE_TIMEOUT / 10).await.unwrap();
     }
 
     #[tokio::test]
-    async fn silent_server_fails_the_request() {
-        download(2 * SILENCE_TIMEOUT).await.unwrap_err();
+    async fn unresponsive_server_fails_the_request() {
+        download(2 * IDLE_TIMEOUT).await.unwrap_err();
     }
 }

@@ -9,7 +9,7 @@ use warren_platform::wall_clock::{rfc3339, wall_clock_ms};
 use crate::bucket::Bucket;
 use crate::heartbeat::{Beat, Written};
 use crate::location::Location;
-use crate::manifest::Moment;
+use crate::manifest::RecoveryPoint;
 
 /// Maximum number of awaited moments. A period of the heartbeat adds at most two, so the oldest one is overdue then.
 const AWAITED_MAX: usize = 16;
@@ -44,7 +44,7 @@ impl Writer {
     fn new(beat: Beat) -> Self {
         let age = Duration::from_millis(wall_clock_ms().saturating_sub(beat.time));
         let read = Instant::now();
-        let deadline = read + beat.silence().saturating_sub(age);
+        let deadline = read + beat.timeout().saturating_sub(age);
         Self {
             beat,
             read,
@@ -58,10 +58,10 @@ impl Writer {
         if beat != self.beat && beat != self.counted && beat.time >= self.beat.time {
             self.counted = beat;
             // After a long time without a read, a new heartbeat can be old already.
-            self.deadline = if self.read.elapsed() > beat.silence() {
+            self.deadline = if self.read.elapsed() > beat.timeout() {
                 Self::new(beat).deadline
             } else {
-                Instant::now() + beat.silence()
+                Instant::now() + beat.timeout()
             };
         }
         self.beat = beat;
@@ -74,7 +74,7 @@ impl LagWatch {
     pub(crate) async fn check(
         &mut self,
         source: &Location,
-        own: &Moment,
+        own: &RecoveryPoint,
         is_demoted: bool,
     ) -> anyhow::Result<()> {
         let bucket = match self.bucket.take() {
@@ -88,11 +88,11 @@ impl LagWatch {
              replication of the bucket",
         )?;
         if let Some(written) = beat.written {
-            written.check_history(own).map_err(|damaged| {
-                anyhow!("{damaged}. Compare the bucket with that of the writer")
+            written.check_timeline(own).map_err(|corrupt| {
+                anyhow!("{corrupt}. Compare the bucket with that of the writer")
             })?;
         }
-        let patience = beat.silence();
+        let patience = beat.timeout();
         let seconds = patience.as_secs();
         if is_demoted {
             ensure!(
@@ -111,7 +111,8 @@ impl LagWatch {
         if let Some(newest) = beat.committed {
             self.note(newest);
         }
-        self.awaited.retain(|(moment, _)| moment.is_after(own));
+        self.awaited
+            .retain(|(recovery_point, _)| recovery_point.is_after(own));
         let Some((awaited, since)) = self.awaited.first() else {
             return Ok(());
         };
@@ -143,7 +144,7 @@ impl LagWatch {
     fn note(&mut self, newest: Written) {
         // A new cluster can continue the backup without the last records of a lost one.
         self.awaited
-            .retain(|(moment, _)| moment.index <= newest.index);
+            .retain(|(recovery_point, _)| recovery_point.index <= newest.index);
         if self
             .awaited
             .last()
@@ -164,10 +165,10 @@ mod tests {
     use super::*;
     use crate::catalog::tests::empty_bucket;
     use crate::heartbeat::Heartbeat;
-    use crate::manifest::tests::moment;
+    use crate::manifest::tests::recovery_point;
 
     #[tokio::test(start_paused = true)]
-    async fn old_or_damaged_heartbeat_fails_at_once_and_until_a_later_one() {
+    async fn old_or_corrupt_heartbeat_fails_at_once_and_until_a_later_one() {
         let (_directory, bucket) = empty_bucket();
         let unused = Location {
             url: String::new(),
@@ -187,12 +188,15 @@ mod tests {
             (Some(6), false),
             (None, false),
         ];
-        for (time, is_silent) in beats {
+        for (time, is_unresponsive) in beats {
             let beat = serde_json::json!({"id": time, "time": time, "period_seconds": 30});
             bucket.put_heartbeat(beat.to_string().into()).await.unwrap();
             assert_eq!(
-                watch.check(&unused, &moment(1), false).await.is_err(),
-                is_silent
+                watch
+                    .check(&unused, &recovery_point(1), false)
+                    .await
+                    .is_err(),
+                is_unresponsive
             );
             advance(Duration::from_secs(30)).await;
         }
@@ -209,11 +213,11 @@ mod tests {
         let mut watch = LagWatch::default();
         for minute in 0..=60 {
             heartbeat
-                .write_if_due(&bucket, &moment(minute))
+                .write_if_due(&bucket, &recovery_point(minute))
                 .await
                 .unwrap();
             let own = if minute < 60 { minute / 2 } else { minute };
-            let result = watch.check(&source, &moment(own), false).await;
+            let result = watch.check(&source, &recovery_point(own), false).await;
             assert_eq!(result.is_err(), (9..60).contains(&minute), "{minute}");
             advance(Duration::from_secs(60)).await;
         }

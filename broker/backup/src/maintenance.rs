@@ -10,10 +10,10 @@ use tracing::{info, warn};
 use warren_node::observability::problems::ProblemKind;
 use warren_platform::wall_clock::wall_clock_ms;
 
-use crate::bucket::{Bucket, DAMAGED, MANIFESTS, PARTS, VERIFIED, numbered};
-use crate::catalog::{Catalog, RestorePoint};
+use crate::bucket::{Bucket, CORRUPT, MANIFESTS, PARTS, VERIFIED, numbered};
+use crate::catalog::{Catalog, RestorePlan};
 use crate::location::Location;
-use crate::manifest::{Contents, Damaged, Manifest, Part};
+use crate::manifest::{Contents, Corrupt, Manifest, Part};
 use crate::status::{Backup, catch_panic, reason};
 use crate::survey::{Depth, Survey};
 use crate::verify::inspect_latest;
@@ -49,12 +49,12 @@ struct Window {
 
 /// Maintains the backup while it belongs to this log. Never returns.
 pub(crate) async fn maintain(backup: &Backup) {
-    tokio::join!(keep_window(backup), verify_on_schedule(backup));
+    tokio::join!(enforce_retention(backup), verify_on_schedule(backup));
 }
 
-async fn keep_window(backup: &Backup) {
-    let keep = Duration::from_secs(backup.config.keep_seconds);
-    let period = (keep / 10).clamp(Duration::from_secs(1), DELETION_PERIOD);
+async fn enforce_retention(backup: &Backup) {
+    let retention = Duration::from_secs(backup.config.retention_seconds);
+    let period = (retention / 10).clamp(Duration::from_secs(1), DELETION_PERIOD);
     let problems = &backup.metrics.problems;
     let destination = &backup.config.destination;
     let mut next_survey = Instant::now();
@@ -68,7 +68,7 @@ async fn keep_window(backup: &Backup) {
                 survey(backup, &bucket, Depth::Listing).await?;
                 next_survey = Instant::now() + period * DELETIONS_PER_SURVEY;
             }
-            Ok(problem?.or_else(|| Some(format!("is damaged: {}", backup.damage()?))))
+            Ok(problem?.or_else(|| Some(format!("is damaged: {}", backup.corruption()?))))
         };
         let (problem, pause) = match catch_panic(round).await {
             Ok(problem) => (problem, period),
@@ -96,8 +96,8 @@ async fn keep_window(backup: &Backup) {
 /// Reports the gaps of the backup, and has the log uploaded again if the latest moment is damaged.
 async fn survey(backup: &Backup, bucket: &Bucket, depth: Depth) -> anyhow::Result<Survey> {
     let survey = Survey::of(bucket, depth).await?;
-    if let Some(damage) = &survey.damaged_end {
-        backup.set_damaged(survey.last_number, &anyhow!("{damage}"));
+    if let Some(corruption) = &survey.corrupt_end {
+        backup.set_corrupt(survey.last_number, &anyhow!("{corruption}"));
     }
     backup.set_surveyed(&survey);
     Ok(survey)
@@ -107,11 +107,11 @@ async fn survey(backup: &Backup, bucket: &Bucket, depth: Depth) -> anyhow::Resul
 async fn delete_old_objects(backup: &Backup, bucket: &Bucket) -> anyhow::Result<Option<String>> {
     let catalog = Catalog::read(bucket).await?;
     match find_missing_objects(bucket, catalog.last()).await {
-        Err(error) if error.is::<Damaged>() => backup.set_damaged(catalog.last(), &error),
+        Err(error) if error.is::<Corrupt>() => backup.set_corrupt(catalog.last(), &error),
         found => found?,
     }
-    let keep = backup.config.keep_seconds * 1_000;
-    let window = Window::find(bucket, &catalog, wall_clock_ms(), keep).await?;
+    let retention = backup.config.retention_seconds * 1_000;
+    let window = Window::find(bucket, &catalog, wall_clock_ms(), retention).await?;
     // The destination may have been emptied and used by another cluster since the last manifest of this one.
     if window.cluster != backup.cluster {
         return Ok(window.problem);
@@ -137,9 +137,9 @@ async fn delete_old_objects(backup: &Backup, bucket: &Bucket) -> anyhow::Result<
     Ok(window.problem)
 }
 
-/// Fails with [`Damaged`] if the end of a manifest lacks an object. Downloads only parts with a wrong length.
+/// Fails with [`Corrupt`] if the end of a manifest lacks an object. Downloads only parts with a wrong length.
 pub(crate) async fn find_missing_objects(bucket: &Bucket, number: u64) -> anyhow::Result<()> {
-    let contents = RestorePoint::at_end(bucket, number).await?.contents;
+    let contents = RestorePlan::at_end(bucket, number).await?.contents;
     let mut missing: BTreeMap<&str, &Part> = contents
         .parts()
         .map(|part| (part.object.as_str(), part))
@@ -153,21 +153,26 @@ pub(crate) async fn find_missing_objects(bucket: &Bucket, number: u64) -> anyhow
         }
     }
     match missing.keys().next() {
-        Some(name) => Err(Damaged(format!("the object {PARTS}/{name} is missing")).into()),
+        Some(name) => Err(Corrupt(format!("the object {PARTS}/{name} is missing")).into()),
         None => Ok(()),
     }
 }
 
 impl Window {
     /// `now` and `keep` are in milliseconds.
-    async fn find(bucket: &Bucket, catalog: &Catalog, now: u64, keep: u64) -> anyhow::Result<Self> {
+    async fn find(
+        bucket: &Bucket,
+        catalog: &Catalog,
+        now: u64,
+        retention: u64,
+    ) -> anyhow::Result<Self> {
         let last = bucket.manifest(catalog.last()).await?;
         let stored = bucket
             .manifest_time(last.number)
             .await?
             .context("the last manifest was deleted")?;
         // A leader whose clock is ahead would otherwise delete the whole window.
-        let start = now.min(stored).saturating_sub(keep);
+        let start = now.min(stored).saturating_sub(retention);
         let base = catalog.base_for(start).await;
         let mut missing = catalog.missing();
         if base
@@ -243,13 +248,13 @@ async fn verify_on_schedule(backup: &Backup) {
                 let reason = reason(&error);
                 let message = format!(
                     "the verification of the backup at {destination} failed: {reason}. The broker replaces damaged objects. \
-                     If records are damaged, check its volume with `warren doctor`, and run `warren backup full-copy`"
+                     If records are damaged, check its volume with `warren doctor`, and run `warren backup full-backup`"
                 );
                 problems.set(ProblemKind::BackupUnverified, message);
                 let next_period = Instant::now() + period;
                 sleep(period.min(retry)).await;
                 // Another download would only find the same records.
-                while backup.has_damaged_records() && Instant::now() < next_period {
+                while backup.has_corrupt_records() && Instant::now() < next_period {
                     sleep(VERIFICATION_RETRY_MIN).await;
                 }
                 retry = VERIFICATION_RETRY_MAX.min(2 * retry);
@@ -274,14 +279,14 @@ async fn verify_if_due(backup: &Backup, period: Duration) -> anyhow::Result<Dura
         }
     }
     let survey = survey(backup, &bucket, Depth::Download).await?;
-    mark_damaged_parts(&bucket, &survey.damaged_parts).await?;
+    mark_corrupt_parts(&bucket, &survey.corrupt_parts).await?;
     backup.has_new_gaps.notify_one();
     // Intact objects can contain records that were damaged on the leader's disk.
     let bytes = inspect_latest(&bucket).await?;
-    match survey.damage() {
-        Some(damage) => warn!(
+    match survey.corruption() {
+        Some(corruption) => warn!(
             bytes,
-            damage, "the latest moment of the backup is intact, but earlier ones are damaged"
+            corruption, "the latest moment of the backup is intact, but earlier ones are damaged"
         ),
         None => info!(bytes, "the backup is verified"),
     }
@@ -299,17 +304,17 @@ async fn verify_if_due(backup: &Backup, period: Duration) -> anyhow::Result<Dura
 }
 
 /// Replaces the marks of damaged parts, so that later leaders and `backup list` find them without downloading all parts.
-async fn mark_damaged_parts(bucket: &Bucket, parts: &BTreeSet<String>) -> anyhow::Result<()> {
+async fn mark_corrupt_parts(bucket: &Bucket, parts: &BTreeSet<String>) -> anyhow::Result<()> {
     for name in parts {
-        bucket.put(DAMAGED, name, Vec::new()).await?;
+        bucket.put(CORRUPT, name, Vec::new()).await?;
     }
-    let marks = bucket.list(DAMAGED).map_ok(|mark| mark.name);
+    let marks = bucket.list(CORRUPT).map_ok(|mark| mark.name);
     let outdated: Vec<String> = marks
         .try_filter(|name| std::future::ready(!parts.contains(name)))
         .take(DELETED_AT_ONCE)
         .try_collect()
         .await?;
-    bucket.delete(DAMAGED, &outdated).await
+    bucket.delete(CORRUPT, &outdated).await
 }
 
 #[cfg(test)]
@@ -321,9 +326,11 @@ mod tests {
     const DAY: u64 = 86_400_000;
 
     /// Returns the number of the window's base, and its problem.
-    async fn window(bucket: &Bucket, now: u64, keep: u64) -> (Option<u64>, String) {
+    async fn window(bucket: &Bucket, now: u64, retention: u64) -> (Option<u64>, String) {
         let catalog = Catalog::read(bucket).await.unwrap();
-        let window = Window::find(bucket, &catalog, now, keep).await.unwrap();
+        let window = Window::find(bucket, &catalog, now, retention)
+            .await
+            .unwrap();
         let base = window.base.map(|base| base.number);
         (base, window.problem.unwrap_or_default())
     }
@@ -335,7 +342,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn missing_manifest_stops_deletions_until_earlier_moments_expire() {
+    async fn missing_manifest_stops_deletions_until_earlier_recovery_points_expire() {
         let (_directory, bucket) = backup().await;
         assert_eq!(window(&bucket, 100, 80).await, (Some(1), String::new()));
         bucket.delete(MANIFESTS, &[numbered(3)]).await.unwrap();
@@ -346,7 +353,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn oldest_manifest_is_missed_until_its_moments_expire() {
+    async fn oldest_manifest_is_missed_until_its_recovery_points_expire() {
         let (_directory, bucket) = backup().await;
         bucket.delete(MANIFESTS, &[numbered(1)]).await.unwrap();
         let (base, problem) = window(&bucket, 100, 80).await;

@@ -42,7 +42,7 @@ const PART_NAME_BYTES: usize = 37;
 pub(crate) const MANIFESTS_PER_BASE: u64 = 256;
 
 /// The reason why a restore needs an accepted loss although all objects are intact.
-pub(crate) const DAMAGED_RECORDS: &str = "some records were already damaged on the writer's disk";
+pub(crate) const CORRUPT_RECORDS: &str = "some records were already damaged on the writer's disk";
 
 /// The fault of a checkpoint with [lost segments](warren_storage::lost_segments).
 pub(crate) const LOST_SEGMENT: &str = "queues have messages in a segment that the writer has lost";
@@ -50,7 +50,7 @@ pub(crate) const LOST_SEGMENT: &str = "queues have messages in a segment that th
 /// An object is missing or differs from what was written. Unlike a failure of the store, this does not pass.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Damaged(pub(crate) String);
+pub(crate) struct Corrupt(pub(crate) String);
 
 /// One step of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,15 +85,16 @@ pub(crate) struct Manifest {
     pub(crate) recent_loss: Option<DiskLoss>,
     /// The time at which the last complete full copy began, in milliseconds since 1970. No needed part is older.
     #[serde(default)]
-    pub(crate) copied: u64,
+    #[serde(rename = "copied")]
+    pub(crate) full_backup_started: u64,
     /// Id of the demotion after which the cluster accepts no more messages.
     pub(crate) demotion: Option<String>,
     /// The end of the last intact manifest that the writer has found. `None`: the destination was empty.
-    pub(crate) start: Option<Moment>,
+    pub(crate) start: Option<RecoveryPoint>,
     /// Moments after the previous manifest, oldest first. They need the base of the previous manifest.
-    pub(crate) earlier: Vec<Moment>,
+    pub(crate) earlier: Vec<RecoveryPoint>,
     /// The last moment.
-    pub(crate) end: Moment,
+    pub(crate) end: RecoveryPoint,
     /// See [`Retention::digest`](warren_storage::Retention::digest). `None`: the segment was deleted meanwhile.
     pub(crate) digest: Option<u32>,
     /// The log between the end of the previous manifest and `end`.
@@ -104,7 +105,7 @@ pub(crate) struct Manifest {
 
 /// The end of the committed log at one time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Moment {
+pub(crate) struct RecoveryPoint {
     /// Milliseconds since 1970.
     pub(crate) time: u64,
     pub(crate) segment: u32,
@@ -156,8 +157,12 @@ pub(crate) struct Part {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lz4_len: Option<u32>,
     /// True if some of the bytes were already damaged on the leader's disk. In a checkpoint: it needs a segment that the leader has lost.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_damaged_records: bool,
+    #[serde(
+        rename = "has_damaged_records",
+        default,
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub(crate) has_corrupt_records: bool,
 }
 
 /// The fields that all formats have.
@@ -179,7 +184,7 @@ impl Manifest {
         let (json, crc) = text.trim_end().rsplit_once('\n').unwrap_or_default();
         ensure!(
             crc.parse() == Ok(crc32c::crc32c(json.as_bytes())),
-            Damaged(format!("manifest {number} does not match its checksum"))
+            Corrupt(format!("manifest {number} does not match its checksum"))
         );
         let invalid = || format!("manifest {number} is invalid");
         let Version { format, release } = serde_json::from_str(json).with_context(invalid)?;
@@ -197,16 +202,16 @@ impl Manifest {
             && manifest
                 .parts()
                 .all(|part| part.object.len() <= PART_NAME_BYTES);
-        ensure!(is_consistent, Damaged(invalid()));
+        ensure!(is_consistent, Corrupt(invalid()));
         Ok(manifest)
     }
 
     /// Fails if this manifest continues another one than the previous one in the bucket, which ends with `previous`.
-    pub(crate) fn check_start(&self, previous: &Moment) -> Result<(), Damaged> {
+    pub(crate) fn check_start(&self, previous: &RecoveryPoint) -> Result<(), Corrupt> {
         if self.follows_gap || self.start.is_none_or(|start| start == *previous) {
             return Ok(());
         }
-        Err(Damaged(format!(
+        Err(Corrupt(format!(
             "manifest {} belongs to another history than manifest {}",
             self.number,
             self.number - 1
@@ -260,7 +265,7 @@ impl Manifest {
     }
 }
 
-impl Moment {
+impl RecoveryPoint {
     pub(crate) fn new(time: u64, end: LogEnd) -> Self {
         Self {
             time,
@@ -314,10 +319,12 @@ impl Contents {
     }
 
     /// Removes the parts after a moment. The last part may still have later bytes.
-    pub(crate) fn cut(&mut self, moment: &Moment) {
-        self.segments.retain(|seq, _| *seq <= moment.segment);
-        if let Some(file) = self.segments.get_mut(&moment.segment) {
-            file.parts.retain(|part| part.offset < moment.offset.into());
+    pub(crate) fn cut(&mut self, recovery_point: &RecoveryPoint) {
+        self.segments
+            .retain(|seq, _| *seq <= recovery_point.segment);
+        if let Some(file) = self.segments.get_mut(&recovery_point.segment) {
+            file.parts
+                .retain(|part| part.offset < recovery_point.offset.into());
         }
     }
 
@@ -335,8 +342,8 @@ impl Contents {
     }
 
     /// Returns whether the leader has uploaded damaged records of these files.
-    pub(crate) fn has_damaged_records(&self) -> bool {
-        self.parts().any(|part| part.has_damaged_records)
+    pub(crate) fn has_corrupt_records(&self) -> bool {
+        self.parts().any(|part| part.has_corrupt_records)
     }
 
     pub(crate) fn parts(&self) -> impl Iterator<Item = &Part> {
@@ -385,8 +392,8 @@ pub(crate) mod tests {
     use super::*;
 
     /// Returns a moment at which segment 0 ends after `time` blocks of 4096 bytes.
-    pub(crate) fn moment(time: u64) -> Moment {
-        Moment {
+    pub(crate) fn recovery_point(time: u64) -> RecoveryPoint {
+        RecoveryPoint {
             time,
             segment: 0,
             offset: 4096 * time as u32,
@@ -411,11 +418,11 @@ pub(crate) mod tests {
             follows_loss: false,
             recent_loss: None,
             loss: None,
-            copied: 0,
+            full_backup_started: 0,
             demotion: None,
             start: None,
-            earlier: earlier.iter().copied().map(moment).collect(),
-            end: moment(*end),
+            earlier: earlier.iter().copied().map(recovery_point).collect(),
+            end: recovery_point(*end),
             digest: None,
             appended: Segments::new(),
             contents: (base == number).then(Contents::default),

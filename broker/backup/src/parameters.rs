@@ -54,7 +54,7 @@ pub(crate) struct Restored {
     pub(crate) takeover: Takeover,
     /// The first damage whose loss was accepted, or a recent loss on the writer's disk. Messages from before `time` may be missing, too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) damage: Option<String>,
+    pub(crate) corruption: Option<String>,
     /// The time of the old writer's last known change in RFC 3339, if its backup lacked it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) missing_until: Option<String>,
@@ -77,9 +77,9 @@ pub(crate) enum Takeover {
     /// A restore. The other cluster may still run.
     Restore,
     /// A standby has accepted the token of the other cluster, and has all its messages.
-    Planned,
+    Switchover,
     /// A standby has taken over without a token.
-    Forced,
+    Failover,
     /// A new broker has restored the backup at its own destination, whose writer was silent.
     Automatic,
 }
@@ -109,7 +109,7 @@ impl Restored {
 pub fn age_of_restore(data_dir: &Path) -> anyhow::Result<u64> {
     match Restored::read(data_dir)? {
         // A planned swap is like a restart. Its last moment can be old, because an idle broker has no new ones.
-        Some(restored) if restored.takeover != Takeover::Planned => {
+        Some(restored) if restored.takeover != Takeover::Switchover => {
             let time = parse_time(&restored.time)
                 .map_err(|reason| anyhow!("the restored time {reason}"))?;
             Ok(wall_clock_ms().saturating_sub(time))
@@ -171,7 +171,7 @@ impl Parameters {
             .any(|it| is_move(it));
         let were_stopped = u128::from_str_radix(&restored.original, 16)
             .is_ok_and(|original| find(&topology, SHOVELS_STOPPED, original).is_some());
-        if moves_messages && (restored.takeover != Takeover::Planned || were_stopped) {
+        if moves_messages && (restored.takeover != Takeover::Switchover || were_stopped) {
             let value = json!({"cluster": restored.cluster, "permits_moves": !has_move});
             self.change(put(SHOVELS_STOPPED, &value)).await?;
             warn!("{SHOVELS_STOPPED_REASON}");
@@ -248,7 +248,7 @@ impl Parameters {
             .is_some_and(|it| it.cluster == manifest.cluster && it.index == manifest.end.index)
     }
 
-    /// Returns the origin of a restored cluster: `source`, `time`, `takeover`, and any `damage` or `missing_until`.
+    /// Returns the origin of a restored cluster: `source`, `time`, `takeover`, and any `corruption` or `missing_until`.
     pub fn restored(&self, topology: &Topology) -> Option<Json> {
         let mut value = find(topology, RESTORED, self.cluster_id)?;
         let fields = value.as_object_mut()?;
@@ -267,7 +267,7 @@ impl Parameters {
     /// Returns whether this cluster has taken over from a demoted one, and so has all its changes.
     pub fn is_planned_successor(&self) -> bool {
         self.origin()
-            .is_some_and(|it| matches!(it.takeover, Takeover::Planned))
+            .is_some_and(|it| matches!(it.takeover, Takeover::Switchover))
     }
 
     /// Returns whether the migration must not run. See [`Self::may_run`] for each shovel.

@@ -33,16 +33,16 @@ use warren_storage::segment::file_name;
 use warren_storage::{Disk, FileDisk, Files, ReadOnlyDirectory, change_owner, checkpoint};
 
 use crate::bucket::Bucket;
-use crate::catalog::RestorePoint;
+use crate::catalog::RestorePlan;
 use crate::disk_loss::DiskLoss;
 use crate::downloaded_log::DownloadedLog;
 use crate::files::{remove_if_present, replace_file};
-use crate::timeline::{Downloaded, Relation};
 use crate::location::Location;
-use crate::manifest::{Manifest, Moment, Part, StoredFile, cluster_name};
+use crate::manifest::{Manifest, Part, RecoveryPoint, StoredFile, cluster_name};
 use crate::parameters::{Predecessor, Restored, Takeover};
 use crate::restore_settings::RestoreSettings;
 use crate::salvage;
+use crate::timeline::{Downloaded, Relation};
 use crate::verify::{Verified, replay};
 
 const STAGING_DIRECTORY: &str = "restoring";
@@ -54,7 +54,7 @@ const MEMORY_PER_DOWNLOAD: u64 = 64 << 20;
 
 const DOWNLOADS_MAX: u64 = 8;
 
-const NO_MOMENT: &str = "no moment of the backup is downloaded yet";
+const NO_RECOVERY_POINT: &str = "no moment of the backup is downloaded yet";
 
 /// Restores the last moment up to `time`, or the latest one, to a data directory without a log. Needs a runtime with several
 /// threads.
@@ -79,15 +79,15 @@ pub async fn restore(
     let bucket = Bucket::open(location)?;
     let mut salvaged = salvage::find(&bucket, time, accepts_loss).await?;
     let mut directory = RestoredDirectory::open(data_dir)?;
-    directory.download(&bucket, &salvaged.point).await?;
+    directory.download(&bucket, &salvaged.plan).await?;
     if salvaged.losses.is_empty()
-        && let Some(damage) = directory.check(&bucket, &salvaged.point).await?
+        && let Some(corruption) = directory.check(&bucket, &salvaged.plan).await?
     {
         ensure!(
             accepts_loss,
-            "{damage}. Choose another time, or add --accept-loss"
+            "{corruption}. Choose another time, or add --accept-loss"
         );
-        salvaged.losses.push(damage);
+        salvaged.losses.push(corruption);
     }
     block_in_place(|| {
         let cluster_id = directory.finish(
@@ -121,8 +121,8 @@ pub(crate) struct RestoredDirectory {
     state: Option<State>,
     /// Objects that were written to the files since the last complete moment.
     written: BTreeSet<String>,
-    /// Damaged files that were downloaded again in vain, with the [full copy](Manifest::copied) of that time.
-    damaged_in_backup: BTreeMap<String, u64>,
+    /// Damaged files that were downloaded again in vain, with the [full copy](Manifest::full_backup_started) of that time.
+    corrupt_in_backup: BTreeMap<String, u64>,
     /// The [process](Manifest::process) whose log differs from the files. Each comparison would download a segment again.
     diverged: Option<u64>,
     /// The unfinished download in [`REPLACEMENT_DIRECTORY`].
@@ -141,7 +141,8 @@ struct State {
     recent_loss: Option<DiskLoss>,
     /// True if the writer has marked some of the bytes as damaged.
     #[serde(default)]
-    has_damaged_records: bool,
+    #[serde(rename = "has_damaged_records")]
+    has_corrupt_records: bool,
     /// Name of the file with the checkpoint.
     checkpoint: Option<String>,
     /// Number of needed bytes in each file.
@@ -159,7 +160,7 @@ impl RestoredDirectory {
             disk,
             state: State::read(data_dir)?,
             written: BTreeSet::new(),
-            damaged_in_backup: BTreeMap::new(),
+            corrupt_in_backup: BTreeMap::new(),
             diverged: None,
             replacement: None,
         };
@@ -174,8 +175,8 @@ impl RestoredDirectory {
     }
 
     /// Returns the moment for which the directory has all files.
-    pub(crate) fn moment(&self) -> Option<Moment> {
-        self.state.as_ref().map(|state| state.end.moment)
+    pub(crate) fn recovery_point(&self) -> Option<RecoveryPoint> {
+        self.state.as_ref().map(|state| state.end.recovery_point)
     }
 
     /// Returns the writer's last loss before this moment.
@@ -189,30 +190,30 @@ impl RestoredDirectory {
         self.written.len() + replacement.map_or(0, |directory| directory.written.len())
     }
 
-    /// Like [`download`](Self::download), but always keeps the last moment until `point` is complete. Fails unless `point`
+    /// Like [`download`](Self::download), but always keeps the last moment until `plan` is complete. Fails unless `plan`
     /// continues that moment.
     pub(crate) async fn follow(
         &mut self,
         bucket: &Bucket,
-        point: &RestorePoint,
+        plan: &RestorePlan,
     ) -> anyhow::Result<()> {
         self.adopt_replacement()?;
-        self.check_history(bucket, point).await?;
+        self.check_timeline(bucket, plan).await?;
         if self
             .state
             .as_ref()
-            .is_none_or(|state| state.has_origin_of(&point.manifest))
+            .is_none_or(|state| state.has_origin_of(&plan.manifest))
         {
             self.remove_replacement()?;
-            return self.extend(bucket, point).await;
+            return self.extend(bucket, plan).await;
         }
         if let Some(state) = &self.state {
             ensure!(
-                state.has_damaged_records || !point.contents.has_damaged_records(),
+                state.has_corrupt_records || !plan.contents.has_corrupt_records(),
                 "the writer has uploaded its log again with damaged records, and this standby may have their last intact \
                  copy. It keeps its moment, {}, also in a forced promotion, until the writer's backup is intact. Unless a \
                  cluster repairs the records, promote this standby away from your applications, and move its messages",
-                rfc3339(state.end.moment.time)
+                rfc3339(state.end.recovery_point.time)
             );
         }
         let replacement = match self.replacement.take() {
@@ -221,28 +222,28 @@ impl RestoredDirectory {
         };
         self.replacement
             .insert(replacement)
-            .download(bucket, point)
+            .download(bucket, plan)
             .await?;
         self.adopt_replacement()
     }
 
-    /// Fails if `point` may lack records that the directory has.
-    async fn check_history(&mut self, bucket: &Bucket, point: &RestorePoint) -> anyhow::Result<()> {
+    /// Fails if `plan` may lack records that the directory has.
+    async fn check_timeline(&mut self, bucket: &Bucket, plan: &RestorePlan) -> anyhow::Result<()> {
         let Some(state) = &self.state else {
             return Ok(());
         };
-        let process = Some(point.manifest.process);
+        let process = Some(plan.manifest.process);
         let relation = if self.diverged == process {
             Relation::Diverged
         } else {
-            state.end.compare(bucket, point).await?
+            state.end.compare(bucket, plan).await?
         };
         if relation == Relation::Diverged {
             self.diverged = process;
         }
         let cause = match relation {
             Relation::Continues => return Ok(()),
-            _ if state.cluster != point.manifest.cluster => {
+            _ if state.cluster != plan.manifest.cluster => {
                 "the source now has the backup of another cluster, which may lack messages of this standby"
             }
             Relation::Shorter => {
@@ -258,8 +259,8 @@ impl RestoredDirectory {
         bail!(
             "{cause}. This standby keeps its moment, {}, also in a forced promotion. To discard it and follow the backup, \
              which ends at {}, start the standby with an empty volume",
-            rfc3339(state.end.moment.time),
-            rfc3339(point.moment.time)
+            rfc3339(state.end.recovery_point.time),
+            rfc3339(plan.recovery_point.time)
         )
     }
 
@@ -292,25 +293,25 @@ impl RestoredDirectory {
         Ok(())
     }
 
-    /// Downloads the bytes of `point` that the directory lacks. After an error, the directory still has its last moment, unless
-    /// `point` does not continue that one.
+    /// Downloads the bytes of `plan` that the directory lacks. After an error, the directory still has its last moment, unless
+    /// `plan` does not continue that one.
     pub(crate) async fn download(
         &mut self,
         bucket: &Bucket,
-        point: &RestorePoint,
+        plan: &RestorePlan,
     ) -> anyhow::Result<()> {
         if let Some(state) = &self.state
-            && (!state.has_origin_of(&point.manifest)
-                || state.end.compare(bucket, point).await? != Relation::Continues)
+            && (!state.has_origin_of(&plan.manifest)
+                || state.end.compare(bucket, plan).await? != Relation::Continues)
         {
             self.save(None)?;
         }
-        self.extend(bucket, point).await
+        self.extend(bucket, plan).await
     }
 
-    /// Downloads the bytes between the directory's moment and `point`, which continues it.
-    async fn extend(&mut self, bucket: &Bucket, point: &RestorePoint) -> anyhow::Result<()> {
-        let (next, files) = State::of(point);
+    /// Downloads the bytes between the directory's moment and `plan`, which continues it.
+    async fn extend(&mut self, bucket: &Bucket, plan: &RestorePlan) -> anyhow::Result<()> {
+        let (next, files) = State::of(plan);
         if self.state.as_ref() == Some(&next) {
             return Ok(());
         }
@@ -336,48 +337,49 @@ impl RestoredDirectory {
         self.save(Some(next))
     }
 
-    /// Verifies all records of `point`, which is downloaded, and downloads damaged files again. Returns the damage that remains.
+    /// Verifies all records of `plan`, which is downloaded, and downloads damaged files again. Returns the damage that remains.
     pub(crate) async fn check(
         &mut self,
         bucket: &Bucket,
-        point: &RestorePoint,
+        plan: &RestorePlan,
     ) -> anyhow::Result<Option<String>> {
-        let (_, files) = State::of(point);
-        let copied = point.manifest.copied;
+        let (_, files) = State::of(plan);
+        let full_backup_started = plan.manifest.full_backup_started;
         loop {
-            let mut damaged = self.damaged_files().await?;
-            let Some(first) = damaged.values().next().cloned() else {
-                self.damaged_in_backup.clear();
+            let mut corrupt = self.corrupt_files().await?;
+            let Some(first) = corrupt.values().next().cloned() else {
+                self.corrupt_in_backup.clear();
                 return Ok(None);
             };
-            damaged.retain(|name, _| self.damaged_in_backup.get(name) != Some(&copied));
-            if damaged.is_empty() {
+            corrupt
+                .retain(|name, _| self.corrupt_in_backup.get(name) != Some(&full_backup_started));
+            if corrupt.is_empty() {
                 return Ok(Some(format!(
                     "the log in the backup has damaged records ({first})"
                 )));
             }
-            for (name, reason) in damaged {
+            for (name, reason) in corrupt {
                 if let Some((_, stored)) = files.iter().find(|(other, _)| *other == name) {
                     warn!(reason, "downloading a damaged file of the log again");
                     self.download_again(bucket, &name, stored)
                         .await
                         .context(reason)?;
                 }
-                self.damaged_in_backup.insert(name, copied);
+                self.corrupt_in_backup.insert(name, full_backup_started);
             }
         }
     }
 
     /// Verifies all records of the last complete moment. Returns the names of damaged files, each with a reason.
-    pub(crate) async fn damaged_files(&self) -> anyhow::Result<BTreeMap<String, String>> {
-        let state = self.state.clone().context(NO_MOMENT)?;
+    pub(crate) async fn corrupt_files(&self) -> anyhow::Result<BTreeMap<String, String>> {
+        let state = self.state.clone().context(NO_RECOVERY_POINT)?;
         let log = DownloadedLog {
             directory: ReadOnlyDirectory::open(self.disk.path())?,
-            moment: state.end.moment,
+            recovery_point: state.end.recovery_point,
             checkpoint: state.checkpoint,
             used: state.used,
         };
-        blocking::run(move || log.damaged_files()).await?
+        blocking::run(move || log.corrupt_files()).await?
     }
 
     /// Replaces a file when its new copy is complete.
@@ -454,14 +456,14 @@ impl RestoredDirectory {
         source: &Location,
         settings: RestoreSettings,
         takeover: Takeover,
-        damage: Option<String>,
+        corruption: Option<String>,
         missing_until: Option<String>,
     ) -> anyhow::Result<u128> {
         self.adopt_replacement()?;
         self.remove_replacement()?;
-        let state = self.state.as_ref().context(NO_MOMENT)?;
+        let state = self.state.as_ref().context(NO_RECOVERY_POINT)?;
         self.remove_other_files()?;
-        self.erase_after(&state.end.moment)?;
+        self.erase_after(&state.end.recovery_point)?;
         let staging = self.disk.path();
         if let Some(name) = &state.checkpoint {
             fs::copy(staging.join(name), staging.join(checkpoint::FILE_NAME)).with_context(
@@ -474,18 +476,18 @@ impl RestoredDirectory {
             cluster: cluster_name(cluster_id),
             original: state.cluster.clone(),
             source: source.url.clone(),
-            time: rfc3339(state.end.moment.time),
+            time: rfc3339(state.end.recovery_point.time),
             settings: Some(settings),
             takeover,
-            damage,
+            corruption,
             missing_until,
             predecessor: (takeover == Takeover::Automatic).then(|| Predecessor {
                 cluster: state.cluster.clone(),
-                index: state.end.moment.index,
+                index: state.end.recovery_point.index,
             }),
         };
         restored.save(&self.data_dir)?;
-        found_with_log(&self.data_dir, cluster_id, state.end.moment.last())?;
+        found_with_log(&self.data_dir, cluster_id, state.end.recovery_point.last())?;
         let log = self.data_dir.join("log");
         fs::rename(staging, &log)?;
         File::open(&self.data_dir)?.sync_all()?;
@@ -497,15 +499,15 @@ impl RestoredDirectory {
     }
 
     /// Replaces the records after a moment by zeros.
-    fn erase_after(&self, moment: &Moment) -> io::Result<()> {
+    fn erase_after(&self, recovery_point: &RecoveryPoint) -> io::Result<()> {
         static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
-        let file = match self.disk.open(&file_name(moment.segment)) {
+        let file = match self.disk.open(&file_name(recovery_point.segment)) {
             // A forced promotion continues without a lost segment.
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             file => file?,
         };
         let len = self.disk.len(&file)?;
-        for offset in (u64::from(moment.offset)..len).step_by(ZEROS.len()) {
+        for offset in (u64::from(recovery_point.offset)..len).step_by(ZEROS.len()) {
             let count = (len - offset).min(ZEROS.len() as u64);
             file.write_all_at(&ZEROS[..count as usize], offset)?;
         }
@@ -524,15 +526,18 @@ impl State {
         }
     }
 
-    /// Returns the state with all bytes of `point`, and its files by name.
-    fn of(point: &RestorePoint) -> (Self, Vec<(String, &StoredFile)>) {
+    /// Returns the state with all bytes of `plan`, and its files by name.
+    fn of(plan: &RestorePlan) -> (Self, Vec<(String, &StoredFile)>) {
         let mut files = Vec::new();
         let mut used = BTreeMap::new();
-        for (seq, file) in &point.contents.segments {
-            used.insert(file_name(*seq), point.moment.used_len(*seq, file.len));
+        for (seq, file) in &plan.contents.segments {
+            used.insert(
+                file_name(*seq),
+                plan.recovery_point.used_len(*seq, file.len),
+            );
             files.push((file_name(*seq), file));
         }
-        let checkpoint = point.contents.checkpoint.as_ref().map(|stored| {
+        let checkpoint = plan.contents.checkpoint.as_ref().map(|stored| {
             // Two nodes or two histories can have different checkpoints with one id. Names of objects are random.
             let object = stored.file.parts.first().map_or("", |part| &part.object);
             let name = format!(
@@ -545,11 +550,11 @@ impl State {
             name
         });
         let state = Self {
-            cluster: point.manifest.cluster.clone(),
-            origin: point.manifest.origin,
-            end: Downloaded::of(point),
-            recent_loss: point.manifest.recent_loss.clone(),
-            has_damaged_records: point.contents.has_damaged_records(),
+            cluster: plan.manifest.cluster.clone(),
+            origin: plan.manifest.origin,
+            end: Downloaded::of(plan),
+            recent_loss: plan.manifest.recent_loss.clone(),
+            has_corrupt_records: plan.contents.has_corrupt_records(),
             checkpoint,
             used,
         };
@@ -599,7 +604,7 @@ mod tests {
     use crate::manifest::tests::manifest;
 
     /// Returns a moment with a new origin. Its time is `origin`, like each byte of its two segments.
-    async fn point(bucket: &Bucket, origin: u8) -> RestorePoint {
+    async fn point(bucket: &Bucket, origin: u8) -> RestorePlan {
         let number = origin.into();
         let mut contents = Contents::default();
         for seq in 0..2 {
@@ -617,8 +622,8 @@ mod tests {
             origin: number,
             ..manifest(number, number, &[number])
         };
-        RestorePoint {
-            moment: manifest.end,
+        RestorePlan {
+            recovery_point: manifest.end,
             manifest,
             contents,
             contents_bytes: 0,
@@ -627,7 +632,7 @@ mod tests {
 
     #[track_caller]
     fn assert_has(directory: &RestoredDirectory, origin: u8) {
-        assert_eq!(directory.moment().unwrap().time, u64::from(origin));
+        assert_eq!(directory.recovery_point().unwrap().time, u64::from(origin));
         for seq in 0..2 {
             let bytes = fs::read(directory.disk.path().join(file_name(seq))).unwrap();
             assert!(bytes == [origin; 4096], "segment {seq}");
@@ -635,7 +640,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn standby_keeps_its_moment_until_a_later_origin_is_complete() {
+    async fn standby_keeps_its_recovery_point_until_a_later_origin_is_complete() {
         let ((_store, bucket), data) = (empty_bucket(), tempfile::tempdir().unwrap());
         let mut directory = RestoredDirectory::open(data.path()).unwrap();
         directory
@@ -647,7 +652,7 @@ mod tests {
         bucket.delete(PARTS, &[lost]).await.unwrap();
         directory.follow(&bucket, &broken).await.unwrap_err();
         let mut marked = point(&bucket, 2).await;
-        marked.contents.segments.get_mut(&0).unwrap().parts[0].has_damaged_records = true;
+        marked.contents.segments.get_mut(&0).unwrap().parts[0].has_corrupt_records = true;
         directory.follow(&bucket, &marked).await.unwrap_err();
         assert_has(&directory, 1);
         directory

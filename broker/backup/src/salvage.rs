@@ -9,16 +9,16 @@ use futures::TryStreamExt;
 use warren_platform::wall_clock::rfc3339;
 
 use crate::bucket::{Bucket, PARTS};
-use crate::catalog::{Catalog, RestorePoint};
+use crate::catalog::{Catalog, RestorePlan};
 use crate::heartbeat::{Beat, Written};
-use crate::manifest::{Contents, DAMAGED_RECORDS, Damaged, Manifest, Part};
+use crate::manifest::{CORRUPT_RECORDS, Contents, Corrupt, Manifest, Part};
 
 /// Maximum number of manifests by which a restore goes back to find an intact end.
 const STEPS_MAX: usize = 256;
 
 /// A moment, and a description of each object that it lacks.
 pub(crate) struct Salvaged {
-    pub(crate) point: RestorePoint,
+    pub(crate) plan: RestorePlan,
     pub(crate) losses: Vec<String>,
     /// See [`Beat::missing_until`]. Only the latest moment has it.
     pub(crate) missing_until: Option<String>,
@@ -26,10 +26,10 @@ pub(crate) struct Salvaged {
 
 impl Salvaged {
     /// `beat`: a heartbeat that was read before the manifests.
-    pub(crate) fn new(point: RestorePoint, losses: Vec<String>, beat: Option<Beat>) -> Self {
+    pub(crate) fn new(plan: RestorePlan, losses: Vec<String>, beat: Option<Beat>) -> Self {
         Self {
-            missing_until: beat.and_then(|beat| beat.missing_until(&point.manifest)),
-            point,
+            missing_until: beat.and_then(|beat| beat.missing_until(&plan.manifest)),
+            plan,
             losses,
         }
     }
@@ -38,7 +38,7 @@ impl Salvaged {
     pub(crate) fn describe_losses(&self) -> Vec<String> {
         let mut losses = self.losses.clone();
         losses.extend(
-            self.point
+            self.plan
                 .manifest
                 .recent_loss
                 .iter()
@@ -65,40 +65,41 @@ pub(crate) async fn find(
     };
     // The time of the wanted moment, if its manifests are intact.
     let mut wanted = None;
-    let mut point = match find_complete(bucket, time, beat.and_then(|beat| beat.written)).await {
-        Ok(point) if !accepts_loss => {
-            return Ok(Salvaged::new(point, Vec::new(), beat));
+    let mut plan = match find_complete(bucket, time, beat.and_then(|beat| beat.written)).await {
+        Ok(plan) if !accepts_loss => {
+            return Ok(Salvaged::new(plan, Vec::new(), beat));
         }
-        Ok(point) => {
-            wanted = Some(point.moment.time);
-            point
+        Ok(plan) => {
+            wanted = Some(plan.recovery_point.time);
+            plan
         }
-        Err(error) if accepts_loss && error.is::<Damaged>() => {
+        Err(error) if accepts_loss && error.is::<Corrupt>() => {
             salvage.until(time.unwrap_or(u64::MAX)).await?
         }
         Err(error) => return Err(error),
     };
     for _ in 0..STEPS_MAX {
-        let Some(part) = salvage.damaged_essential_part(&point).await? else {
-            salvage.omit_damaged_parts(&mut point.contents).await?;
+        let Some(part) = salvage.corrupt_essential_part(&plan).await? else {
+            salvage.omit_corrupt_parts(&mut plan.contents).await?;
             if !salvage.losses.is_empty() {
                 let queues =
                     "any queue that only these objects declare, also with its later messages";
                 salvage.losses.push(queues.to_owned());
             }
-            if point.contents.has_damaged_records() {
-                salvage.losses.push(DAMAGED_RECORDS.to_owned());
+            if plan.contents.has_corrupt_records() {
+                salvage.losses.push(CORRUPT_RECORDS.to_owned());
             }
-            if wanted != Some(point.moment.time) {
-                salvage
-                    .losses
-                    .push(format!("any changes after {}", rfc3339(point.moment.time)));
+            if wanted != Some(plan.recovery_point.time) {
+                salvage.losses.push(format!(
+                    "any changes after {}",
+                    rfc3339(plan.recovery_point.time)
+                ));
             }
-            return Ok(Salvaged::new(point, salvage.losses, beat));
+            return Ok(Salvaged::new(plan, salvage.losses, beat));
         };
         salvage.losses.clear();
-        point = salvage
-            .until(point.moment.time.saturating_sub(1))
+        plan = salvage
+            .until(plan.recovery_point.time.saturating_sub(1))
             .await
             .with_context(|| format!("no restore is possible without {part}"))?;
     }
@@ -107,26 +108,26 @@ pub(crate) async fn find(
     )
 }
 
-/// Like [`RestorePoint::find`], but fails if the bucket has lost the manifests up to `written`.
+/// Like [`RestorePlan::find`], but fails if the bucket has lost the manifests up to `written`.
 async fn find_complete(
     bucket: &Bucket,
     time: Option<u64>,
     written: Option<Written>,
-) -> anyhow::Result<RestorePoint> {
-    let point = RestorePoint::find(bucket, time).await?;
+) -> anyhow::Result<RestorePlan> {
+    let plan = RestorePlan::find(bucket, time).await?;
     if let Some(written) = written {
-        written.check_history(&point.moment)?;
+        written.check_timeline(&plan.recovery_point)?;
         ensure!(
-            !written.is_after(&point.moment),
-            Damaged(format!(
+            !written.is_after(&plan.recovery_point),
+            Corrupt(format!(
                 "manifest {} is missing, so the backup lacks the changes up to {}. Choose the time {}, or accept the loss",
-                point.manifest.number + 1,
+                plan.manifest.number + 1,
                 rfc3339(written.time),
-                rfc3339(point.moment.time)
+                rfc3339(plan.recovery_point.time)
             ))
         );
     }
-    Ok(point)
+    Ok(plan)
 }
 
 struct Salvage<'a> {
@@ -138,7 +139,7 @@ struct Salvage<'a> {
 
 impl Salvage<'_> {
     /// Returns the end of the last manifest up to `time` that is intact and has an intact base.
-    async fn until(&mut self, mut time: u64) -> anyhow::Result<RestorePoint> {
+    async fn until(&mut self, mut time: u64) -> anyhow::Result<RestorePlan> {
         let catalog = Catalog::read(self.bucket).await?;
         loop {
             let manifest = catalog.last_intact_until(time).await?;
@@ -159,9 +160,9 @@ impl Salvage<'_> {
     }
 
     /// Returns the end of the manifest `last`, or of the last one before it in the history of `base`.
-    async fn at_end(&mut self, base: Manifest, last: u64) -> anyhow::Result<RestorePoint> {
+    async fn at_end(&mut self, base: Manifest, last: u64) -> anyhow::Result<RestorePlan> {
         let mut chain = self.bucket.intact_manifests(base.number + 1..=last);
-        let mut point = RestorePoint::at_base(self.bucket, base)?;
+        let mut plan = RestorePlan::at_base(self.bucket, base)?;
         while let Some((number, next)) = chain.try_next().await? {
             let Some(next) = next else {
                 self.losses
@@ -169,35 +170,35 @@ impl Salvage<'_> {
                 continue;
             };
             // Behind a missing manifest, only these fields can show another history.
-            if next.base != point.manifest.base || next.end.time < point.moment.time {
+            if next.base != plan.manifest.base || next.end.time < plan.recovery_point.time {
                 break;
             }
-            match point.advance(self.bucket, next) {
-                Err(error) if error.is::<Damaged>() => break,
+            match plan.advance(self.bucket, next) {
+                Err(error) if error.is::<Corrupt>() => break,
                 advanced => advanced?,
             }
         }
-        Ok(point)
+        Ok(plan)
     }
 
     /// Names a damaged object without which the log would not open, or not end at the moment.
-    async fn damaged_essential_part(
+    async fn corrupt_essential_part(
         &mut self,
-        point: &RestorePoint,
+        plan: &RestorePlan,
     ) -> anyhow::Result<Option<String>> {
-        let contents = &point.contents;
+        let contents = &plan.contents;
         let mut essential: Vec<&Part> = contents
             .checkpoint
             .iter()
             .flat_map(|it| &it.file.parts)
             .collect();
-        let last = contents.segments.get(&point.moment.segment);
+        let last = contents.segments.get(&plan.recovery_point.segment);
         let parts = last.map_or(&[][..], |file| &file.parts);
         // The first part has the header of the segment.
         let Some(first) = parts.first().filter(|part| part.offset == 0) else {
             return Ok(Some(format!(
                 "the start of segment {}",
-                point.moment.segment
+                plan.recovery_point.segment
             )));
         };
         essential.extend([first].into_iter().chain(parts.last()));
@@ -209,7 +210,7 @@ impl Salvage<'_> {
         Ok(None)
     }
 
-    async fn omit_damaged_parts(&mut self, contents: &mut Contents) -> anyhow::Result<()> {
+    async fn omit_corrupt_parts(&mut self, contents: &mut Contents) -> anyhow::Result<()> {
         for (segment, mut file) in std::mem::take(&mut contents.segments) {
             for part in std::mem::take(&mut file.parts) {
                 if self.is_intact(&part).await? {

@@ -39,14 +39,14 @@ use warren_platform::sync::Mutex;
 use warren_platform::wall_clock::rfc3339;
 
 use crate::bucket::Bucket;
-use crate::catalog::RestorePoint;
+use crate::catalog::RestorePlan;
 use crate::destination::{Destination, Finding, last_manifest};
 use crate::disk_loss::NO_TOKEN;
 use crate::files::{remove_if_present, replace_file};
 use crate::heartbeat::Beat;
 use crate::lag::LagWatch;
 use crate::location::Location;
-use crate::manifest::{DAMAGED_RECORDS, Damaged, Manifest, Moment};
+use crate::manifest::{CORRUPT_RECORDS, Corrupt, Manifest, RecoveryPoint};
 use crate::parameters::Takeover;
 use crate::restore::{RestoredDirectory, has_data, is_unfinished};
 use crate::restore_settings::RestoreSettings;
@@ -77,10 +77,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const PROBLEM_PERIOD: Duration = Duration::from_secs(10);
 
 /// Time without a successful request after which a forced promotion continues with the moment that it has.
-const FORCED_TIMEOUT: Duration = Duration::from_secs(30);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Number of failures in a row after which a forced promotion continues with the moment that it has.
-const FORCED_ATTEMPTS: u32 = 3;
+const FAILOVER_ATTEMPTS: u32 = 3;
 
 /// The progress of a restore.
 pub struct Standby {
@@ -146,9 +146,9 @@ impl State {
 struct Progress {
     state: State,
     /// The newest recovery point that is completely downloaded.
-    moment: Option<Moment>,
+    recovery_point: Option<RecoveryPoint>,
     /// The first corruption that was accepted as a loss.
-    damage: Option<String>,
+    corruption: Option<String>,
     /// See [`Source::missing_until`].
     missing_until: Option<String>,
     /// When the health issue's text last changed.
@@ -158,8 +158,8 @@ struct Progress {
 /// The last moment of the source that a standby knows.
 struct Source {
     bucket: Bucket,
-    point: RestorePoint,
-    /// The damaged objects that `point` omits.
+    plan: RestorePlan,
+    /// The damaged objects that `plan` omits.
     losses: Vec<String>,
     /// See [`Beat::missing_until`]. Unknown after the first moment.
     missing_until: Option<String>,
@@ -247,8 +247,8 @@ impl Standby {
     ) -> Arc<Self> {
         let progress = Progress {
             state: State::initial(&config, destination.as_ref()),
-            moment: None,
-            damage: None,
+            recovery_point: None,
+            corruption: None,
             missing_until: None,
             problem_since: Instant::now(),
         };
@@ -328,11 +328,12 @@ impl Standby {
                     self.follow_while_possible(&mut directory).await;
                     // An older backup at our own destination must not delay an emergency. A newer one has to, because it may
                     // hold the messages published since an earlier promotion.
-                    while let Err(error) = self.check_next_backup(directory.moment()).await {
+                    while let Err(error) = self.check_next_backup(directory.recovery_point()).await
+                    {
                         self.failed(&error);
                         sleep(RETRY_DELAY_MAX).await;
                     }
-                    break (directory, Takeover::Forced);
+                    break (directory, Takeover::Failover);
                 }
             }
         };
@@ -346,7 +347,7 @@ impl Standby {
                 .unwrap_or_default(),
             None => RestoreSettings::of(&self.config),
         };
-        let damage = self.progress.lock().damage.take();
+        let corruption = self.progress.lock().corruption.take();
         let missing_until = self.progress.lock().missing_until.take();
         if missing_until.is_some() {
             warn!(
@@ -359,7 +360,7 @@ impl Standby {
                 &Location::of_restore(&self.config),
                 settings,
                 takeover,
-                damage,
+                corruption,
                 missing_until,
             )
         })?;
@@ -369,11 +370,11 @@ impl Standby {
             Takeover::Restore | Takeover::Automatic => {
                 info!(source, time, "the backup is restored")
             }
-            Takeover::Planned => info!(
+            Takeover::Switchover => info!(
                 source,
                 time, "this standby takes over with all messages of the demoted broker"
             ),
-            Takeover::Forced => warn!(
+            Takeover::Failover => warn!(
                 source,
                 time,
                 "this standby takes over without a token; messages that were published after this time are missing, and \
@@ -422,7 +423,7 @@ impl Standby {
         let mut watch = LagWatch::default();
         loop {
             sleep(POLL_INTERVAL).await;
-            let Some(own) = self.progress.lock().moment else {
+            let Some(own) = self.progress.lock().recovery_point else {
                 continue;
             };
             let is_demoted = matches!(
@@ -459,17 +460,17 @@ impl Standby {
             is_writer_demoted, ..
         } = &mut self.progress.lock().state
         {
-            *is_writer_demoted = source.point.manifest.demotion.is_some();
+            *is_writer_demoted = source.plan.manifest.demotion.is_some();
         }
-        let takeover = self.takeover(&source.point.manifest)?;
+        let takeover = self.takeover(&source.plan.manifest)?;
         checks
             .volume
             .run(self.check_volume(directory, source))
             .await?;
         if takeover.is_none() {
             ensure!(
-                !source.point.contents.has_damaged_records(),
-                "{DAMAGED_RECORDS}. `warren backup status` there shows the remedy"
+                !source.plan.contents.has_corrupt_records(),
+                "{CORRUPT_RECORDS}. `warren backup status` there shows the remedy"
             );
             if let State::Following { lag: Some(lag), .. } = self.state() {
                 bail!("{lag}");
@@ -488,13 +489,13 @@ impl Standby {
         for lost in &source.losses {
             self.accept_loss(lost.clone());
         }
-        if let Some(damage) = directory.check(&source.bucket, &source.point).await? {
+        if let Some(corruption) = directory.check(&source.bucket, &source.plan).await? {
             ensure!(
                 self.config.accept_loss,
-                "{damage}. {}",
-                self.remedy_for_damage()
+                "{corruption}. {}",
+                self.fix_for_corruption()
             );
-            self.accept_loss(damage);
+            self.accept_loss(corruption);
         }
         Ok(())
     }
@@ -504,10 +505,10 @@ impl Standby {
             lost,
             "the restore continues past damage, so messages from before its moment may be missing"
         );
-        self.progress.lock().damage.get_or_insert(lost);
+        self.progress.lock().corruption.get_or_insert(lost);
     }
 
-    fn remedy_for_damage(&self) -> &'static str {
+    fn fix_for_corruption(&self) -> &'static str {
         if self.config.standby {
             "Cancel a demotion of the writer, and let it make a full copy. Or promote this standby with accept_loss \
              (acceptLoss) and without a token"
@@ -520,7 +521,7 @@ impl Standby {
 
     /// Fails if this broker's own destination has a backup, or one that ends `after` a moment. A store that fails is reported,
     /// but does not prevent a promotion.
-    async fn check_next_backup(&self, after: Option<Moment>) -> anyhow::Result<()> {
+    async fn check_next_backup(&self, after: Option<RecoveryPoint>) -> anyhow::Result<()> {
         let Some(location) = &self.next_backup else {
             return Ok(());
         };
@@ -537,7 +538,7 @@ impl Standby {
             last => last.unwrap_or_default(),
         };
         if let Some(last) = last
-            && after.is_none_or(|moment| last.end.time > moment.time)
+            && after.is_none_or(|recovery_point| last.end.time > recovery_point.time)
         {
             bail!(
                 "this broker's own destination, {}, has a backup up to {}. If an earlier broker with these settings has \
@@ -553,9 +554,11 @@ impl Standby {
     async fn follow_while_possible(&self, directory: &mut RestoredDirectory) {
         let mut source = None;
         let mut failures = 0;
-        let mut is_source_damaged = false;
-        while failures < FORCED_ATTEMPTS || directory.moment().is_none() {
-            let limit = directory.moment().map_or(Duration::MAX, |_| FORCED_TIMEOUT);
+        let mut is_source_corrupt = false;
+        while failures < FAILOVER_ATTEMPTS || directory.recovery_point().is_none() {
+            let limit = directory
+                .recovery_point()
+                .map_or(Duration::MAX, |_| FAILOVER_TIMEOUT);
             let parts = directory.pending_parts();
             match while_reading(&self.reads, limit, self.download(directory, &mut source)).await {
                 Some(Ok(source)) => {
@@ -570,7 +573,7 @@ impl Standby {
                 }
                 Some(Err(error)) => {
                     self.failed(&error);
-                    is_source_damaged |= error.is::<Damaged>();
+                    is_source_corrupt |= error.is::<Corrupt>();
                     let has_advanced = directory.pending_parts() > parts;
                     failures = if has_advanced {
                         1
@@ -583,34 +586,39 @@ impl Standby {
                         "no request has succeeded for {} s",
                         limit.as_secs()
                     ));
-                    failures = FORCED_ATTEMPTS;
+                    failures = FAILOVER_ATTEMPTS;
                 }
             }
             sleep(POLL_INTERVAL).await;
         }
-        if is_source_damaged {
-            let download = catch_panic(self.download_until_damage(directory));
-            if let Some(Err(error)) = while_reading(&self.reads, FORCED_TIMEOUT, download).await {
+        if is_source_corrupt {
+            let download = catch_panic(self.download_until_corruption(directory));
+            if let Some(Err(error)) = while_reading(&self.reads, FAILOVER_TIMEOUT, download).await {
                 self.failed(&error);
             }
             self.report(directory);
         }
-        match directory.damaged_files().await {
-            Ok(damaged) => damaged.into_values().for_each(|it| self.accept_loss(it)),
+        match directory.corrupt_files().await {
+            Ok(corrupt) => corrupt.into_values().for_each(|it| self.accept_loss(it)),
             Err(error) => self.accept_loss(reason(&error)),
         }
     }
 
     /// Downloads the manifests after the directory's moment one by one, so that it gets all moments before a damaged object.
-    async fn download_until_damage(&self, directory: &mut RestoredDirectory) -> anyhow::Result<()> {
+    async fn download_until_corruption(
+        &self,
+        directory: &mut RestoredDirectory,
+    ) -> anyhow::Result<()> {
         let bucket =
             Bucket::open(&Location::of_restore(&self.config))?.notifying(Arc::clone(&self.reads));
-        let time = directory.moment().map(|moment| moment.time);
-        let number = RestorePoint::find(&bucket, time).await?.manifest.number;
-        let mut point = RestorePoint::at_end(&bucket, number).await?;
-        while let Some(next) = bucket.intact_manifest(point.manifest.number + 1).await? {
-            point.advance(&bucket, next)?;
-            directory.follow(&bucket, &point).await?;
+        let time = directory
+            .recovery_point()
+            .map(|recovery_point| recovery_point.time);
+        let number = RestorePlan::find(&bucket, time).await?.manifest.number;
+        let mut plan = RestorePlan::at_end(&bucket, number).await?;
+        while let Some(next) = bucket.intact_manifest(plan.manifest.number + 1).await? {
+            plan.advance(&bucket, next)?;
+            directory.follow(&bucket, &plan).await?;
         }
         Ok(())
     }
@@ -640,9 +648,9 @@ impl Standby {
             .missing_until
             .clone_from(&source.missing_until);
         if self.config.standby {
-            directory.follow(&source.bucket, &source.point).await?;
+            directory.follow(&source.bucket, &source.plan).await?;
         } else {
-            directory.download(&source.bucket, &source.point).await?;
+            directory.download(&source.bucket, &source.plan).await?;
         }
         Ok(source)
     }
@@ -658,7 +666,7 @@ impl Standby {
         ensure!(!last.has_loss_in_demotion(), NO_TOKEN);
         match self.config.token() {
             None => Ok(None),
-            Some(given) if last.accepts_token(given) => Ok(Some(Takeover::Planned)),
+            Some(given) if last.accepts_token(given) => Ok(Some(Takeover::Switchover)),
             Some(given) => bail!(
                 "the backup does not end with the promotion token {given}. Demote the other broker, and use its current \
                  token. If the bucket is a copy of another one, wait for its last objects"
@@ -667,8 +675,10 @@ impl Standby {
     }
 
     fn report(&self, directory: &RestoredDirectory) {
-        let time = directory.moment().map(|moment| moment.time);
-        self.progress.lock().moment = directory.moment();
+        let time = directory
+            .recovery_point()
+            .map(|recovery_point| recovery_point.time);
+        self.progress.lock().recovery_point = directory.recovery_point();
         let seconds = time.unwrap_or_default() / 1_000;
         self.metrics.backup.restored.set(seconds as i64);
     }
@@ -676,8 +686,8 @@ impl Standby {
     fn failed(&self, error: &anyhow::Error) {
         let source = &self.config.source;
         let mut message = format!("cannot restore the backup at {source}: {}", reason(error));
-        if error.is::<Damaged>() && !self.config.accept_loss {
-            message = format!("{message}. {}", self.remedy_for_damage());
+        if error.is::<Corrupt>() && !self.config.accept_loss {
+            message = format!("{message}. {}", self.fix_for_corruption());
         }
         self.set_problem(message);
     }
@@ -697,8 +707,8 @@ impl Standby {
     fn time(&self) -> Option<String> {
         self.progress
             .lock()
-            .moment
-            .map(|moment| rfc3339(moment.time))
+            .recovery_point
+            .map(|recovery_point| rfc3339(recovery_point.time))
     }
 
     fn problem(&self) -> Option<String> {
@@ -710,19 +720,19 @@ impl Source {
     async fn open(config: &RestoreConfig, reads: &Arc<Notify>) -> anyhow::Result<Self> {
         let bucket = Bucket::open(&Location::of_restore(config))?.notifying(Arc::clone(reads));
         let Salvaged {
-            point,
+            plan,
             losses,
             missing_until,
         } = if config.standby {
             // In a copy of the bucket, the heartbeat can arrive before the last manifests.
             let beat = Beat::read(&bucket).await.unwrap_or_default();
-            Salvaged::new(RestorePoint::find(&bucket, None).await?, Vec::new(), beat)
+            Salvaged::new(RestorePlan::find(&bucket, None).await?, Vec::new(), beat)
         } else {
             salvage::find(&bucket, config.time_ms(), config.accept_loss).await?
         };
         Ok(Self {
             bucket,
-            point,
+            plan,
             losses,
             missing_until,
             compared: None,
@@ -733,7 +743,7 @@ impl Source {
     /// Returns whether the bucket still has the current manifest. If the bucket loses its last one, the broker uses the
     /// number again.
     async fn is_unchanged(&mut self) -> anyhow::Result<bool> {
-        let current = &self.point.manifest;
+        let current = &self.plan.manifest;
         let Some(time) = self.bucket.manifest_time(current.number).await? else {
             return Ok(false);
         };
@@ -754,7 +764,7 @@ impl Source {
             return Ok(false);
         }
         self.next_search = Instant::now() + SEARCH_PERIOD;
-        let number = self.point.manifest.number;
+        let number = self.plan.manifest.number;
         let listed = self.bucket.list_manifests_after(number);
         listed
             .try_any(|it| std::future::ready(it.number > number))
@@ -765,17 +775,17 @@ impl Source {
     async fn advance(mut self) -> anyhow::Result<Self> {
         self.missing_until = None;
         loop {
-            let number = self.point.manifest.number;
+            let number = self.plan.manifest.number;
             match self.bucket.find_manifest(number + 1).await? {
-                Some(next) if next.check_start(&self.point.moment).is_ok() => {
-                    self.point.advance(&self.bucket, next)?;
+                Some(next) if next.check_start(&self.plan.recovery_point).is_ok() => {
+                    self.plan.advance(&self.bucket, next)?;
                 }
                 None if self.is_unchanged().await? && !self.has_later_manifest().await? => {
                     return Ok(self);
                 }
                 // One of both manifests is lost or replaced, or the maintenance has deleted them.
                 _ => {
-                    self.point = RestorePoint::find(&self.bucket, None).await?;
+                    self.plan = RestorePlan::find(&self.bucket, None).await?;
                     return Ok(self);
                 }
             }
@@ -834,7 +844,7 @@ mod tests {
     use crate::manifest::tests::manifest;
 
     #[tokio::test(start_paused = true)]
-    async fn forced_promotion_waits_while_requests_succeed() {
+    async fn failover_waits_while_requests_succeed() {
         let (reads, (_directory, bucket)) = (Arc::<Notify>::default(), backup().await);
         let bucket = bucket.notifying(Arc::clone(&reads));
         for (pause, expected) in [(29, Some(())), (31, None)] {
@@ -845,7 +855,7 @@ mod tests {
                 }
             };
             assert_eq!(
-                while_reading(&reads, FORCED_TIMEOUT, download).await,
+                while_reading(&reads, FAILOVER_TIMEOUT, download).await,
                 expected
             );
         }
@@ -856,14 +866,24 @@ mod tests {
         let (_directory, bucket) = backup().await;
         let at = async |number| Source {
             bucket: bucket.clone(),
-            point: RestorePoint::at_end(&bucket, number).await.unwrap(),
+            plan: RestorePlan::at_end(&bucket, number).await.unwrap(),
             losses: Vec::new(),
             missing_until: None,
             compared: None,
             next_search: Instant::now(),
         };
         bucket.delete(MANIFESTS, &[numbered(3)]).await.unwrap();
-        assert_eq!(at(2).await.advance().await.unwrap().point.moment.time, 90);
+        assert_eq!(
+            at(2)
+                .await
+                .advance()
+                .await
+                .unwrap()
+                .plan
+                .recovery_point
+                .time,
+            90
+        );
         bucket.delete(MANIFESTS, &[numbered(5)]).await.unwrap();
         let error = at(2).await.advance().await.err().unwrap();
         assert_eq!(error.to_string(), "manifest 3 is missing or damaged");
@@ -874,7 +894,7 @@ mod tests {
         let (_directory, bucket) = backup().await;
         let source = Source {
             bucket: bucket.clone(),
-            point: RestorePoint::at_end(&bucket, 5).await.unwrap(),
+            plan: RestorePlan::at_end(&bucket, 5).await.unwrap(),
             losses: Vec::new(),
             missing_until: None,
             compared: Some((5, 0)),
@@ -885,6 +905,6 @@ mod tests {
             .create_manifest(&manifest(5, 5, &[95]))
             .await
             .unwrap();
-        assert_eq!(source.advance().await.unwrap().point.moment.time, 95);
+        assert_eq!(source.advance().await.unwrap().plan.recovery_point.time, 95);
     }
 }

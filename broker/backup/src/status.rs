@@ -20,14 +20,14 @@ use warren_platform::wall_clock::{rfc3339, wall_clock_ms};
 use warren_replication::{Member, SharedMember};
 
 use crate::disk_loss::NO_TOKEN;
-use crate::manifest::{DAMAGED_RECORDS, Manifest, Moment, cluster_name};
+use crate::manifest::{CORRUPT_RECORDS, Manifest, RecoveryPoint, cluster_name};
 use crate::survey::{Gap, Survey};
 
 /// Time between two moments that can be restored.
-const MOMENT_INTERVAL: Duration = Duration::from_millis(100);
+const RECOVERY_POINT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum number of moments that wait for a manifest. Beyond it, every second one is dropped.
-const MOMENTS_MAX: usize = 8_192;
+const RECOVERY_POINTS_MAX: usize = 8_192;
 
 /// Number of intervals after which missing records are a problem.
 const LATE_INTERVALS: u64 = 10;
@@ -58,15 +58,15 @@ pub struct Backup {
 #[derive(Debug, Default)]
 struct State {
     /// Moments that are in no manifest yet, oldest first.
-    pending: Vec<Moment>,
+    pending: Vec<RecoveryPoint>,
     /// The last moment that was noted.
-    newest: Option<Moment>,
+    newest: Option<RecoveryPoint>,
     /// Index of the first moment that was noted.
     first_index: Option<u64>,
     /// Number of the last manifest whose moment was found damaged.
-    damaged: Option<u64>,
+    corrupt: Option<u64>,
     /// The last moment in the bucket, if this log continues it.
-    archived: Option<Moment>,
+    archived: Option<RecoveryPoint>,
     /// True if the destination has lost all manifests, and has no new one yet.
     is_emptied: bool,
     last_success: Option<u64>,
@@ -78,17 +78,17 @@ struct State {
     /// True if the destination has a backup that this broker may continue, even if only with a gap.
     is_accepted: bool,
     /// True if the latest moment has records that were damaged before their upload.
-    has_damaged_records: bool,
+    has_corrupt_records: bool,
     earliest: Option<u64>,
     /// The time of the last survey, its newest gaps, and the damage that it has found.
     surveyed: Option<u64>,
     gaps: Vec<Gap>,
-    damage: Option<String>,
+    corruption: Option<String>,
     verified: Option<u64>,
     /// The time at which the last complete full copy began.
-    copied: Option<u64>,
+    full_backup_started: Option<u64>,
     /// The time of the last request for a full copy.
-    copy_requested: u64,
+    full_backup_requested: u64,
     /// True if the node has stopped serving. Another leader may continue the backup.
     is_stopping: bool,
     /// The token of the demotion with which the backup has ended, or the reason why it has none.
@@ -118,7 +118,7 @@ impl Backup {
 
     /// Like [`Self::flush`], for a node that continues.
     pub(crate) async fn upload_now(&self) -> bool {
-        let end = self.note_moment();
+        let end = self.note_recovery_point();
         self.urgent.notify_one();
         let mut updates = self.state.subscribe();
         // The store may have recovered since an earlier failure.
@@ -133,7 +133,10 @@ impl Backup {
 
     /// Returns the time of the last moment in the bucket, in milliseconds since 1970.
     pub(crate) fn latest(&self) -> Option<u64> {
-        self.state.borrow().archived.map(|moment| moment.time)
+        self.state
+            .borrow()
+            .archived
+            .map(|recovery_point| recovery_point.time)
     }
 
     /// Returns whether [`Self::flush`] was called.
@@ -141,16 +144,19 @@ impl Backup {
         self.state.borrow().is_stopping
     }
 
-    /// Requests a full copy. Returns the time in RFC 3339 that `last_full_copy` in the status reaches when it is complete.
-    pub fn request_full_copy(&self) -> String {
+    /// Requests a full copy. Returns the time in RFC 3339 that `last_full_backup` in the status reaches when it is complete.
+    pub fn request_full_backup(&self) -> String {
         let mut now = wall_clock_ms();
         self.state.send_modify(|state| {
             // The last copy may have the time of a clock that was ahead.
-            let last = state.copied.unwrap_or_default().max(state.copy_requested);
+            let last = state
+                .full_backup_started
+                .unwrap_or_default()
+                .max(state.full_backup_requested);
             now = now.max(last.saturating_add(1));
-            state.copy_requested = now;
+            state.full_backup_requested = now;
         });
-        if self.has_damaged_records() {
+        if self.has_corrupt_records() {
             // Only a checkpoint shows that the queues no longer need the damaged segments.
             self.needs.request_checkpoint();
         }
@@ -161,19 +167,19 @@ impl Backup {
     }
 
     /// Returns the time of a full copy that begins now. It satisfies all requests so far.
-    pub(crate) fn full_copy_time(&self) -> u64 {
-        wall_clock_ms().max(self.state.borrow().copy_requested)
+    pub(crate) fn full_backup_time(&self) -> u64 {
+        wall_clock_ms().max(self.state.borrow().full_backup_requested)
     }
 
-    /// Returns whether a full copy should follow the one that began at `copied`.
-    pub(crate) fn needs_full_copy(&self, copied: u64) -> bool {
-        let due = copied.saturating_add(self.config.full_copy_seconds * 1_000);
-        wall_clock_ms() >= due || self.state.borrow().copy_requested > copied
+    /// Returns whether a full copy should follow the one that began at `full_backup_started`.
+    pub(crate) fn needs_full_backup(&self, full_backup_started: u64) -> bool {
+        let due = full_backup_started.saturating_add(self.config.full_backup_seconds * 1_000);
+        wall_clock_ms() >= due || self.state.borrow().full_backup_requested > full_backup_started
     }
 
     /// Returns the damage that the last survey has found.
-    pub(crate) fn damage(&self) -> Option<String> {
-        self.state.borrow().damage.clone()
+    pub(crate) fn corruption(&self) -> Option<String> {
+        self.state.borrow().corruption.clone()
     }
 
     /// Returns the status for the management API.
@@ -185,20 +191,20 @@ impl Backup {
             "destination": self.config.destination,
             "state": state.name(),
             "earliest": state.earliest.map(rfc3339),
-            "latest": state.archived.map(|moment| rfc3339(moment.time)),
-            "complete": state.damaged.is_none() && state.has_uploaded(committed),
+            "latest": state.archived.map(|recovery_point| rfc3339(recovery_point.time)),
+            "complete": state.corrupt.is_none() && state.has_uploaded(committed),
             "lag_seconds": state.lag_seconds(),
             "bytes": self.metrics.backup.bytes.get(),
             "last_success": state.last_success.map(rfc3339),
             "last_failure": failure.map(|(time, _)| rfc3339(*time)),
             "last_failure_reason": failure.map(|(_, reason)| reason),
             "last_verified": state.verified.map(rfc3339),
-            "last_full_copy": state.copied.map(rfc3339),
-            "full_copy_requested": (state.copy_requested > 0).then(|| rfc3339(state.copy_requested)),
+            "last_full_backup": state.full_backup_started.map(rfc3339),
+            "full_backup_requested": (state.full_backup_requested > 0).then(|| rfc3339(state.full_backup_requested)),
             "last_checked": state.surveyed.map(rfc3339),
             "gaps": state.gaps,
-            "damage": state.damage,
-            "damaged_records": state.has_damaged_records,
+            "corruption": state.corruption,
+            "corrupt_records": state.has_corrupt_records,
             "problem": self.metrics.problems.message(&[ProblemKind::BackupFailed, ProblemKind::BackupUnverified]),
             "demotion_token": state.demotion.clone().and_then(Result::ok),
             "demotion_failure": state.demotion.clone().and_then(Result::err),
@@ -207,12 +213,12 @@ impl Backup {
 
     /// Notes the committed end of the log ten times a second, and reports a backup that is late. Never returns.
     pub(crate) async fn watch_log(self: Arc<Self>) {
-        let mut ticks = interval(MOMENT_INTERVAL);
+        let mut ticks = interval(RECOVERY_POINT_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut segment = self.note_moment().segment;
+        let mut segment = self.note_recovery_point().segment;
         loop {
             ticks.tick().await;
-            let next = self.note_moment().segment;
+            let next = self.note_recovery_point().segment;
             if std::mem::replace(&mut segment, next) != next {
                 self.urgent.notify_one();
             }
@@ -221,74 +227,74 @@ impl Backup {
     }
 
     /// Returns the last moment, after adding one if the log has new committed records.
-    pub(crate) fn note_moment(&self) -> Moment {
+    pub(crate) fn note_recovery_point(&self) -> RecoveryPoint {
         // No record is committed between the two readings.
-        let mut moment = self
+        let mut recovery_point = self
             .consensus
-            .read(|member| Moment::new(wall_clock_ms(), member.committed_end()));
+            .read(|member| RecoveryPoint::new(wall_clock_ms(), member.committed_end()));
         self.state.send_if_modified(|state| {
-            moment = state.add(moment);
+            recovery_point = state.add(recovery_point);
             false
         });
-        moment
+        recovery_point
     }
 
     /// Returns the moments that wait for a manifest and are before `end`.
-    pub(crate) fn moments_before(&self, end: &Moment) -> Vec<Moment> {
-        let mut moments = self.state.borrow().pending.clone();
-        moments.retain(|moment| moment.index < end.index);
-        moments
+    pub(crate) fn recovery_points_before(&self, end: &RecoveryPoint) -> Vec<RecoveryPoint> {
+        let mut recovery_points = self.state.borrow().pending.clone();
+        recovery_points.retain(|recovery_point| recovery_point.index < end.index);
+        recovery_points
     }
 
-    /// Returns whether this leader knows the times of all records after `moment`.
-    pub(crate) fn has_moments_after(&self, moment: &Moment) -> bool {
+    /// Returns whether this leader knows the times of all records after `recovery_point`.
+    pub(crate) fn has_recovery_points_after(&self, recovery_point: &RecoveryPoint) -> bool {
         let first = self.state.borrow().first_index;
-        first.is_some_and(|first| first <= moment.index)
+        first.is_some_and(|first| first <= recovery_point.index)
     }
 
     /// Reports that the end of a manifest cannot be restored. The archiver then uploads the whole log again.
-    pub(crate) fn set_damaged(&self, number: u64, error: &anyhow::Error) {
+    pub(crate) fn set_corrupt(&self, number: u64, error: &anyhow::Error) {
         warn!(
             reason = reason(error),
             "the backup is damaged; uploading the whole log again"
         );
-        self.state.send_modify(|state| state.damaged = Some(number));
+        self.state.send_modify(|state| state.corrupt = Some(number));
         self.urgent.notify_one();
     }
 
     /// Returns whether the last manifest may share objects with a damaged one. Otherwise the damage is past.
-    pub(crate) fn check_damage(&self, last: &Manifest) -> bool {
+    pub(crate) fn check_corruption(&self, last: &Manifest) -> bool {
         self.state.send_if_modified(|state| {
             state
-                .damaged
+                .corrupt
                 .take_if(|number| *number < last.origin)
                 .is_some()
         });
-        self.state.borrow().damaged.is_some()
+        self.state.borrow().corrupt.is_some()
     }
 
     /// Reports whether the latest moment has records that were damaged before their upload.
-    pub(crate) fn set_damaged_records(&self, has_them: bool) {
-        if self.has_damaged_records() != has_them {
+    pub(crate) fn set_corrupt_records(&self, has_them: bool) {
+        if self.has_corrupt_records() != has_them {
             self.state
-                .send_modify(|state| state.has_damaged_records = has_them);
+                .send_modify(|state| state.has_corrupt_records = has_them);
             self.has_new_gaps.notify_one();
         }
     }
 
-    pub(crate) fn has_damaged_records(&self) -> bool {
-        self.state.borrow().has_damaged_records
+    pub(crate) fn has_corrupt_records(&self) -> bool {
+        self.state.borrow().has_corrupt_records
     }
 
     /// Reports a base that shares no objects with earlier manifests.
     pub(crate) fn set_repaired(&self) {
-        self.state.send_modify(|state| state.damaged = None);
+        self.state.send_modify(|state| state.corrupt = None);
     }
 
-    /// Returns whether the bucket had records after `moment`.
-    pub(crate) fn had_records_after(&self, moment: &Moment) -> bool {
+    /// Returns whether the bucket had records after `recovery_point`.
+    pub(crate) fn had_records_after(&self, recovery_point: &RecoveryPoint) -> bool {
         let archived = self.state.borrow().archived;
-        archived.is_some_and(|archived| archived.index > moment.index)
+        archived.is_some_and(|archived| archived.index > recovery_point.index)
     }
 
     /// Reports that the destination has no manifest, and returns whether it has lost some. `had_manifests`: its heartbeat names one.
@@ -302,7 +308,7 @@ impl Backup {
             }
             state.earliest = None;
             state.demotion = None;
-            state.damaged = None;
+            state.corrupt = None;
         });
         self.state.borrow().is_emptied
     }
@@ -326,18 +332,18 @@ impl Backup {
             "cannot be reached"
         } else if let Some(Err(reason)) = state.demotion {
             return self.metrics.problems.set(ProblemKind::BackupFailed, reason);
-        } else if state.damaged.is_some() || state.has_damaged_records {
+        } else if state.corrupt.is_some() || state.has_corrupt_records {
             "is damaged"
         } else {
             return self.metrics.problems.clear(ProblemKind::BackupFailed);
         };
         let destination = &self.config.destination;
-        let reason = match (failing, state.damaged) {
+        let reason = match (failing, state.corrupt) {
             (Some((_, reason)), _) => reason,
             (None, Some(_)) => "the broker uploads its log again",
-            (None, None) if state.has_damaged_records => &format!(
-                "{DAMAGED_RECORDS}, so a restore has to accept their loss. After a cluster has repaired its log, cancel any demotion and run \
-                 `warren backup full-copy`. Otherwise consume or move the older messages. The newest segment of the log \
+            (None, None) if state.has_corrupt_records => &format!(
+                "{CORRUPT_RECORDS}, so a restore has to accept their loss. After a cluster has repaired its log, cancel any demotion and run \
+                 `warren backup full-backup`. Otherwise consume or move the older messages. The newest segment of the log \
                  keeps its damage until further messages have filled it"
             ),
             (None, None) => "the store does not respond, or is slower than the publishers",
@@ -355,7 +361,7 @@ impl Backup {
         self.state.send_modify(|state| {
             state
                 .pending
-                .retain(|moment| moment.index > end.index && !has_ended);
+                .retain(|recovery_point| recovery_point.index > end.index && !has_ended);
             self.needs.keep(if has_ended {
                 Kept::None
             } else {
@@ -364,7 +370,7 @@ impl Backup {
             state.archived = Some(end);
             state.is_emptied = false;
             state.is_accepted = true;
-            state.copied = Some(manifest.copied);
+            state.full_backup_started = Some(manifest.full_backup_started);
             state.demotion = has_ended.then(|| manifest.token().ok_or(NO_TOKEN));
         });
     }
@@ -435,7 +441,7 @@ impl Backup {
         self.state.send_modify(|state| {
             state.surveyed = Some(wall_clock_ms());
             state.gaps = survey.gaps[hidden..].to_vec();
-            state.damage = survey.damage();
+            state.corruption = survey.corruption();
         });
     }
 
@@ -452,19 +458,22 @@ impl Backup {
 
 impl State {
     /// Adds a moment with new records, and returns the last moment.
-    fn add(&mut self, moment: Moment) -> Moment {
-        if let Some(newest) = self.newest.filter(|newest| newest.index >= moment.index) {
+    fn add(&mut self, recovery_point: RecoveryPoint) -> RecoveryPoint {
+        if let Some(newest) = self
+            .newest
+            .filter(|newest| newest.index >= recovery_point.index)
+        {
             return newest;
         }
-        self.newest = Some(moment);
-        self.first_index.get_or_insert(moment.index);
-        if self.pending.len() >= MOMENTS_MAX {
+        self.newest = Some(recovery_point);
+        self.first_index.get_or_insert(recovery_point.index);
+        if self.pending.len() >= RECOVERY_POINTS_MAX {
             self.pending = self.pending.iter().copied().step_by(2).collect();
         }
         if self.demotion.is_none() {
-            self.pending.push(moment);
+            self.pending.push(recovery_point);
         }
-        moment
+        recovery_point
     }
 
     /// Returns whether the bucket has all messages up to this record. Records after a demotion have none.
@@ -485,8 +494,8 @@ impl State {
             "refused"
         } else if self.failing.is_some() {
             "failing"
-        } else if self.damaged.is_some() {
-            "damaged"
+        } else if self.corrupt.is_some() {
+            "corrupt"
         } else if self.last_success.is_some() {
             "archiving"
         } else {
@@ -527,17 +536,17 @@ pub(crate) fn reason(error: &anyhow::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::manifest::tests::moment;
+    use crate::manifest::tests::recovery_point;
 
     #[test]
-    fn long_outage_keeps_the_oldest_and_the_newest_moment_in_bounded_memory() {
+    fn long_outage_keeps_the_oldest_and_the_newest_recovery_point_in_bounded_memory() {
         let mut state = State::default();
         for time in 1..=100_000 {
-            state.add(moment(time));
-            assert!(state.pending.len() <= MOMENTS_MAX);
+            state.add(recovery_point(time));
+            assert!(state.pending.len() <= RECOVERY_POINTS_MAX);
         }
-        assert_eq!(state.pending.first(), Some(&moment(1)));
-        assert_eq!(state.pending.last(), Some(&moment(100_000)));
+        assert_eq!(state.pending.first(), Some(&recovery_point(1)));
+        assert_eq!(state.pending.last(), Some(&recovery_point(100_000)));
     }
 
     #[tokio::test]

@@ -12,8 +12,8 @@ use warren_storage::segment::file_name;
 use warren_storage::{Disk, Files, Space, checkpoint, inspect, lost_segments};
 
 use crate::bucket::Bucket;
-use crate::catalog::RestorePoint;
-use crate::manifest::{Damaged, LOST_SEGMENT, Part, StoredFile};
+use crate::catalog::RestorePlan;
+use crate::manifest::{Corrupt, LOST_SEGMENT, Part, StoredFile};
 use crate::status::reason;
 
 /// Number of parts in memory. A record can begin in one and end in the next.
@@ -26,7 +26,7 @@ pub(crate) struct StoredLog(Arc<Reader>);
 struct Reader {
     bucket: Bucket,
     runtime: Handle,
-    point: RestorePoint,
+    plan: RestorePlan,
     files: BTreeMap<String, Arc<OpenFile>>,
     /// The last parts that were read, by object.
     cache: Mutex<VecDeque<(String, Bytes)>>,
@@ -44,13 +44,13 @@ pub(crate) struct OpenFile {
 
 impl StoredLog {
     /// Call this on a thread of the runtime that will drive the downloads.
-    pub(crate) fn new(bucket: &Bucket, point: RestorePoint) -> Self {
+    pub(crate) fn new(bucket: &Bucket, plan: RestorePlan) -> Self {
         let mut files = BTreeMap::new();
-        for (seq, stored) in point.contents.segments.clone() {
-            let used = point.moment.used_len(seq, stored.len);
+        for (seq, stored) in plan.contents.segments.clone() {
+            let used = plan.recovery_point.used_len(seq, stored.len);
             files.insert(file_name(seq), Arc::new(OpenFile { stored, used }));
         }
-        if let Some(checkpoint) = point.contents.checkpoint.clone() {
+        if let Some(checkpoint) = plan.contents.checkpoint.clone() {
             let used = checkpoint.file.len;
             let stored = checkpoint.file;
             let name = checkpoint::FILE_NAME.to_owned();
@@ -59,7 +59,7 @@ impl StoredLog {
         Self(Arc::new(Reader {
             bucket: bucket.clone(),
             runtime: Handle::current(),
-            point,
+            plan,
             files,
             cache: Mutex::default(),
             read: Mutex::default(),
@@ -68,7 +68,7 @@ impl StoredLog {
     }
 
     pub(crate) fn cluster(&self) -> anyhow::Result<u128> {
-        Ok(u128::from_str_radix(&self.0.point.manifest.cluster, 16)?)
+        Ok(u128::from_str_radix(&self.0.plan.manifest.cluster, 16)?)
     }
 
     /// Replaces an error of the log, which blames a disk, by the failed download that has caused it.
@@ -80,7 +80,7 @@ impl StoredLog {
     pub(crate) fn inspect(&self) -> anyhow::Result<()> {
         let found = inspect(self).map_err(|error| self.explain(error.into()))?;
         // A restore also needs the parts that have no records, and an unreadable part is the cause of other faults.
-        for part in self.0.point.contents.parts() {
+        for part in self.0.plan.contents.parts() {
             if !self.0.read.lock().contains(&part.object) {
                 self.0.part(part)?;
             }
@@ -90,10 +90,10 @@ impl StoredLog {
             let offset = fault.offset;
             bail!("{file} is damaged at byte {offset}: {}", fault.reason);
         }
-        if self.0.point.contents.checkpoint.is_some() {
+        if self.0.plan.contents.checkpoint.is_some() {
             ensure!(lost_segments(self)? == 0, LOST_SEGMENT);
         }
-        let expected = self.0.point.moment.last();
+        let expected = self.0.plan.recovery_point.last();
         ensure!(
             found.tail.and_then(|tail| tail.last) == Some(expected),
             "the log does not end with record {expected}"
@@ -114,7 +114,7 @@ impl Reader {
             .block_on(self.bucket.part(part))
             .map_err(|error| {
                 let reason = reason(&error);
-                let failure = if error.is::<Damaged>() {
+                let failure = if error.is::<Corrupt>() {
                     error
                 } else {
                     anyhow!("{reason}")

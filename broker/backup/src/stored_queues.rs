@@ -19,7 +19,7 @@ use warren_storage::{LogReader, OpenError};
 
 use crate::bucket::Bucket;
 use crate::location::Location;
-use crate::manifest::{DAMAGED_RECORDS, Damaged};
+use crate::manifest::{CORRUPT_RECORDS, Corrupt};
 use crate::salvage::{self, Salvaged};
 use crate::status::Backup;
 use crate::stored_log::StoredLog;
@@ -35,19 +35,19 @@ const DOWNLOAD_BYTES: u64 = 20 << 20;
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A moment in the bucket of a running broker.
-pub struct StoredMoment {
+pub struct StoredRecoveryPoint {
     files: StoredLog,
     salvaged: Salvaged,
 }
 
 /// The messages of some queues at that moment. All functions block, so they need a thread outside the runtime.
 pub struct StoredQueues<'a> {
-    moment: &'a StoredMoment,
+    recovery_point: &'a StoredRecoveryPoint,
     state: RecoveredState,
     reader: LogReader<StoredLog>,
 }
 
-impl StoredMoment {
+impl StoredRecoveryPoint {
     /// Finds the last moment up to `time`. `accepts_loss`: omits damaged objects instead of failing.
     ///
     /// # Errors
@@ -64,25 +64,25 @@ impl StoredMoment {
             time = time.min(latest);
         }
         let bucket = Bucket::open(&Location::of_backup(&backup.config))?
-            .reporting_damage(Arc::clone(&backup.has_new_gaps));
+            .reporting_corruption(Arc::clone(&backup.has_new_gaps));
         let found = salvage::find(&bucket, Some(time), accepts_loss).await;
-        let has_damage = match &found {
+        let has_corruption = match &found {
             Ok(salvaged) => !salvaged.losses.is_empty(),
-            Err(error) => error.is::<Damaged>(),
+            Err(error) => error.is::<Corrupt>(),
         };
-        if has_damage {
+        if has_corruption {
             backup.has_new_gaps.notify_one();
         }
         let salvaged = found?;
         Ok(Self {
-            files: StoredLog::new(&bucket, salvaged.point.clone()),
+            files: StoredLog::new(&bucket, salvaged.plan.clone()),
             salvaged,
         })
     }
 
     /// Returns the time of the moment in milliseconds since 1970.
     pub fn time(&self) -> u64 {
-        self.salvaged.point.moment.time
+        self.salvaged.plan.recovery_point.time
     }
 
     /// Describes the damaged objects that are omitted, and a recent loss on the writer's disk.
@@ -99,7 +99,7 @@ impl StoredMoment {
         shards: BTreeSet<ShardId>,
         alarms: &Alarms,
     ) -> anyhow::Result<StoredQueues<'_>> {
-        let checkpoint = self.salvaged.point.contents.checkpoint.as_ref();
+        let checkpoint = self.salvaged.plan.contents.checkpoint.as_ref();
         check_memory(alarms, checkpoint.map_or(0, |stored| stored.file.len))?;
         let mut replay = PartialReplay {
             state: RecoveredState::empty(&LimitsConfig::default(), u64::MAX, false),
@@ -114,13 +114,13 @@ impl StoredMoment {
             &mut replay,
         )
         .map_err(|error| self.explain(error))?;
-        let expected = self.salvaged.point.moment.last();
+        let expected = self.salvaged.plan.recovery_point.last();
         ensure!(
             log.last() == expected,
             "the log does not end with record {expected}"
         );
         Ok(StoredQueues {
-            moment: self,
+            recovery_point: self,
             state: replay.state,
             reader: log.reader(),
         })
@@ -128,9 +128,9 @@ impl StoredMoment {
 
     /// Replaces an error of the log, which blames this node's disk, by its cause in the backup.
     fn explain(&self, mut error: anyhow::Error) -> anyhow::Error {
-        if error.is::<OpenError>() && self.salvaged.point.contents.has_damaged_records() {
+        if error.is::<OpenError>() && self.salvaged.plan.contents.has_corrupt_records() {
             error = anyhow!(
-                "{DAMAGED_RECORDS} at this moment. Choose the time `after` of the damaged gap in `warren backup \
+                "{CORRUPT_RECORDS} at this moment. Choose the time `after` of the damaged gap in `warren backup \
                  status`. Unless they are the last records, --accept-loss omits them"
             );
         }
@@ -158,7 +158,7 @@ impl StoredQueues<'_> {
     /// # Errors
     /// The backup cannot be read or is damaged.
     pub fn read(&self, at: LogLocation) -> anyhow::Result<Option<Message>> {
-        if !is_stored(&self.moment.salvaged.point.contents, at) {
+        if !is_stored(&self.recovery_point.salvaged.plan.contents, at) {
             return Ok(None);
         }
         read_message(&self.reader, at).with_context(|| {

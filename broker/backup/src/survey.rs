@@ -8,11 +8,11 @@ use futures::TryStreamExt;
 use serde::Serialize;
 use warren_platform::wall_clock::rfc3339;
 
-use crate::bucket::{Bucket, DAMAGED, PARTS};
+use crate::bucket::{Bucket, CORRUPT, PARTS};
 use crate::catalog::{Catalog, FOLLOWS_GAP, FOLLOWS_RESTART};
 use crate::heartbeat::{Beat, Written};
 use crate::location::Location;
-use crate::manifest::{DAMAGED_RECORDS, Manifest, Moment, Part};
+use crate::manifest::{CORRUPT_RECORDS, Manifest, Part, RecoveryPoint};
 
 /// Maximum number of gaps in a survey. Beyond it, the last gap also covers the moments up to the next one.
 const GAPS_MAX: usize = 10_000;
@@ -54,7 +54,7 @@ pub struct Gap {
     /// The cause, such as the name of a damaged object.
     pub reason: String,
     /// True if the store has lost or changed an object, or has received damaged records.
-    pub damaged: bool,
+    pub corrupt: bool,
 }
 
 /// The check of the parts.
@@ -73,13 +73,13 @@ pub(crate) struct Survey {
     pub(crate) period: Option<(u64, u64)>,
     pub(crate) gaps: Vec<Gap>,
     /// The damaged object that the latest moment needs.
-    pub(crate) damaged_end: Option<String>,
+    pub(crate) corrupt_end: Option<String>,
     /// The last intact manifest.
     pub(crate) last: Manifest,
     /// Number of the last listed manifest.
     pub(crate) last_number: u64,
     /// Names of the parts that do not match their checksums, and cause the gaps.
-    pub(crate) damaged_parts: BTreeSet<String>,
+    pub(crate) corrupt_parts: BTreeSet<String>,
     /// Length of all objects in bytes.
     pub(crate) bytes: u64,
 }
@@ -111,7 +111,7 @@ impl Survey {
             bucket,
             depth,
             known: BTreeMap::new(),
-            damaged: BTreeSet::new(),
+            corrupt: BTreeSet::new(),
             bytes: 0,
         };
         loop {
@@ -128,34 +128,34 @@ impl Survey {
                 walk.add(number, manifest, &mut parts).await?;
             }
             if let Some((written, last)) = written.zip(walk.previous.as_ref()) {
-                if let Err(damaged) = written.check_history(&last.end) {
-                    walk.break_chain(damaged.0);
+                if let Err(corrupt) = written.check_timeline(&last.end) {
+                    walk.break_chain(corrupt.0);
                 } else if written.is_after(&last.end) {
                     walk.lose_manifest(last.number + 1);
                 }
             }
             let Timeline { period, gaps, .. } = walk.timeline.finish();
             // Objects that the maintenance has deleted meanwhile look like damage.
-            if gaps.iter().any(|gap| gap.damaged) && catalog.is_outdated().await? {
+            if gaps.iter().any(|gap| gap.corrupt) && catalog.is_outdated().await? {
                 continue;
             }
             return Ok(Self {
                 period,
                 gaps,
-                damaged_end: walk.fault,
+                corrupt_end: walk.fault,
                 last: walk.previous.context("all manifests are damaged")?,
                 last_number: catalog.last(),
-                damaged_parts: parts.damaged,
+                corrupt_parts: parts.corrupt,
                 bytes: catalog.bytes.saturating_add(parts.bytes),
             });
         }
     }
 
     /// Describes the first damage, and counts the others.
-    pub(crate) fn damage(&self) -> Option<String> {
-        let mut damaged = self.gaps.iter().filter(|gap| gap.damaged);
-        let first = damaged.next()?;
-        Some(match damaged.count() {
+    pub(crate) fn corruption(&self) -> Option<String> {
+        let mut corrupt = self.gaps.iter().filter(|gap| gap.corrupt);
+        let first = corrupt.next()?;
+        Some(match corrupt.count() {
             0 => first.to_string(),
             more => format!("{first}; {more} later periods are damaged, too"),
         })
@@ -184,7 +184,7 @@ struct Parts<'a> {
     depth: Depth,
     known: BTreeMap<u64, PartState>,
     /// Names of the damaged ones that were needed.
-    damaged: BTreeSet<String>,
+    corrupt: BTreeSet<String>,
     /// The length of all parts in bytes.
     bytes: u64,
 }
@@ -195,7 +195,7 @@ enum PartState {
     Listed(u32),
     NeedsDownload,
     Intact,
-    Damaged,
+    Corrupt,
 }
 
 impl Parts<'_> {
@@ -223,7 +223,7 @@ impl Parts<'_> {
             self.bytes = self.bytes.saturating_add(part.bytes);
         }
         if self.depth == Depth::Listing {
-            let mut marks = self.bucket.list(DAMAGED);
+            let mut marks = self.bucket.list(CORRUPT);
             while let Some(mark) = marks.try_next().await? {
                 if let Some(state) = self.known.get_mut(&hash(&mark.name)) {
                     // An administrator may have recovered the part since.
@@ -249,14 +249,14 @@ impl Parts<'_> {
             *state = if is_intact {
                 PartState::Intact
             } else {
-                PartState::Damaged
+                PartState::Corrupt
             };
         }
-        if *state != PartState::Damaged {
+        if *state != PartState::Corrupt {
             return Ok(None);
         }
-        if self.damaged.len() < GAPS_MAX {
-            self.damaged.insert(name.clone());
+        if self.corrupt.len() < GAPS_MAX {
+            self.corrupt.insert(name.clone());
         }
         Ok(Some(format!(
             "the object {PARTS}/{name} does not match its checksum"
@@ -270,7 +270,7 @@ fn hash(name: &str) -> u64 {
     hasher.finish()
 }
 
-/// The state of a survey after some manifests. Its rules are those of [`RestorePoint::find`](crate::catalog::RestorePoint::find).
+/// The state of a survey after some manifests. Its rules are those of [`RestorePlan::find`](crate::catalog::RestorePlan::find).
 #[derive(Default)]
 struct Walk {
     timeline: Timeline,
@@ -279,7 +279,7 @@ struct Walk {
     /// The reason why the end of the last manifest cannot be restored.
     fault: Option<String>,
     /// True if that end has records that another upload could not repair.
-    has_damaged_records: bool,
+    has_corrupt_records: bool,
     /// True if the walk has seen a base.
     has_base: bool,
 }
@@ -303,8 +303,8 @@ impl Walk {
         if let Some(previous) = &self.previous {
             if previous.number + 1 < number {
                 self.lose_manifest(previous.number + 1);
-            } else if let Err(damaged) = manifest.check_start(&previous.end) {
-                self.break_chain(damaged.0);
+            } else if let Err(corrupt) = manifest.check_start(&previous.end) {
+                self.break_chain(corrupt.0);
             } else if manifest.follows_loss {
                 self.timeline.interrupt(FOLLOWS_LOSS, true);
             } else if manifest.follows_gap {
@@ -315,18 +315,18 @@ impl Walk {
         }
         // The maintenance may have deleted the base of the oldest manifests.
         if self.has_base {
-            self.add_earlier_moments(&manifest, parts).await?;
+            self.add_earlier_recovery_points(&manifest, parts).await?;
         }
         if let Some(contents) = manifest.contents.take() {
             self.has_base = true;
             self.fault = None;
-            self.has_damaged_records = false;
+            self.has_corrupt_records = false;
             for part in contents.parts() {
                 self.check(part, parts).await?;
             }
         }
         if self.has_base {
-            self.add_moment(manifest.end.time);
+            self.add_recovery_point(manifest.end.time);
         }
         manifest.appended.clear();
         self.previous = Some(manifest);
@@ -334,31 +334,32 @@ impl Walk {
     }
 
     /// Adds the moments before the end of a manifest, and checks the parts that continue the log.
-    async fn add_earlier_moments(
+    async fn add_earlier_recovery_points(
         &mut self,
         manifest: &Manifest,
         parts: &mut Parts<'_>,
     ) -> anyhow::Result<()> {
-        let mut moments = manifest.earlier.iter().peekable();
+        let mut recovery_points = manifest.earlier.iter().peekable();
         for (segment, file) in &manifest.appended {
             for part in &file.parts {
-                let precedes_part = |moment: &&Moment| {
-                    (moment.segment, u64::from(moment.offset)) <= (*segment, part.offset)
+                let precedes_part = |recovery_point: &&RecoveryPoint| {
+                    (recovery_point.segment, u64::from(recovery_point.offset))
+                        <= (*segment, part.offset)
                 };
-                while let Some(moment) = moments.next_if(precedes_part) {
-                    self.add_moment(moment.time);
+                while let Some(recovery_point) = recovery_points.next_if(precedes_part) {
+                    self.add_recovery_point(recovery_point.time);
                 }
                 self.check(part, parts).await?;
             }
         }
-        for moment in moments {
-            self.add_moment(moment.time);
+        for recovery_point in recovery_points {
+            self.add_recovery_point(recovery_point.time);
         }
         Ok(())
     }
 
     async fn check(&mut self, part: &Part, parts: &mut Parts<'_>) -> anyhow::Result<()> {
-        self.has_damaged_records |= part.has_damaged_records;
+        self.has_corrupt_records |= part.has_corrupt_records;
         // A part behind the first damaged one needs its mark, too. An administrator may recover only the first one.
         if let Some(fault) = parts.fault(part).await? {
             self.fault.get_or_insert(fault);
@@ -366,8 +367,8 @@ impl Walk {
         Ok(())
     }
 
-    fn add_moment(&mut self, time: u64) {
-        let records = self.has_damaged_records.then_some(DAMAGED_RECORDS);
+    fn add_recovery_point(&mut self, time: u64) {
+        let records = self.has_corrupt_records.then_some(CORRUPT_RECORDS);
         self.timeline.add(time, self.fault.as_deref().or(records));
     }
 
@@ -410,11 +411,11 @@ impl Timeline {
     }
 
     /// Notes that the times after the last moment cannot be restored.
-    fn interrupt(&mut self, reason: &str, damaged: bool) {
+    fn interrupt(&mut self, reason: &str, corrupt: bool) {
         if self
             .open
             .as_ref()
-            .is_some_and(|gap| gap.damaged || !damaged)
+            .is_some_and(|gap| gap.corrupt || !corrupt)
         {
             return;
         }
@@ -422,7 +423,7 @@ impl Timeline {
             after: self.period.map(|(_, last)| rfc3339(last)),
             before: None,
             reason: reason.to_owned(),
-            damaged,
+            corrupt,
         });
     }
 
@@ -438,7 +439,7 @@ impl Timeline {
             self.gaps.push(gap);
         } else if let Some(last) = self.gaps.last_mut() {
             last.before = gap.before;
-            last.damaged |= gap.damaged;
+            last.corrupt |= gap.corrupt;
         }
     }
 }
@@ -451,9 +452,9 @@ mod tests {
 
     use super::*;
     use crate::bucket::{MANIFESTS, numbered};
-    use crate::catalog::RestorePoint;
+    use crate::catalog::RestorePlan;
     use crate::catalog::tests::empty_bucket;
-    use crate::manifest::tests::{manifest, moment};
+    use crate::manifest::tests::{manifest, recovery_point};
     use crate::manifest::{Contents, StoredFile};
 
     /// Writes eight manifests with two moments each, and a part for each moment.
@@ -477,8 +478,8 @@ mod tests {
             let mut next = manifest(number, base, &times[usize::from(is_fresh)..]);
             next.follows_gap = is_fresh && number > 1;
             next.follows_restart = random.once_in(4);
-            let has_other_history = random.once_in(12);
-            next.start = Some(moment(number * 8 - 8 + u64::from(has_other_history)));
+            let has_diverged = random.once_in(12);
+            next.start = Some(recovery_point(number * 8 - 8 + u64::from(has_diverged)));
             if is_fresh {
                 contents = Contents::default();
                 contents.segments.insert(0, file);
@@ -492,10 +493,10 @@ mod tests {
     }
 
     async fn can_restore(bucket: &Bucket, time: u64) -> bool {
-        let Ok(point) = RestorePoint::find(bucket, Some(time)).await else {
+        let Ok(plan) = RestorePlan::find(bucket, Some(time)).await else {
             return false;
         };
-        for part in point.contents.parts() {
+        for part in plan.contents.parts() {
             if !bucket.has_intact_part(part).await.unwrap() {
                 return false;
             }
@@ -540,14 +541,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn missing_oldest_manifests_are_damage_unless_they_have_expired() {
+    async fn missing_oldest_manifests_are_corruption_unless_they_have_expired() {
         let (_directory, bucket) = crate::catalog::tests::backup().await;
         bucket.delete(MANIFESTS, &[numbered(1)]).await.unwrap();
         let survey = Survey::of(&bucket, Depth::Listing).await.unwrap();
-        assert!(survey.damage().unwrap().contains("manifest 1 is missing"));
+        assert!(
+            survey
+                .corruption()
+                .unwrap()
+                .contains("manifest 1 is missing")
+        );
         bucket.put_window_start(3).await.unwrap();
         let survey = Survey::of(&bucket, Depth::Listing).await.unwrap();
         assert_eq!(survey.period, Some((30, 90)));
-        assert_eq!(survey.damage(), None);
+        assert_eq!(survey.corruption(), None);
     }
 }

@@ -7,14 +7,15 @@ use serde::{Deserialize, Serialize};
 use warren_platform::blocking;
 
 use crate::bucket::Bucket;
-use crate::catalog::{Catalog, RestorePoint};
-use crate::manifest::{Damaged, Moment};
+use crate::catalog::{Catalog, RestorePlan};
+use crate::manifest::{Corrupt, RecoveryPoint};
 use crate::stored_log::StoredLog;
 
 /// A downloaded moment, with the fields of its manifest that identify its history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Downloaded {
-    pub(crate) moment: Moment,
+    #[serde(rename = "moment")]
+    pub(crate) recovery_point: RecoveryPoint,
     #[serde(default)]
     number: u64,
     #[serde(default)]
@@ -36,44 +37,49 @@ pub(crate) enum Relation {
 }
 
 impl Downloaded {
-    pub(crate) fn of(point: &RestorePoint) -> Self {
-        let manifest = &point.manifest;
-        let is_end = point.moment == manifest.end;
+    pub(crate) fn of(plan: &RestorePlan) -> Self {
+        let manifest = &plan.manifest;
+        let is_end = plan.recovery_point == manifest.end;
         Self {
-            moment: point.moment,
+            recovery_point: plan.recovery_point,
             number: manifest.number,
             process: manifest.process,
             digest: if is_end { manifest.digest } else { None },
         }
     }
 
-    /// Returns the relation of `point` to this moment. Downloads at most one segment.
+    /// Returns the relation of `plan` to this moment. Downloads at most one segment.
     pub(crate) async fn compare(
         &self,
         bucket: &Bucket,
-        point: &RestorePoint,
+        plan: &RestorePlan,
     ) -> anyhow::Result<Relation> {
-        if point.moment.index < self.moment.index {
+        if plan.recovery_point.index < self.recovery_point.index {
             return Ok(Relation::Shorter);
         }
-        if point.moment == self.moment || point.manifest.start == Some(self.moment) {
+        if plan.recovery_point == self.recovery_point
+            || plan.manifest.start == Some(self.recovery_point)
+        {
             return Ok(Relation::Continues);
         }
         // Each of these can mislead alone. The copy of a bucket can keep the manifests of an abandoned history, and the
         // snapshot of a virtual machine can include a process.
-        let is_in_chain = self.is_in_chain(bucket, point).await?;
-        let is_same_process = self.process == point.manifest.process;
+        let is_in_chain = self.is_in_chain(bucket, plan).await?;
+        let is_same_process = self.process == plan.manifest.process;
         if is_in_chain && is_same_process {
             return Ok(Relation::Continues);
         }
         if let Some(own) = self.digest
-            && point.contents.segments.contains_key(&self.moment.segment)
+            && plan
+                .contents
+                .segments
+                .contains_key(&self.recovery_point.segment)
         {
-            match self.stored_digest(bucket, point).await {
+            match self.stored_digest(bucket, plan).await {
                 Ok(stored) if stored == own => return Ok(Relation::Continues),
                 Ok(_) => return Ok(Relation::Diverged),
                 // The download does not need the parts that it has already.
-                Err(error) if error.is::<Damaged>() && (is_in_chain || is_same_process) => {}
+                Err(error) if error.is::<Corrupt>() && (is_in_chain || is_same_process) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -83,30 +89,30 @@ impl Downloaded {
         Ok(Relation::Unknown)
     }
 
-    /// Returns whether the manifests before `point` lead through this moment.
-    async fn is_in_chain(&self, bucket: &Bucket, point: &RestorePoint) -> anyhow::Result<bool> {
+    /// Returns whether the manifests before `plan` lead through this moment.
+    async fn is_in_chain(&self, bucket: &Bucket, plan: &RestorePlan) -> anyhow::Result<bool> {
         // The first format of a download has no number.
         if self.number == 0 {
             let own = Catalog::read(bucket)
                 .await?
-                .last_intact_until(self.moment.time)
+                .last_intact_until(self.recovery_point.time)
                 .await?;
-            return Ok(own.is_some_and(|own| own.end == self.moment));
+            return Ok(own.is_some_and(|own| own.end == self.recovery_point));
         }
-        if point.manifest.number <= self.number {
+        if plan.manifest.number <= self.number {
             return Ok(false);
         }
         if let Some(next) = bucket.intact_manifest(self.number + 1).await? {
-            return Ok(next.start == Some(self.moment));
+            return Ok(next.start == Some(self.recovery_point));
         }
         let own = bucket.intact_manifest(self.number).await?;
-        Ok(own.is_some_and(|own| own.end == self.moment))
+        Ok(own.is_some_and(|own| own.end == self.recovery_point))
     }
 
-    /// Returns the digest that the files of `point` have at this moment's place in the log.
-    async fn stored_digest(&self, bucket: &Bucket, point: &RestorePoint) -> anyhow::Result<u32> {
-        let files = StoredLog::new(bucket, point.clone());
-        let end = self.moment.point();
+    /// Returns the digest that the files of `plan` have at this moment's place in the log.
+    async fn stored_digest(&self, bucket: &Bucket, plan: &RestorePlan) -> anyhow::Result<u32> {
+        let files = StoredLog::new(bucket, plan.clone());
+        let end = self.recovery_point.point();
         let digest = move || {
             warren_storage::digest(&files, end).map_err(|error| files.explain(error.into()))
         };
@@ -119,7 +125,7 @@ mod tests {
     use super::*;
     use crate::catalog::tests::{backup, empty_bucket};
     use crate::manifest::Manifest;
-    use crate::manifest::tests::{manifest, moment};
+    use crate::manifest::tests::{manifest, recovery_point};
 
     #[tokio::test]
     async fn backup_without_the_last_segment_needs_the_next_manifest_or_the_same_process() {
@@ -129,9 +135,9 @@ mod tests {
             (9, 1, Relation::Unknown),
         ] {
             let (_directory, bucket) = empty_bucket();
-            let own = RestorePoint::at_base(&bucket, manifest(1, 1, &[10])).unwrap();
+            let own = RestorePlan::at_base(&bucket, manifest(1, 1, &[10])).unwrap();
             let next = Manifest {
-                start: Some(moment(start)),
+                start: Some(recovery_point(start)),
                 ..manifest(2, 1, &[20])
             };
             bucket.create_manifest(&next).await.unwrap();
@@ -139,8 +145,8 @@ mod tests {
                 process,
                 ..manifest(3, 3, &[30])
             };
-            let point = RestorePoint::at_base(&bucket, last).unwrap();
-            let relation = Downloaded::of(&own).compare(&bucket, &point).await.unwrap();
+            let plan = RestorePlan::at_base(&bucket, last).unwrap();
+            let relation = Downloaded::of(&own).compare(&bucket, &plan).await.unwrap();
             assert_eq!(relation, expected);
         }
     }
@@ -148,12 +154,13 @@ mod tests {
     #[tokio::test]
     async fn download_without_a_number_is_found_by_its_time() {
         let (_directory, bucket) = backup().await;
-        let mut point = RestorePoint::find(&bucket, None).await.unwrap();
-        point.manifest.process = 1;
+        let mut plan = RestorePlan::find(&bucket, None).await.unwrap();
+        plan.manifest.process = 1;
         for (time, expected) in [(20, Relation::Continues), (21, Relation::Unknown)] {
             let own: Downloaded =
-                serde_json::from_value(serde_json::json!({"moment": moment(time)})).unwrap();
-            assert_eq!(own.compare(&bucket, &point).await.unwrap(), expected);
+                serde_json::from_value(serde_json::json!({"moment": recovery_point(time)}))
+                    .unwrap();
+            assert_eq!(own.compare(&bucket, &plan).await.unwrap(), expected);
         }
     }
 }

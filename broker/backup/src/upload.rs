@@ -9,7 +9,9 @@ use warren_node::observability::metrics::BackupMetrics;
 use warren_storage::{FileDisk, Position, RecoveryFiles, Retention};
 
 use crate::bucket::Bucket;
-use crate::manifest::{Contents, Damaged, Moment, PART_BYTES, Part, StoredCheckpoint, StoredFile};
+use crate::manifest::{
+    Contents, Corrupt, PART_BYTES, Part, RecoveryPoint, StoredCheckpoint, StoredFile,
+};
 
 /// Parts below this length in bytes are small.
 const SMALL_BYTES: u32 = 128 << 10;
@@ -26,7 +28,7 @@ pub(crate) struct Upload<'a> {
     /// Number of the manifest.
     pub(crate) number: u64,
     /// Its last moment.
-    pub(crate) end: Moment,
+    pub(crate) end: RecoveryPoint,
     /// Number of parts that are uploaded at once.
     pub(crate) concurrency: usize,
 }
@@ -91,7 +93,7 @@ impl Upload<'_> {
         if !self.is_intact(*seq, file) {
             // The bucket may have received the segment before the disk damaged it.
             match self.copy_in_bucket(file).await {
-                Err(error) if error.is::<Damaged>() => {}
+                Err(error) if error.is::<Corrupt>() => {}
                 copy => renewed = copy?,
             }
         }
@@ -102,8 +104,8 @@ impl Upload<'_> {
 
     /// Returns whether the disk has intact records for the uploaded bytes of a segment.
     fn is_intact(&self, segment: u32, file: &StoredFile) -> bool {
-        let damaged = self.log.damaged_ranges(segment, 0..file.end() as u32);
-        damaged.is_ok_and(|ranges| ranges.is_empty())
+        let corrupt = self.log.damaged_ranges(segment, 0..file.end() as u32);
+        corrupt.is_ok_and(|ranges| ranges.is_empty())
     }
 
     /// Copies the parts of a file to new objects.
@@ -115,8 +117,8 @@ impl Upload<'_> {
         let chunks = stream::iter(&file.parts)
             .then(async |part| Ok((part.offset, self.bucket.part(part).await?.to_vec())));
         self.parts(&mut copy, pin!(chunks)).await?;
-        for (copied, original) in copy.parts.iter_mut().zip(&file.parts) {
-            copied.has_damaged_records = original.has_damaged_records;
+        for (new, original) in copy.parts.iter_mut().zip(&file.parts) {
+            new.has_corrupt_records = original.has_corrupt_records;
         }
         Ok(copy)
     }
@@ -130,7 +132,7 @@ impl Upload<'_> {
         if start >= end {
             return Ok(());
         }
-        let damaged = self.log.damaged_ranges(segment, start as u32..end as u32)?;
+        let corrupt = self.log.damaged_ranges(segment, start as u32..end as u32)?;
         let chunks = stream::iter(ranges(start, end)).map(|(offset, len)| {
             let position = Position {
                 segment,
@@ -142,7 +144,7 @@ impl Upload<'_> {
         let known = file.parts.len();
         let uploaded = self.parts(file, chunks).await;
         for part in &mut file.parts[known..] {
-            part.has_damaged_records = damaged
+            part.has_corrupt_records = corrupt
                 .iter()
                 .any(|range| u64::from(range.start) < part.end() && part.offset < range.end.into());
         }
@@ -174,7 +176,7 @@ impl Upload<'_> {
         });
         self.parts(&mut file, chunks).await?;
         for part in &mut file.parts {
-            part.has_damaged_records = files.lost_segments > 0;
+            part.has_corrupt_records = files.lost_segments > 0;
         }
         staged.checkpoint = Some(StoredCheckpoint { id, file });
         Ok(())

@@ -12,7 +12,7 @@ use warren_platform::wall_clock::rfc3339;
 use warren_storage::{Disk, LogReader};
 
 use crate::bucket::Bucket;
-use crate::catalog::RestorePoint;
+use crate::catalog::RestorePlan;
 use crate::location::Location;
 use crate::manifest::Contents;
 use crate::salvage::{self, Salvaged};
@@ -48,16 +48,16 @@ pub struct Verified {
 pub async fn verify(location: &Location, time: Option<u64>) -> anyhow::Result<Verified> {
     let bucket = Bucket::open(location)?;
     let whole = salvage::find(&bucket, time, false).await?;
-    let files = StoredLog::new(&bucket, whole.point.clone());
+    let files = StoredLog::new(&bucket, whole.plan.clone());
     let verified = blocking::run(move || {
         files.inspect()?;
         replay(files.clone(), files.cluster()?, &whole)
     })
     .await??;
     if time.is_none()
-        && let Some(damage) = Survey::of(&bucket, Depth::Download).await?.damage()
+        && let Some(corruption) = Survey::of(&bucket, Depth::Download).await?.corruption()
     {
-        bail!("the latest moment is intact, but {damage}");
+        bail!("the latest moment is intact, but {corruption}");
     }
     Ok(verified)
 }
@@ -65,9 +65,9 @@ pub async fn verify(location: &Location, time: Option<u64>) -> anyhow::Result<Ve
 /// Verifies the checksums of the latest moment. Omits the replay, which needs the memory of a broker. Returns the length of
 /// the log in bytes.
 pub(crate) async fn inspect_latest(bucket: &Bucket) -> anyhow::Result<u64> {
-    let point = RestorePoint::find(bucket, None).await?;
-    let bytes = log_bytes(&point);
-    let files = StoredLog::new(bucket, point);
+    let plan = RestorePlan::find(bucket, None).await?;
+    let bytes = log_bytes(&plan);
+    let files = StoredLog::new(bucket, plan);
     blocking::run(move || files.inspect()).await??;
     Ok(bytes)
 }
@@ -80,14 +80,14 @@ pub(crate) fn replay(
     salvaged: &Salvaged,
 ) -> anyhow::Result<Verified> {
     let Salvaged {
-        point,
+        plan,
         losses,
         missing_until,
     } = salvaged;
     let mut state = RecoveredState::empty(&LimitsConfig::default(), u64::MAX, false);
     let log = replay_files(disk, cluster_id, !losses.is_empty(), &mut state)?;
     let last = log.last();
-    let expected = point.moment.last();
+    let expected = plan.recovery_point.last();
     // Damage of the last records looks like an interrupted write.
     ensure!(
         last == expected || (last < expected && !losses.is_empty()),
@@ -95,11 +95,11 @@ pub(crate) fn replay(
     );
     let totals = state.shards.values().map(|shard| shard.totals());
     let mut verified = Verified {
-        time: rfc3339(point.moment.time),
+        time: rfc3339(plan.recovery_point.time),
         missing_until: missing_until.clone(),
         queues: state.topology.queues().count() as u64,
         messages: totals.map(|totals| totals.messages.total()).sum(),
-        bytes: log_bytes(point),
+        bytes: log_bytes(plan),
         lost: salvaged.describe_losses(),
     };
     if !losses.is_empty() {
@@ -168,6 +168,6 @@ pub(crate) fn is_stored(contents: &Contents, location: LogLocation) -> bool {
     covered >= start + u64::from(location.len)
 }
 
-fn log_bytes(point: &RestorePoint) -> u64 {
-    point.contents.parts().map(|part| u64::from(part.len)).sum()
+fn log_bytes(plan: &RestorePlan) -> u64 {
+    plan.contents.parts().map(|part| u64::from(part.len)).sum()
 }

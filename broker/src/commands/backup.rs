@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::json;
 use warren_backup::Location;
 use warren_cli::commands::backup::{
-    Demote, ERRORS, QueueRestore, full_copy, print, start_shovels, status,
+    Demote, ERRORS, QueueRestore, full_backup, print, start_shovels, status,
 };
 use warren_cli::error::{CommandError, with_causes};
 use warren_cli::management_client::ManagementClient;
@@ -67,7 +67,7 @@ pub(super) enum BackupCommand {
         restore: QueueRestore,
     },
     /// Let a running node upload its whole log again, and wait. Later moments then need none of the earlier objects.
-    FullCopy(ManagementClient),
+    FullBackup(ManagementClient),
     /// Start the shovels and the migration of a restored node. Do this when the original broker no longer runs.
     StartShovels(ManagementClient),
     /// Refuse all clients of a running node, complete its backup, and print the token with which a standby takes over.
@@ -118,7 +118,7 @@ impl BackupCommand {
                 restore,
             } => restore.run(vhost, Some(queue)),
             Self::RestoreVhost { vhost, restore } => restore.run(vhost, None),
-            Self::FullCopy(client) => full_copy(client),
+            Self::FullBackup(client) => full_backup(client),
             Self::StartShovels(client) => start_shovels(client),
             Self::Demote(demote) => demote.run(),
         }

@@ -94,9 +94,9 @@ impl Backup {
     pub fn periods(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let periods = [
             ("interval_seconds", &self.interval),
-            ("keep_seconds", &self.retention),
+            ("retention_seconds", &self.retention),
             ("verify_seconds", &self.verify_interval),
-            ("full_copy_seconds", &self.full_backup_interval),
+            ("full_backup_seconds", &self.full_backup_interval),
         ];
         periods
             .into_iter()
@@ -235,10 +235,10 @@ pub enum Takeover {
     #[serde(alias = "restore")]
     Restore,
     /// Promoted from standby with a token, without message loss.
-    #[serde(alias = "planned")]
+    #[serde(alias = "switchover")]
     Switchover,
     /// Promoted from standby without a token.
-    #[serde(alias = "forced")]
+    #[serde(alias = "failover")]
     Failover,
     /// Restored automatically from the broker's own backup destination.
     #[serde(alias = "automatic")]

@@ -81,7 +81,7 @@ pub enum BackupReport {
 /// The backup that a leader writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RunningBackup {
-    /// `starting`, `archiving`, `damaged`, `failing` or `refused`.
+    /// `starting`, `archiving`, `corrupt`, `failing` or `refused`.
     pub state: String,
     /// The backup URL. After a spec change, it keeps the old value until the leader restarts.
     pub destination: String,
@@ -182,7 +182,7 @@ async fn running(api: &BrokerApi, spec: &BackupSpec) -> Result<BackupReport, Bro
         bytes: backup["bytes"].as_i64().unwrap_or_default(),
         last_failure: text(&backup["last_failure"]),
         last_failure_reason: text(&backup["last_failure_reason"]),
-        corruption: text(&backup["damage"]),
+        corruption: text(&backup["corruption"]),
         last_verified: text(&backup["last_verified"]),
         demotion_token,
     };
@@ -199,7 +199,7 @@ async fn running(api: &BrokerApi, spec: &BackupSpec) -> Result<BackupReport, Bro
             source,
             time: text(&restored["time"]),
             takeover: serde_json::from_value(restored["takeover"].clone()).ok(),
-            corruption: text(&restored["damage"]),
+            corruption: text(&restored["corruption"]),
         }),
         restore_problem: text(&state["restore_problem"]),
         is_demoted: spec.demoted.unwrap_or(is_demoted),

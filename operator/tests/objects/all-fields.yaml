@@ -211,10 +211,10 @@ data:
     [backup]
     credentials = "/etc/warren-backup"
     destination = "s3://company-backups/orders-2"
-    full_copy_seconds = 259200
+    full_backup_seconds = 259200
     if_exists = "restore"
     interval_seconds = 10
-    keep_seconds = 1209600
+    retention_seconds = 1209600
     verify_seconds = 86400
 
     # A running broker takes what follows without a restart.

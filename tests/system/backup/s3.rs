@@ -170,7 +170,7 @@ fn changed_credentials_apply_without_a_restart(proxy: &S3Proxy) -> Result<()> {
     let store = Store::behind(proxy, "credentials")?;
     store.set_credential("AWS_ALLOW_HTTP", "false")?;
     store.set_credential("AWS_SECRET_ACCESS_KEY", "a-wrong-secret")?;
-    let config = format!("{SMALL_LOG}{}keep_seconds = 1", store.backup());
+    let config = format!("{SMALL_LOG}{}retention_seconds = 1", store.backup());
     // A new broker has to read its destination, and one with data does not wait for it.
     wait_for_reason(&Node::start(&config)?, "does not begin with https://")?;
     let node = Node::start("")?.restart(&config)?;

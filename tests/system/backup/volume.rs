@@ -26,7 +26,9 @@ fn forced_standby_waits_for_space_on_its_volume() -> Result<()> {
     let standby = Node::start_on(standby.directory, &format!("{following}accept_loss = true"))?;
     wait_for_reason(&standby, "the promotion waits for a larger volume")?;
     fs::remove_file(ballast)?;
-    wait_for(&standby.broker, |it| it["restored"]["takeover"] == "forced")?;
+    wait_for(&standby.broker, |it| {
+        it["restored"]["takeover"] == "failover"
+    })?;
     assert_eq!(take_messages(standby.broker.address, "orders")?, [0]);
     Ok(())
 }

@@ -17,7 +17,7 @@ use crate::{stderr, stdout};
 
 const PATH: &str = "/api/warren/backup";
 const DEMOTION: &str = "/api/warren/backup/demotion";
-const FULL_COPY: &str = "/api/warren/backup/full-copy";
+const FULL_BACKUP: &str = "/api/warren/backup/full-backup";
 const QUEUE_RESTORE: &str = "/api/warren/backup/queue-restore";
 
 /// How often to poll an operation that runs in the node.
@@ -148,18 +148,18 @@ impl QueueRestore {
 }
 
 /// Has a node upload its whole log again, and waits until that is done.
-pub fn full_copy(client: &ManagementClient) -> anyhow::Result<()> {
-    let purpose = "the full copy has failed";
+pub fn full_backup(client: &ManagementClient) -> anyhow::Result<()> {
+    let purpose = "the full backup has failed";
     let requested = response_json(&client.call(&Call {
         tags: ADMINISTRATOR,
-        ..Call::post(purpose, FULL_COPY, &json!({}))
+        ..Call::post(purpose, FULL_BACKUP, &json!({}))
     })?);
     loop {
         sleep(POLL_INTERVAL);
         let mut answer = response_json(&client.call(&Call::get(purpose, PATH, MANAGEMENT))?);
         let backup = answer["backup"].take();
         // These times have one format, so their order is that of their texts.
-        if backup["last_full_copy"].as_str() >= requested["time"].as_str() {
+        if backup["last_full_backup"].as_str() >= requested["time"].as_str() {
             return Ok(check_records(&backup, purpose)?);
         }
         if backup["state"] == "failing" || backup["state"] == "refused" {
@@ -168,7 +168,7 @@ pub fn full_copy(client: &ManagementClient) -> anyhow::Result<()> {
                 CommandError::new(purpose, 1, reason, "the node will retry automatically").into(),
             );
         }
-        if backup["full_copy_requested"].as_str() < requested["time"].as_str() {
+        if backup["full_backup_requested"].as_str() < requested["time"].as_str() {
             let reason = "the broker has restarted or has another leader";
             return Err(CommandError::new(purpose, 1, reason, "try again").into());
         }
@@ -177,7 +177,7 @@ pub fn full_copy(client: &ManagementClient) -> anyhow::Result<()> {
 
 /// Fails if the latest recovery point cannot be restored without losing data.
 fn check_records(backup: &Value, purpose: &str) -> Result<(), CommandError> {
-    if backup["damaged_records"] == true {
+    if backup["corrupt_records"] == true {
         let reason = "the backup has damaged records from the node's disk";
         return Err(CommandError::new(purpose, 1, reason, ERRORS));
     }
@@ -209,7 +209,7 @@ pub fn status(output: &OutputFlags, client: &ManagementClient) -> anyhow::Result
         let hint = "see last_failure_reason. The node will retry automatically";
         return Err(CommandError::unhealthy("backups are failing".to_owned(), hint).into());
     }
-    if backup["state"] == "damaged" {
+    if backup["state"] == "corrupt" {
         let hint = "the node uploads its log again";
         return Err(CommandError::unhealthy(
             "the latest recovery point is corrupt".to_owned(),
@@ -223,7 +223,7 @@ pub fn status(output: &OutputFlags, client: &ManagementClient) -> anyhow::Result
         "backup_window_broken",
         "backup_differs",
     ];
-    let damage = backup["damage"].as_str().map(String::from);
+    let damage = backup["corruption"].as_str().map(String::from);
     match problem(client, &kinds)?.or(damage) {
         Some(reason) => Err(CommandError::unhealthy(reason, ERRORS).into()),
         None if backup["state"] == "starting" => {
@@ -335,7 +335,7 @@ impl Demote {
             return Err(CommandError::new(purpose, 1, reason, ERRORS));
         }
         check_records(backup, purpose)?;
-        if let Some(damage) = backup["damage"].as_str() {
+        if let Some(damage) = backup["corruption"].as_str() {
             stderr::print_line(&format!("warning: {}", escape_control_characters(damage)));
         }
         // The demotion restarts the node, which then loses the deleted files.

@@ -25,13 +25,13 @@ pub struct BackupConfig {
     #[serde(default = "default_interval")]
     pub interval_seconds: u64,
     /// Each moment of this number of seconds can be restored. Default: 1209600 (14 days).
-    #[serde(default = "default_keep")]
-    pub keep_seconds: u64,
+    #[serde(default = "default_retention")]
+    pub retention_seconds: u64,
     /// Seconds between two verifications, which download all objects. Default: no verification.
     pub verify_seconds: Option<u64>,
-    /// Seconds between two full copies, which upload the whole log again. Default: 604800 (7 days).
-    #[serde(default = "default_full_copy")]
-    pub full_copy_seconds: u64,
+    /// Seconds between two full backups, which upload the whole log again. Default: 604800 (7 days).
+    #[serde(default = "default_full_backup")]
+    pub full_backup_seconds: u64,
     /// The action of a new broker that finds a backup at the destination: `wait` or `restore`. Default: `wait`.
     #[serde(default)]
     pub if_exists: IfExists,
@@ -73,11 +73,11 @@ const fn default_interval() -> u64 {
     10
 }
 
-const fn default_keep() -> u64 {
+const fn default_retention() -> u64 {
     14 * 86_400
 }
 
-const fn default_full_copy() -> u64 {
+const fn default_full_backup() -> u64 {
     7 * 86_400
 }
 
@@ -92,11 +92,15 @@ impl BackupConfig {
                 Some(self.interval_seconds),
                 3_600,
             ),
-            ("backup.keep_seconds", Some(self.keep_seconds), PERIOD_MAX),
+            (
+                "backup.retention_seconds",
+                Some(self.retention_seconds),
+                PERIOD_MAX,
+            ),
             ("backup.verify_seconds", self.verify_seconds, PERIOD_MAX),
             (
-                "backup.full_copy_seconds",
-                Some(self.full_copy_seconds),
+                "backup.full_backup_seconds",
+                Some(self.full_backup_seconds),
                 PERIOD_MAX,
             ),
         ];

@@ -77,10 +77,10 @@ fn health(backup: &RunningBackup) -> (bool, Reason, &str) {
             ),
             (None, None) => (true, Reason::Archiving, "the broker uploads new messages"),
         },
-        "damaged" => (
+        "corrupt" => (
             false,
             Reason::BackupCorrupt,
-            "the latest moment is damaged, and the broker uploads its log again",
+            "the latest recovery point is corrupt; the broker is re-uploading its message log",
         ),
         "failing" => (false, Reason::UploadFailed, failure),
         "refused" => (false, Reason::DestinationInUse, failure),

@@ -21,10 +21,10 @@ pub(crate) const ROUTES: &[Route] = &[
         Sync(show),
     ),
     post(
-        "/api/warren/backup/full-copy",
+        "/api/warren/backup/full-backup",
         Access::Administrator,
-        "Upload the whole log again. The copy is complete when `last_full_copy` in the state reaches the `time` in the response.",
-        Sync(request_full_copy),
+        "Upload the whole log again. It is complete when `last_full_backup` in the state reaches the `time` in the response.",
+        Sync(request_full_backup),
     ),
     put(
         DEMOTION,
@@ -50,14 +50,14 @@ fn show(request: &ApiRequest) -> ApiResult {
     })))
 }
 
-fn request_full_copy(request: &ApiRequest) -> ApiResult {
+fn request_full_backup(request: &ApiRequest) -> ApiResult {
     let backup = request
         .handles
         .backup
         .as_ref()
         .ok_or_else(|| ApiError::bad_request("this broker has no backup"))?;
     Ok(ApiResponse::Json(
-        json!({"time": backup.request_full_copy()}),
+        json!({"time": backup.request_full_backup()}),
     ))
 }
 

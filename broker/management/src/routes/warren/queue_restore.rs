@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use warren_amqp::{BasicProperties, Header, Table, TableBuilder, content, queue};
-use warren_backup::{Backup, StoredMoment, StoredQueues};
+use warren_backup::{Backup, StoredQueues, StoredRecoveryPoint};
 use warren_config::parse_time;
 use warren_core::QueueId;
 use warren_core::command::Message;
@@ -130,7 +130,8 @@ impl Restore {
     async fn run(self, backup: Arc<Backup>, time: u64) {
         let handles = Arc::clone(&self.handles);
         let restored = async {
-            let moment = StoredMoment::find(&backup, time, self.selection.accept_loss).await?;
+            let moment =
+                StoredRecoveryPoint::find(&backup, time, self.selection.accept_loss).await?;
             blocking::run(move || self.restore(&moment)).await?
         };
         let result = restored.await;
@@ -157,7 +158,7 @@ impl Restore {
     }
 
     /// Blocks the thread.
-    fn restore(&self, moment: &StoredMoment) -> anyhow::Result<()> {
+    fn restore(&self, moment: &StoredRecoveryPoint) -> anyhow::Result<()> {
         self.report(|report| {
             report.time = Some(rfc3339(moment.time()));
             report.lost = moment.losses();

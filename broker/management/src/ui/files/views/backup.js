@@ -42,7 +42,7 @@ export const backup = {
       'Backup',
       mayChange &&
         actions(
-          button('Upload a full copy', fullCopy),
+          button('Upload a full backup', fullBackup),
           button('Restore messages', () => restore(state, report, place)),
         ),
     ),
@@ -85,8 +85,8 @@ function diagnose(state, problems) {
   if (state.state === 'failing' || state.state === 'refused') {
     return { severity: 'critical', explanation: 'The backup fails.', remedy: state.last_failure_reason };
   }
-  if (state.state === 'damaged' || state.damage || state.damaged_records) {
-    return { severity: 'critical', explanation: 'The backup has damaged parts.', remedy: state.damage };
+  if (state.state === 'corrupt' || state.corruption || state.corrupt_records) {
+    return { severity: 'critical', explanation: 'The backup has damaged parts.', remedy: state.corruption };
   }
   if (problems.length) return { severity: 'warning', explanation: 'The backup needs attention.' };
   if (state.state === 'starting')
@@ -110,8 +110,8 @@ function facts(state) {
     'Last upload': state.last_success,
     'Last check': state.last_checked,
     'Last verification': state.last_verified,
-    'Last full copy': state.last_full_copy,
-    'Full copy requested': state.full_copy_requested,
+    'Last full backup': state.last_full_backup,
+    'Full backup requested': state.full_backup_requested,
     'Last failure': state.last_failure && `${state.last_failure}: ${state.last_failure_reason}`,
   });
 }
@@ -199,13 +199,13 @@ function diagnoseRestore({ state, reason, time, handled, total, queues, lost }) 
   return { severity: 'fine', explanation: `The messages of ${time} are restored.` };
 }
 
-function fullCopy() {
+function fullBackup() {
   ask({
     title: 'Upload the whole log again?',
     consequence:
-      'The broker continues to serve its clients. The copy is complete when “Last full copy” reaches the time of your request.',
+      'The broker continues to serve its clients. It is complete when “Last full backup” reaches the time of your request.',
     action: 'Upload',
-    run: () => send('POST', 'warren/backup/full-copy', {}).then(() => 'The full copy is requested.'),
+    run: () => send('POST', 'warren/backup/full-backup', {}).then(() => 'The full backup is requested.'),
   });
 }
 
