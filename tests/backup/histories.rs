@@ -54,9 +54,9 @@ fn standby_keeps_its_messages_when_the_writer_and_the_bucket_return_to_a_snapsho
     reverted.broker.kill()?;
     fs::remove_dir_all(store.path(""))?;
     fs::rename(snapshot.path(""), store.path(""))?;
-    wait_for_reason(&standby, "has other records than this standby")?;
+    wait_for_reason(&standby, "has diverged from this standby")?;
     let standby = standby.restart(&format!("{following}promotion_token = {token:?}"))?;
-    wait_for_reason(&standby, "has other records than this standby")?;
+    wait_for_reason(&standby, "has diverged from this standby")?;
 
     let standby = standby.restart(&format!("{following}accept_loss = true"))?;
     wait_for(&standby.broker, |state| state["restored"].is_object())?;
@@ -81,10 +81,10 @@ fn copy_of_a_bucket_with_manifests_of_two_histories_is_damaged() -> Result<()> {
 
     // The replication of a bucket usually omits deletions.
     copy_objects(&snapshot, &store.path(""))?;
-    assert_fails(store.restore(None), "another history");
-    assert_fails(store.run("verify", &[]), "another history");
+    assert_fails(store.restore(None), "has diverged from");
+    assert_fails(store.run("verify", &[]), "has diverged from");
     let gaps = store.run("list", &[])?["gaps"].to_string();
-    assert!(gaps.contains("another history"), "{gaps}");
+    assert!(gaps.contains("has diverged from"), "{gaps}");
     let salvaged = Node::start(&format!("{}accept_loss = true", store.source()))?;
     wait_for(&salvaged.broker, |state| state["restored"].is_object())?;
     let served = take_messages(salvaged.broker.address, "orders")?;

@@ -58,7 +58,7 @@ fn new_broker_restores_and_continues_the_backup_of_a_silent_one() -> Result<()> 
             Ok(std::fs::read(store.path("heartbeat/writer")).ok() != beat)
         })?;
     }
-    wait_for_reason(&new, "after its writer has been silent")?;
+    wait_for_reason(&new, "once its writer has been unresponsive")?;
     old.broker.freeze()?;
     let state = wait_for(&new.broker, |state| state["backup"]["complete"] == true)?;
     assert_eq!(state["restored"]["takeover"], "automatic");

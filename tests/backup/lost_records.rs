@@ -107,7 +107,7 @@ fn start_without_a_damaged_record_names_the_last_moment_that_has_it() -> Result<
     })?;
     let node = node.restart(&store.backup())?;
     wait_for_problem(&node.broker, "backup_window_broken", true)?;
-    assert_fails(node.run(&["status"]), "that its disk had damaged");
+    assert_fails(node.run(&["status"]), "that were corrupt on its disk");
     let gap = store.run("list", &[])?["gaps"][0].take();
     let before = gap["after"].as_str().context("a time")?;
     let (_, whole) = store.restore(Some(before))?;
@@ -127,7 +127,7 @@ fn start_without_a_damaged_record_names_the_last_moment_that_has_it() -> Result<
             .to_string(),
         node.run(&["restore-queue", "orders", "--time", later, "--append"])?,
     ] {
-        assert!(report.contains("its disk had damaged"), "{report}");
+        assert!(report.contains("were corrupt on its disk"), "{report}");
     }
     Ok(())
 }
@@ -167,7 +167,7 @@ fn demotion_that_drops_a_record_has_no_token() -> Result<()> {
     assert!(
         state["restored"]["corruption"]
             .to_string()
-            .contains("its disk had damaged"),
+            .contains("were corrupt on its disk"),
         "{state}"
     );
     assert_eq!(
@@ -226,12 +226,12 @@ fn moment_that_ends_with_a_damaged_record_needs_an_accepted_loss() -> Result<()>
         |time: &str| node.run(&["restore-queue", "orders", "--append", "--time", time]);
     assert_fails(
         restore_queue("2200-01-01T00:00:00Z"),
-        "after the latest moment",
+        "after the latest recovery point",
     );
     let state = archived(&node.broker)?;
     assert_fails(
         restore_queue(state["latest"].as_str().context("a time")?),
-        "already damaged on the writer's disk",
+        "already corrupt on the writer's disk",
     );
 
     assert_fails(store.restore(None), "--accept-loss");

@@ -160,7 +160,7 @@ impl Model {
             return Ok(());
         };
         let text = format!("{error:#}");
-        if !text.contains("broker has restarted") && !text.contains("after the latest moment") {
+        if !text.contains("broker restarted") && !text.contains("after the latest recovery point") {
             return Err(error);
         }
         let words = text

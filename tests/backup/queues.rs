@@ -440,7 +440,10 @@ fn running_broker_restores_any_past_time_after_its_last_record() -> Result<()> {
     publish(&node.broker, 0..2)?;
     archived(&node.broker)?;
     let restore = |time: &str| node.run(&["restore-queue", "orders", "--append", "--time", time]);
-    assert_fails(restore("2200-01-01T00:00:00Z"), "after the latest moment");
+    assert_fails(
+        restore("2200-01-01T00:00:00Z"),
+        "after the latest recovery point",
+    );
     restore(&k8s_openapi::jiff::Timestamp::now().to_string())?;
     assert_eq!(take_messages(node.broker.address, "orders")?, [0, 1, 0, 1]);
     Ok(())

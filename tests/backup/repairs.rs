@@ -115,7 +115,10 @@ fn damage_of_earlier_moments_stays_a_problem() -> Result<()> {
     let part = store.objects("parts")?.pop().context("a part")?;
     node.run(&["full-backup"])?;
     flip_bit(&part)?;
-    assert_fails(store.run("verify", &[]), "the latest moment is intact, but");
+    assert_fails(
+        store.run("verify", &[]),
+        "the latest recovery point is intact, but",
+    );
 
     let node = node.restart(&format!("{}verify_seconds = 3600", store.backup()))?;
     wait_for_problem(&node.broker, "backup_window_broken", true)?;
@@ -182,7 +185,7 @@ fn next_backup_does_not_count_messages_whose_loss_was_accepted() -> Result<()> {
         archived(&Node::start_on(directory, &next.backup())?.broker)?;
         let directory = DataDirectory::new()?;
         let flags = ["--accept-loss", "--data-dir", text(directory.path())];
-        assert_fails(next.run("restore", &flags[1..]), "has damaged records");
+        assert_fails(next.run("restore", &flags[1..]), "has corrupt records");
         assert_eq!(next.run("restore", &flags)?["messages"], first["messages"]);
         checked += 1;
     }
@@ -279,7 +282,7 @@ fn records_that_are_damaged_before_their_upload_are_reported() -> Result<()> {
     wait_for_problem(&node.broker, "backup_failed", true)?;
     let gaps = store.run("list", &[])?["gaps"].to_string();
     assert!(gaps.contains("on the writer's disk"), "{gaps}");
-    assert_fails(store.restore(None), "damaged records");
+    assert_fails(store.restore(None), "corrupt records");
 
     let before = archived(&node.broker)?;
     let time = before["latest"].as_str().context("a time")?;

@@ -194,7 +194,7 @@ fn standby_reports_a_silent_writer() -> Result<()> {
     archived(&primary.broker)?;
     let standby = Node::start(&format!("{}standby = true", store.source()))?;
     primary.broker.freeze()?;
-    wait_for_reason(&standby, "has been silent")?;
+    wait_for_reason(&standby, "has been unresponsive")?;
     primary.broker.resume()?;
     wait_for_progress(&standby, |progress| progress["problem"].is_null())
 }
@@ -311,7 +311,7 @@ fn forced_standby_does_not_take_over_beside_a_later_backup_at_its_own_destinatio
     let unusable = west.url.trim_start_matches("file://");
     fs::write(unusable, "not a directory")?;
     let standby = Node::start(&following)?;
-    wait_for_reason(&standby, "would have no backup after its promotion")?;
+    wait_for_reason(&standby, "would have no backup after promotion")?;
     primary.broker.kill()?;
     fs::remove_file(unusable)?;
     archived(&Node::start(&west.backup())?.broker)?;

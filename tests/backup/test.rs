@@ -47,10 +47,10 @@ fn commands_list_verify_and_restore_a_backup() -> Result<()> {
     assert_eq!(first["queues"], 0);
 
     let too_early = store.restore(Some("2020-01-01T00:00:00Z"));
-    assert_fails(too_early, "before the earliest moment");
+    assert_fails(too_early, "before the earliest recovery point");
     assert_fails(store.restore(Some("yesterday")), "such as 2026");
     let in_place = store.run("restore", &["--data-dir", text(node.directory.path())]);
-    assert_fails(in_place, "never replaces messages");
+    assert_fails(in_place, "never overwrites messages");
     fs::remove_dir_all(store.path("manifests"))?;
     assert_fails(store.run("list", &[]), "there is no backup");
     Ok(())

@@ -155,7 +155,7 @@ test_data_directory_in_memory_is_named() {
 
 test_path_that_only_a_shell_can_expand_is_refused() {
     derive 'RUN echo "MNESIA_BASE=~/db" >/etc/rabbitmq/rabbitmq-env.conf'
-    refuses 'runs no shell for this file' "$name"
+    refuses 'does not run this file in a shell' "$name"
 }
 
 test_link_to_a_volume_gets_the_data() {

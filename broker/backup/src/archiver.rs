@@ -1,11 +1,11 @@
-//! Copies the committed records of the leader to the bucket.
+//! Uploads the leader's committed records to the bucket.
 //!
-//! The archiver has a thread and a runtime of its own, so that reads of the log, checksums and TLS do not delay any
-//! client. It holds no segment open. Checkpoints keep segments for it up to a limit. If they delete one that it needs, it
-//! continues with a new base, and the backup has a gap. It does the same if the bucket has lost or damaged an object.
+//! The archiver runs on its own thread and runtime, so that log reads, checksums and TLS never delay clients. It holds
+//! no segment open; instead, checkpoints retain segments for it up to a limit. If a segment that it needs is deleted,
+//! or the bucket loses or corrupts an object, it starts over with a new base and the backup has a gap.
 //!
-//! A *full copy* uploads the segments again one by one, between the manifests. So new records do not wait for it, and it
-//! causes no gap. Later moments need none of the earlier objects.
+//! A *full backup* re-uploads the segments one at a time between regular manifests, so it neither delays new records
+//! nor causes a gap. Recovery points after it don't depend on any earlier object.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -37,28 +37,28 @@ use crate::parameters::Parameters;
 use crate::status::{Backup, catch_panic, reason};
 use crate::upload::{Upload, checkpoint_id};
 
-/// Memory limit of the process for each part that is uploaded at once, in bytes. An upload needs up to 8 MiB.
+/// Allow one concurrent upload per this many bytes of memory limit. An upload uses up to 8 MiB.
 const MEMORY_PER_UPLOAD: u64 = 256 << 20;
 
 const UPLOADS_MAX: u64 = 4;
 
-/// Time after a failure until the next attempt.
+/// Delay before retrying after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Time after a [`Refusal`] until the next attempt.
+/// Delay before retrying after a [`Refusal`].
 const REFUSAL_DELAY: Duration = Duration::from_secs(30);
 
-/// The destination has the backup of another log, which the archiver must not continue.
+/// The destination holds the backup of a different log, which the archiver must not append to.
 #[derive(Debug, thiserror::Error)]
 enum Refusal {
     #[error(
-        "the destination has the backup of another cluster ({0}). If that cluster has replaced this one, stop this one. \
-         Otherwise choose an empty destination"
+        "the destination has the backup of another cluster ({0}). If that cluster has replaced this one, stop this \
+         one. Otherwise, choose an empty destination"
     )]
     OtherCluster(String),
     #[error(
-        "the destination has records that this broker's log lacks. A copy of this broker's volume writes there, this \
-         volume is an old copy, or its disk has lost these records. Choose an empty destination"
+        "the destination has records that this broker's log lacks: a clone of this volume is writing there, this \
+         volume is an old copy, or its disk lost those records. Choose an empty destination"
     )]
     Diverged,
 }
@@ -93,7 +93,9 @@ pub fn start_archiver(
     let run =
         move || runtime.block_on(async { tokio::join!(archiver.run(), maintain(&maintained)) });
     let thread = std::thread::Builder::new().name("backup".to_owned());
-    thread.spawn(run).context("cannot start a thread")?;
+    thread
+        .spawn(run)
+        .context("cannot start the backup thread")?;
     Ok(backup)
 }
 
@@ -102,48 +104,48 @@ struct Archiver {
     log: Retention<FileDisk>,
     /// See [`Manifest::process`].
     process: u64,
-    /// The losses of this process that [`Self::record_losses`] has handled.
+    /// How many of this process's disk losses [`Self::record_losses`] has handled.
     recorded_losses: Cell<u64>,
     parameters: Arc<Parameters>,
-    /// The id of the cluster's demotion, after which the backup ends.
+    /// Id of the cluster's demotion, if it is demoted. The backup ends there.
     demotion: Option<String>,
     concurrency: usize,
     heartbeat: Arc<Mutex<Heartbeat>>,
-    /// `None`: the next attempt reads the credentials again.
+    /// `None` makes the next attempt reload the credentials.
     bucket: Option<Bucket>,
-    /// `None`: the next attempt reads the last manifest.
+    /// `None` makes the next attempt re-read the last manifest.
     progress: Option<Progress>,
 }
 
-/// The end of the backup.
+/// Where the backup ends, and what has been uploaded for the next manifest.
 #[derive(Default)]
 struct Progress {
-    /// `None`: the destination is empty.
+    /// `None` if the destination is empty.
     last: Option<Manifest>,
-    /// The files at the end of `last`, and the parts that are uploaded for the next manifest.
+    /// The files at the end of `last`, plus the parts already uploaded for the next manifest.
     staged: Contents,
-    /// True if the log has deleted records that follow `last`, or if `last` cannot be restored.
+    /// Whether the log has deleted records that follow `last`, or `last` cannot be restored.
     has_gap: bool,
-    /// False if `staged` began without the files of `last`.
+    /// Whether `staged` started from the files of `last` rather than from scratch.
     shares_parts: bool,
-    /// True if `staged` has a checkpoint that no manifest names.
+    /// Whether `staged` has a checkpoint that no manifest lists yet.
     needs_base: bool,
-    /// The full copy that is running.
+    /// The full backup in progress.
     full_backup: Option<FullBackup>,
 }
 
 #[derive(Clone, Copy)]
 struct FullBackup {
-    /// Its start in milliseconds since 1970.
+    /// When it started, in Unix milliseconds.
     began: u64,
-    /// It replaces the parts for manifests before this one.
+    /// Parts uploaded for manifests before this number get replaced.
     number: u64,
-    /// True if only the checkpoint and the base are missing.
+    /// Whether all segments are done, leaving only the checkpoint and the base.
     has_segments: bool,
 }
 
 impl Archiver {
-    /// Writes a manifest twice in each interval, so that an upload may take half of it.
+    /// Writes a manifest twice per interval, which leaves half an interval for the upload itself.
     async fn run(mut self) {
         let period = Duration::from_secs(self.backup.config.interval_seconds) / 2;
         loop {
@@ -162,7 +164,8 @@ impl Archiver {
                 Err(error) => {
                     let is_refused = error.is::<Refusal>();
                     self.backup.failed(&error, is_refused);
-                    // A store can refuse parts and accept the heartbeat, which shows readers the missing changes.
+                    // A store may reject parts but still accept the heartbeat, which tells readers that changes are
+                    // missing.
                     if let Some(bucket) = self.bucket.take()
                         && self.backup.is_accepted()
                     {
@@ -179,7 +182,7 @@ impl Archiver {
         }
     }
 
-    /// Uploads the new records, and continues a full copy until `next`.
+    /// Uploads new records, then works on a full backup until `next`.
     async fn round(&mut self, next: Instant) -> anyhow::Result<()> {
         self.record_losses().await;
         let bucket = self.open_bucket()?;
@@ -189,12 +192,12 @@ impl Archiver {
             self.archive(&bucket).await?;
             self.continue_full_backup(&bucket, next).await
         };
-        // A long upload must not look like the end of this broker.
+        // Keep the heartbeat going, so that a long upload doesn't make this broker look dead.
         let beats = async {
             loop {
                 sleep(RETRY_DELAY).await;
                 if backup.is_accepted() {
-                    // The call below reports a failure.
+                    // The final heartbeat below reports any failure.
                     let _ = heartbeat
                         .lock()
                         .await
@@ -210,13 +213,14 @@ impl Archiver {
         self.beat(&bucket).await
     }
 
-    /// Notes for the next manifest that the node has dropped damaged records. Uploads do not wait for a log that is full.
+    /// Records, for the next manifest, that the node has dropped corrupt records. Uses a timeout so that a full log
+    /// can't stall uploads.
     async fn record_losses(&self) {
         let losses = self.backup.metrics.disk_losses();
         if losses == self.recorded_losses.get() {
             return;
         }
-        // A backup with damaged records reports them already, and has no intact copy to offer.
+        // If the backup contains the corrupt records, it already reports them and has no intact copy to point to.
         if self.backup.has_corrupt_records()
             || matches!(
                 timeout(RETRY_DELAY, self.parameters.record_loss()).await,
@@ -234,7 +238,7 @@ impl Archiver {
             .await
     }
 
-    /// Begins a full copy if one is due. Uploads at least one of its segments, and further ones until `end`.
+    /// Starts a full backup if one is due. Uploads at least one segment, and more until `end`.
     async fn continue_full_backup(&mut self, bucket: &Bucket, end: Instant) -> anyhow::Result<()> {
         let Some(Progress {
             last: Some(last),
@@ -281,7 +285,7 @@ impl Archiver {
         Ok(())
     }
 
-    /// Returns when the bucket has all records that were committed before the call.
+    /// Returns once the bucket has every record that was committed before the call.
     async fn archive(&mut self, bucket: &Bucket) -> anyhow::Result<()> {
         loop {
             let mut progress = match self.progress.take() {
@@ -295,7 +299,7 @@ impl Archiver {
                 progress = Progress::after_gap(last);
             }
             let written = self.write_manifest(bucket, &mut progress).await;
-            // Otherwise another archiver was faster, or the response to this one was lost.
+            // On `Ok(false)`, another archiver won the race or our response was lost, so re-read the progress.
             if !matches!(written, Ok(false)) {
                 self.progress = Some(progress);
             }
@@ -316,7 +320,7 @@ impl Archiver {
         Ok(self.bucket.insert(Bucket::open(&location)?).clone())
     }
 
-    /// Reads the end of the backup, and checks that this log continues it.
+    /// Reads where the backup ends, and checks that this log continues it.
     async fn read_progress(&self, bucket: &Bucket) -> anyhow::Result<Progress> {
         let written = Written::read(bucket).await?;
         let Some(number) = last_number(bucket).await? else {
@@ -333,7 +337,7 @@ impl Archiver {
             && last.cluster == self.backup.cluster
             && last.end.last() > self.backup.note_recovery_point().last()
         {
-            // The next leader was faster.
+            // The next leader has already taken over the backup.
             self.backup.continues(&last, false);
             return std::future::pending().await;
         }
@@ -347,7 +351,7 @@ impl Archiver {
             return Ok(Progress::after_gap(last));
         }
         let end = async {
-            // A token promises that a standby can take over.
+            // Check the objects first: a promotion token promises that a standby can take over.
             if self.demotion.is_some() && !self.ends_demotion(&last) {
                 find_missing_objects(bucket, number).await?;
             }
@@ -371,7 +375,8 @@ impl Archiver {
         })
     }
 
-    /// Returns whether the log contains the end of a manifest. False: it has deleted that segment.
+    /// Returns true if the log contains the end of `last`, and false if the backup can only continue after a gap. Fails
+    /// with a [`Refusal`] if the backup belongs to a different log.
     async fn continues(&self, last: &Manifest) -> anyhow::Result<bool> {
         if last.cluster != self.backup.cluster {
             if self.parameters.is_successor_of(last) {
@@ -384,13 +389,13 @@ impl Archiver {
         let digests = self.log.digest(last.end.point())?.zip(last.digest);
         let destination = &self.backup.config.destination;
         if is_behind || digests.is_some_and(|(own, stored)| own != stored) {
-            // A leader that was replaced also lacks records, and ends soon.
+            // A deposed leader is also missing records, so record the divergence only while holding the lease.
             if self.backup.consensus.lease().wait().await
                 && let Err(error) = self.parameters.set_diverged_from(Some(destination)).await
             {
                 warn!(
                     reason = reason(&error),
-                    "cannot record that the log differs from the backup"
+                    "cannot record that the message log has diverged from the backup"
                 );
             }
             bail!(Refusal::Diverged);
@@ -402,12 +407,13 @@ impl Archiver {
         Ok(digests.is_some())
     }
 
-    /// Returns whether a manifest ends the current demotion.
+    /// Returns whether `manifest` completes the current demotion.
     fn ends_demotion(&self, manifest: &Manifest) -> bool {
         self.demotion.is_some() && manifest.demotion == self.demotion
     }
 
-    /// Writes the next manifest if there are new records. Returns false if the bucket ends with another manifest than expected.
+    /// Writes the next manifest if there are new records. Returns false if the bucket doesn't end with the expected
+    /// manifest.
     async fn write_manifest(
         &self,
         bucket: &Bucket,
@@ -420,17 +426,19 @@ impl Archiver {
             if self.ends_demotion(last)
                 || (is_idle && self.demotion.is_none() && !progress.needs_base)
             {
-                // Only requests prove that the store still has the backup, and that no other broker continues it.
+                // Even when idle, check that the store still has the backup and that no other broker has appended to
+                // it.
                 return Ok(bucket.has_manifest(last.number).await?
                     && !bucket.has_manifest(last.number + 1).await?);
             }
         }
         let files = self.recovery_files(&progress.staged)?;
         let end = self.recovery_point_after_checkpoint().await;
-        // The first manifest without a message has to report its loss.
+        // The first manifest that is missing a message must report the loss.
         self.record_losses().await;
         let manifest = self.upload(bucket, progress, files, end).await?;
-        // Without this check, an archiver that was idle for long could write a number that the maintenance has deleted.
+        // Without this check, an archiver that was idle for a long time could reuse a number that retention has
+        // deleted.
         if manifest.number > 1 && !bucket.has_manifest(manifest.number - 1).await? {
             return Ok(false);
         }
@@ -438,14 +446,15 @@ impl Archiver {
             return Ok(false);
         };
         self.backup.metrics.backup.uploaded(len);
-        // The report lets a stopping process end.
+        // Announce first, because reporting allows a process that is shutting down to exit.
         self.announce(bucket, &manifest).await;
         self.report(&manifest, progress);
         progress.finish(manifest);
         Ok(true)
     }
 
-    /// Returns the files of the log. Verifies a checkpoint that `staged` lacks, because no restore gets past a damaged one.
+    /// Returns the log's files. Verifies a checkpoint before its first upload, because no restore can get past a
+    /// corrupt one.
     fn recovery_files(&self, staged: &Contents) -> anyhow::Result<RecoveryFiles<FileDisk>> {
         if let Ok(files) = self.log.recovery_files()
             && staged.checkpoint.as_ref().map(|stored| stored.id) == checkpoint_id(&files)
@@ -454,24 +463,24 @@ impl Archiver {
         }
         if !self.log.check_checkpoint()? {
             self.backup.needs.request_checkpoint();
-            bail!("the checkpoint on this node's disk is damaged. The node writes a new one");
+            bail!("the checkpoint on this node's disk is corrupt; the node is writing a new one");
         }
-        // The check may have replaced the file by its second copy.
+        // The check may have replaced the file with its second copy, so open it again.
         Ok(self.log.recovery_files()?)
     }
 
-    /// Writes the end of a new manifest to the heartbeat.
+    /// Announces a new manifest in the heartbeat.
     async fn announce(&self, bucket: &Bucket, manifest: &Manifest) {
         let is_last = self.backup.is_stopping() || self.demotion.is_some();
         let mut heartbeat = self.heartbeat.lock().await;
         heartbeat.set_written(&manifest.end, is_last);
-        // The end of the round tries again, and reports a failure.
+        // On failure, the end of the round retries and reports the error.
         let _ = heartbeat
             .write_if_due(bucket, &self.backup.note_recovery_point())
             .await;
     }
 
-    /// Returns a moment with all records that the snapshots of the current checkpoint contain.
+    /// Waits for a recovery point that includes every record in the current checkpoint's snapshots.
     async fn recovery_point_after_checkpoint(&self) -> RecoveryPoint {
         let released = self.backup.consensus.read(Member::last_released);
         loop {
@@ -535,8 +544,9 @@ impl Archiver {
         earlier.retain(|recovery_point| {
             !progress.has_gap && last.is_some_and(|last| last.end.index < recovery_point.index)
         });
-        // The search for a time needs their order, also if the clock of the last leader was ahead.
-        // The full copy of an idle broker gets a time of its own, so that a restore can choose the copy that is intact.
+        // Searching by time requires ordered timestamps, even if the previous leader's clock was ahead. The extra
+        // millisecond gives an idle broker's full backup its own timestamp, so that a restore can pick whichever copy
+        // is intact.
         let mut time = last.map_or(0, |last| last.end.time.saturating_add(1));
         for recovery_point in earlier.iter_mut().chain([&mut end]) {
             time = time.max(recovery_point.time);
@@ -579,7 +589,7 @@ impl Archiver {
 
     /// Returns [`Manifest::recent_loss`] for the manifest after `last`.
     fn recent_loss(&self, last: &Manifest, follows_loss: bool) -> Option<DiskLoss> {
-        // The repair of a demoted broker's backup must not give it a token.
+        // Repairing a demoted broker's backup must not produce a token that the loss had ruled out.
         if self.ends_demotion(last) && last.has_loss_in_demotion() {
             return last.recent_loss.clone();
         }
@@ -603,8 +613,8 @@ impl Archiver {
                 warn!(
                     after = rfc3339(last.end.time),
                     before = rfc3339(manifest.end.time),
-                    "the backup has a gap, because the log deleted records before their upload, the bucket was damaged or this \
-                     broker was restored; later moments can be restored"
+                    "the backup has a gap: records were deleted before they could be uploaded, the bucket was \
+                     corrupt, or this broker was restored. Later recovery points are not affected"
                 );
             }
             Some(_) => {}
@@ -621,13 +631,13 @@ impl Archiver {
         self.backup
             .continues(manifest, self.ends_demotion(manifest));
         if manifest.token().is_some() && !contents.has_corrupt_records() {
-            info!("the backup has all messages of this demoted broker");
+            info!("the backup now contains all messages of this demoted broker");
         }
     }
 }
 
 impl Progress {
-    /// Continues with a base that shares no parts with earlier manifests.
+    /// Starts over with a base that shares no parts with earlier manifests.
     fn after_gap(last: Manifest) -> Self {
         Self {
             last: Some(last),
@@ -636,7 +646,7 @@ impl Progress {
         }
     }
 
-    /// Continues after a manifest that this archiver has written.
+    /// Moves past a manifest that this archiver has just written.
     fn finish(&mut self, mut manifest: Manifest) {
         if let Some(contents) = manifest.contents.take() {
             self.staged = contents;
@@ -650,7 +660,7 @@ impl Progress {
     }
 }
 
-/// Returns whether a checkpoint has deleted a segment during an upload.
+/// Returns whether `error` means that a checkpoint deleted a segment during the upload.
 fn is_deleted(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(ReadError::Deleted { .. }))
 }

@@ -1,4 +1,4 @@
-//! Reads and writes the objects of a backup. [`manifest`](crate::manifest) describes them.
+//! Reads and writes backup objects. See [`manifest`](crate::manifest) for the layout.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub(crate) const MANIFESTS: &str = "manifests";
 /// Directory of the parts.
 pub(crate) const PARTS: &str = "parts";
 
-/// Directory with the names of the parts that a leader has found damaged.
+/// Directory of markers for the parts that a leader found corrupt. The name is part of the format.
 pub(crate) const CORRUPT: &str = "damaged";
 
 /// Directory with the time of the last scheduled verification.
@@ -31,28 +31,29 @@ pub(crate) const VERIFIED: &str = "verified";
 /// Directory and name of the heartbeat.
 const HEARTBEAT: (&str, &str) = ("heartbeat", "writer");
 
-/// Directory and name of the object with the number of the oldest manifest that has not expired.
+/// Directory and name of the object that holds the number of the oldest manifest within retention.
 const WINDOW_START: (&str, &str) = ("window", "start");
 
-/// Maximum length of each of these two objects in bytes.
+/// Size limit in bytes for the heartbeat and window objects.
 const NOTE_BYTES: u64 = 4 << 10;
 
-/// Bytes at the start of a part that show whether compression is worth its time.
+/// How many leading bytes of a part are test-compressed to decide whether compression pays off.
 const SAMPLE_BYTES: usize = 64 << 10;
 
-/// Maximum length of a manifest in bytes. A manifest of this length lists about 600,000 parts.
+/// Maximum manifest size in bytes, enough for about 600,000 parts.
 const MANIFEST_BYTES: u64 = 64 << 20;
 
-/// A manifest may also have at most the memory limit divided by this number. Decoding needs several times its length.
+/// A manifest is also limited to this fraction of the memory limit, because decoding takes several times its size.
 const MANIFEST_MEMORY_DIVISOR: u64 = 32;
 
-/// Number of manifests that are downloaded at once.
+/// Number of concurrent manifest downloads.
 const MANIFEST_DOWNLOADS: usize = 16;
 
-/// A manifest that is too long for the memory of this process.
+/// A manifest is too large for this process's memory limit.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the object {object} has {bytes} bytes, and the limit is {limit}. If Warren has written it, increase the memory limit to 32 times its size"
+    "the object {object} has {bytes} bytes, over the limit of {limit}. If Warren wrote it, increase the memory limit \
+     to 32 times its size"
 )]
 struct TooLarge {
     object: String,
@@ -68,7 +69,7 @@ pub(crate) struct Bucket {
     reads: Arc<Notify>,
     /// See [`Self::reporting_corruption`].
     corruption: Option<Arc<Notify>>,
-    /// Maximum length of a manifest for the memory of this process, in bytes.
+    /// The largest manifest that this process has the memory to decode, in bytes.
     pub(crate) manifest_bytes: u64,
 }
 
@@ -81,7 +82,7 @@ pub(crate) struct Listed {
 }
 
 impl Bucket {
-    /// Reads the credentials. Sends no request.
+    /// Loads the credentials, without contacting the store.
     pub(crate) fn open(location: &Location) -> anyhow::Result<Self> {
         Ok(Self {
             store: location.open()?,
@@ -96,7 +97,8 @@ impl Bucket {
         Self { reads, ..self }
     }
 
-    /// Marks each damaged or missing part that a download meets, and then notifies `corruption`. Only for the writer of the backup.
+    /// Makes downloads write a marker for each corrupt or missing part and then notify `corruption`. Only the backup's
+    /// writer may use this.
     pub(crate) fn reporting_corruption(self, corruption: Arc<Notify>) -> Self {
         Self {
             corruption: Some(corruption),
@@ -104,12 +106,12 @@ impl Bucket {
         }
     }
 
-    /// Lists the objects of a directory in any order. Skips those that Warren has not written.
+    /// Lists a directory in no particular order, skipping objects that Warren didn't write.
     pub(crate) fn list(&self, directory: &str) -> BoxStream<'static, anyhow::Result<Listed>> {
         self.listed(self.store.list(Some(&Path::from(directory))))
     }
 
-    /// Lists the manifests after a number. A store may ignore the number, and list all of them.
+    /// Lists the manifests after `number`. Some stores ignore the offset and list all of them.
     pub(crate) fn list_manifests_after(
         &self,
         number: u64,
@@ -146,13 +148,13 @@ impl Bucket {
             .transpose()
     }
 
-    /// Returns a manifest that has to exist.
+    /// Returns a manifest, treating a missing one as corruption.
     pub(crate) async fn manifest(&self, number: u64) -> anyhow::Result<Manifest> {
         let found = self.find_manifest(number).await?;
         found.with_context(|| Corrupt(format!("manifest {number} is missing")))
     }
 
-    /// Returns a manifest, or `None` if it is missing or damaged.
+    /// Returns a manifest, or `None` if it is missing or corrupt.
     pub(crate) async fn intact_manifest(&self, number: u64) -> anyhow::Result<Option<Manifest>> {
         match self.find_manifest(number).await {
             Err(error) if error.is::<Corrupt>() => Ok(None),
@@ -160,12 +162,13 @@ impl Bucket {
         }
     }
 
-    /// Downloads these manifests in their order. A missing or damaged one is `None`.
+    /// Downloads manifests in the given order, yielding `None` for a missing or corrupt one.
     pub(crate) fn intact_manifests(
         &self,
         numbers: impl Iterator<Item = u64> + Send + 'static,
     ) -> BoxStream<'static, anyhow::Result<(u64, Option<Manifest>)>> {
-        // Concurrent downloads share the memory for one manifest. Larger ones are downloaded one at a time.
+        // Concurrent downloads split the memory budget of one manifest. Any that exceed their slice are retried one at
+        // a time.
         let mut concurrent = self.clone();
         let single = self.clone();
         concurrent.manifest_bytes /= MANIFEST_DOWNLOADS as u64;
@@ -193,7 +196,7 @@ impl Bucket {
         Ok(self.manifest_time(number).await?.is_some())
     }
 
-    /// Returns the time at which the store received a manifest, by the store's clock and in milliseconds since 1970.
+    /// Returns when the store received a manifest, in Unix milliseconds by the store's clock.
     pub(crate) async fn manifest_time(&self, number: u64) -> anyhow::Result<Option<u64>> {
         let time = match self.store.head(&path(MANIFESTS, &numbered(number))).await {
             Ok(object) => Some(object.last_modified.timestamp_millis().max(0) as u64),
@@ -204,15 +207,15 @@ impl Bucket {
         Ok(time)
     }
 
-    /// Writes a manifest unless its number exists. Returns its length in bytes if this call has created it. Fails if
-    /// this broker could not read it again.
+    /// Creates a manifest and returns its size in bytes, or `None` if its number is already taken. Fails if the
+    /// manifest is too large for this broker to read back.
     pub(crate) async fn create_manifest(&self, manifest: &Manifest) -> anyhow::Result<Option<u64>> {
         let bytes = manifest.encode();
         let len = bytes.len() as u64;
         anyhow::ensure!(
             len <= self.manifest_bytes,
-            "the next manifest would have {len} bytes, and this broker could restore only one of {} bytes. The limit is \
-             a 32nd of the memory limit, up to 64 MiB. Increase the memory limit, or give the broker an empty destination",
+            "the next manifest would have {len} bytes, but this broker could restore at most {} (1/32 of its memory \
+             limit, up to 64 MiB). Increase the memory limit, or give the broker an empty destination",
             self.manifest_bytes
         );
         let path = path(MANIFESTS, &numbered(manifest.number));
@@ -221,19 +224,19 @@ impl Bucket {
 
     /// Checks that the store refuses to create an object twice.
     pub(crate) async fn check_conditional_writes(&self) -> anyhow::Result<()> {
-        // The maintenance deletes this object like any other part that no manifest names.
+        // Retention deletes the probe later, like any other unreferenced part.
         let probe = path(PARTS, &part_name(0));
         self.create(&probe, vec![0]).await?;
         if self.create(&probe, vec![0]).await? {
             bail!(
                 "the store ignores conditional writes (If-None-Match), so two brokers could overwrite each other's \
-                 backups. Upgrade the store, or use another one"
+                 backups. Upgrade the store or use a different one"
             );
         }
         Ok(())
     }
 
-    /// Uploads bytes at `offset` of a file for the manifest `number`. Returns the part and the length of its object.
+    /// Uploads the `bytes` at `offset` of a file for manifest `number`. Returns the part and the size of its object.
     pub(crate) async fn put_part(
         &self,
         number: u64,
@@ -256,13 +259,14 @@ impl Bucket {
         Ok((part, len))
     }
 
-    /// Downloads the bytes of a part, and verifies their checksum.
+    /// Downloads a part and verifies its checksum.
     pub(crate) async fn part(&self, part: &Part) -> anyhow::Result<Bytes> {
         let download = self.download_part(part).await;
         if let Some(corruption) = &self.corruption
             && download.as_ref().is_err_and(anyhow::Error::is::<Corrupt>)
         {
-            // The archiver reports a store that refuses writes, and a restore must work with one.
+            // Ignore a failure: restores must work with a read-only store, and the archiver reports write errors
+            // anyway.
             let _ = self.put(CORRUPT, &part.object, Vec::new()).await;
             corruption.notify_one();
         }
@@ -311,7 +315,7 @@ impl Bucket {
         self.put(HEARTBEAT.0, "probe", vec![0]).await
     }
 
-    /// Records that the manifests before `number` have expired, so that their absence is no damage.
+    /// Records that the manifests before `number` have expired, so that their absence isn't mistaken for corruption.
     pub(crate) async fn put_window_start(&self, number: u64) -> anyhow::Result<()> {
         self.put(
             WINDOW_START.0,
@@ -327,7 +331,7 @@ impl Bucket {
         Ok(serde_json::from_slice(&bytes).unwrap_or(1))
     }
 
-    /// Returns a small object that the writer replaces, or `None` if it is missing or too long.
+    /// Reads a small mutable object. Returns `None` if it is missing or oversized.
     async fn note(&self, (directory, name): (&str, &str)) -> anyhow::Result<Option<Bytes>> {
         match self.get(directory, name, NOTE_BYTES).await {
             Err(error) if error.is::<Corrupt>() => Ok(None),
@@ -359,7 +363,7 @@ impl Bucket {
         Ok(())
     }
 
-    /// Downloads an object of up to `limit` bytes. The error for a longer one is [`TooLarge`] or [`Corrupt`].
+    /// Downloads an object of up to `limit` bytes. A larger one fails with [`TooLarge`] or [`Corrupt`].
     async fn get(&self, directory: &str, name: &str, limit: u64) -> anyhow::Result<Option<Bytes>> {
         let mut options = GetOptions::default();
         options.extensions.insert(ObjectLimit(limit));
@@ -375,7 +379,7 @@ impl Bucket {
                     });
                 }
                 bail!(Corrupt(format!(
-                    "the object {object} has {bytes} bytes, so Warren has not written it. Check who can write to the bucket"
+                    "the object {object} has {bytes} bytes, more than Warren ever writes. Check who can write to the bucket"
                 )));
             }
             Ok(object) => Some(object.bytes().await?),
@@ -386,7 +390,7 @@ impl Bucket {
         Ok(bytes)
     }
 
-    /// Returns false if the object exists.
+    /// Creates an object with a conditional write. Returns false if it already exists.
     async fn create(&self, path: &Path, bytes: Vec<u8>) -> anyhow::Result<bool> {
         let options = PutMode::Create.into();
         match self.store.put_opts(path, bytes.into(), options).await {
@@ -400,7 +404,7 @@ impl Bucket {
 impl Listed {
     fn new(name: &str, bytes: u64) -> Option<Self> {
         let digits = name.split('-').next()?;
-        // Later numbers must not overflow.
+        // Parse as `i64` to leave headroom, so that counting up from this number can't overflow.
         let number = u64::try_from(digits.parse::<i64>().ok()?).ok()?;
         (numbered(number) == digits).then(|| Self {
             name: name.to_owned(),
@@ -410,7 +414,7 @@ impl Listed {
     }
 }
 
-/// Returns the name of an object with this number. Stores list such names in the order of the numbers.
+/// Zero-pads `number`, so that stores list the names in numeric order.
 pub(crate) fn numbered(number: u64) -> String {
     format!("{number:020}")
 }
@@ -423,9 +427,9 @@ fn path(directory: &str, name: &str) -> Path {
     Path::from_iter([directory, name])
 }
 
-/// Returns the compressed bytes if that saves a tenth.
+/// Compresses `bytes`, or returns `None` if that saves less than 10%.
 fn compress(bytes: &[u8]) -> Option<Vec<u8>> {
-    // A sample avoids the cost of compressing a large object that does not shrink.
+    // Try a sample first, to avoid compressing a large object that won't shrink.
     if bytes.len() > SAMPLE_BYTES {
         compress_if_smaller(&bytes[..SAMPLE_BYTES])?;
     }

@@ -1,4 +1,4 @@
-//! Finds the manifests and parts for a moment.
+//! Finds the manifests and parts needed to restore a point in time.
 
 use std::ops::RangeInclusive;
 
@@ -12,31 +12,30 @@ use crate::manifest::{Contents, Corrupt, MANIFESTS_PER_BASE, Manifest, RecoveryP
 const NO_BACKUP: &str =
     "there is no backup at this URL. Use the destination of the broker that writes the backup";
 
-/// The reasons why a backup has no moments before a manifest.
-pub(crate) const FOLLOWS_GAP: &str =
-    "the broker could not upload its log in time, has replaced damaged objects, or was restored";
-pub(crate) const FOLLOWS_RESTART: &str = "the broker has restarted or its leader has changed";
+/// Reasons for a gap before a manifest.
+pub(crate) const FOLLOWS_GAP: &str = "the broker could not upload its message log in time, replaced corrupt objects, or was restored";
+pub(crate) const FOLLOWS_RESTART: &str = "the broker restarted or its leader changed";
 
-/// The manifests of a backup at one time.
+/// A listing of a backup's manifests.
 #[derive(Debug)]
 pub(crate) struct Catalog {
     bucket: Bucket,
-    /// The last manifests without a hole.
+    /// The newest run of consecutive manifest numbers.
     numbers: RangeInclusive<u64>,
-    /// The numbers of all listed manifests, in their order.
+    /// All listed manifest numbers, in ascending order.
     pub(crate) listed: Vec<u64>,
-    /// The number of the oldest manifest. It is lower than all `numbers` if one is missing.
+    /// The oldest manifest number. It lies before `numbers` if a manifest is missing.
     pub(crate) oldest: u64,
     /// See [`Bucket::window_start`].
     pub(crate) window_start: u64,
-    /// Length of all manifests in bytes.
+    /// Total size of the manifests in bytes.
     pub(crate) bytes: u64,
 }
 
-/// A moment with all files that it needs.
+/// A recovery point and the files needed to restore it.
 #[derive(Debug, Clone)]
 pub(crate) struct RestorePlan {
-    /// The manifest with the moment.
+    /// The manifest that contains the recovery point.
     pub(crate) manifest: Manifest,
     pub(crate) recovery_point: RecoveryPoint,
     pub(crate) contents: Contents,
@@ -44,8 +43,8 @@ pub(crate) struct RestorePlan {
     pub(crate) contents_bytes: u64,
 }
 
-/// Returns the number of the last manifest, or `None` if there are none. Does not list all of them, because the default
-/// window has up to 242,000.
+/// Returns the newest manifest number, if any. Uses an exponential search instead of a full listing, because the
+/// default retention allows up to 242,000 manifests.
 pub(crate) async fn last_number(bucket: &Bucket) -> anyhow::Result<Option<u64>> {
     let Some(any) = bucket.list(MANIFESTS).try_next().await? else {
         return Ok(None);
@@ -70,7 +69,7 @@ pub(crate) async fn last_number(bucket: &Bucket) -> anyhow::Result<Option<u64>> 
     Ok(Some(last))
 }
 
-/// Returns the last intact manifest up to `number`. It shows whose backup this is.
+/// Returns the newest intact manifest up to `number`, which identifies the backup's owner.
 pub(crate) async fn last_intact(bucket: &Bucket, number: u64) -> anyhow::Result<Manifest> {
     for earlier in (1..=number).rev().take(MANIFESTS_PER_BASE as usize) {
         if let Some(manifest) = bucket.intact_manifest(earlier).await? {
@@ -78,7 +77,7 @@ pub(crate) async fn last_intact(bucket: &Bucket, number: u64) -> anyhow::Result<
         }
     }
     bail!(
-        "the last manifests are damaged, so the owner of this backup is unknown. Choose an empty destination"
+        "the newest manifests are corrupt, so the owner of this backup is unknown. Choose an empty destination"
     )
 }
 
@@ -89,12 +88,12 @@ impl Catalog {
         let mut bytes = 0_u64;
         let mut listed = bucket.list(MANIFESTS);
         while let Some(manifest) = listed.try_next().await? {
-            // The numbers then need four times the memory of one manifest.
+            // At this limit, the numbers take four times the memory budget of one manifest.
             let limit = bucket.manifest_bytes / 2;
             ensure!(
                 (numbers.len() as u64) < limit,
                 "the directory {MANIFESTS} has more than {limit} objects. Increase the memory limit, or delete the \
-                 objects that Warren has not written"
+                 objects that Warren did not write"
             );
             numbers.push(manifest.number);
             bytes = manifest.bytes.saturating_add(bytes);
@@ -105,7 +104,7 @@ impl Catalog {
         };
         let mut first = last;
         for &number in numbers.iter().rev() {
-            // A listing can skip a manifest that is written meanwhile.
+            // A listing can miss a manifest that is written concurrently.
             while number < first && (number == first - 1 || bucket.has_manifest(first - 1).await?) {
                 first -= 1;
             }
@@ -118,18 +117,18 @@ impl Catalog {
             numbers: first..=last,
             listed: numbers,
             oldest,
-            // The maintenance writes it before it deletes manifests, so it has to be read after the listing.
+            // Retention updates this before deleting manifests, so read it after the listing.
             window_start: bucket.window_start().await?,
             bytes,
         }))
     }
 
-    /// Lists the manifests of a backup that has to exist.
+    /// Lists the manifests, failing if there are none.
     pub(crate) async fn read(bucket: &Bucket) -> anyhow::Result<Self> {
         Self::find(bucket).await?.context(NO_BACKUP)
     }
 
-    /// Returns whether the maintenance has deleted manifests since the listing. That explains a missing one.
+    /// Returns whether retention has deleted manifests since the listing, which would explain a missing one.
     pub(crate) async fn is_outdated(&self) -> anyhow::Result<bool> {
         Ok(!self.bucket.has_manifest(self.oldest).await?)
     }
@@ -138,13 +137,13 @@ impl Catalog {
         *self.numbers.end()
     }
 
-    /// Returns the number of the last manifest that is missing between others.
+    /// Returns the newest manifest number that is missing from the middle of the sequence.
     pub(crate) fn missing(&self) -> Option<u64> {
         let first = *self.numbers.start();
         (self.oldest != first).then(|| first - 1)
     }
 
-    /// Returns the base with the earliest moment that can be restored.
+    /// Returns the oldest base that can be restored.
     pub(crate) async fn first_base(&self) -> anyhow::Result<Manifest> {
         let mut first = *self.numbers.start();
         loop {
@@ -155,13 +154,13 @@ impl Catalog {
             let number = self.search(|manifest| manifest.base > first).await?;
             ensure!(
                 number <= self.last(),
-                "the base of manifest {first} is missing or damaged, and there is no later one"
+                "the base of manifest {first} is missing or corrupt, and there is no later one"
             );
             first = self.bucket.manifest(number).await?.base;
         }
     }
 
-    /// Returns the oldest base that restores after `time` need.
+    /// Returns the oldest base needed to restore any time after `time`.
     pub(crate) async fn base_for(&self, time: u64) -> anyhow::Result<Manifest> {
         let first = self.first_base().await?;
         if first.end.time >= time {
@@ -172,16 +171,17 @@ impl Catalog {
             Some(before) => self.bucket.intact_manifest(before.base).await?,
             None => None,
         };
-        // After damage, all objects stay until the window begins with a later base.
+        // With corruption, keep everything until the retention window starts at a later base.
         Ok(base.unwrap_or(first))
     }
 
-    /// Returns the last moment up to `time`. Fails unless the backup proves that no later change preceded `time`.
+    /// Returns the last recovery point at or before `time`. Fails unless the backup proves that nothing changed in
+    /// between.
     async fn restore_plan(&self, time: u64) -> anyhow::Result<RestorePlan> {
         let before = self.last_intact_until(time).await?;
         let Some(before) = before.filter(|before| before.base >= self.oldest) else {
             bail!(
-                "{} is before the earliest moment of the backup. Choose {} or a later time",
+                "{} is before the earliest recovery point of the backup. Choose {} or a later time",
                 rfc3339(time),
                 rfc3339(self.first_base().await?.end.time)
             );
@@ -191,22 +191,22 @@ impl Catalog {
             let number = plan.manifest.number + 1;
             let nearest = rfc3339(plan.recovery_point.time);
             match self.bucket.intact_manifest(number).await? {
-                // It was written after the listing.
+                // This manifest was written after the listing.
                 Some(next) if next.end.time <= time => plan.advance(&self.bucket, next)?,
                 _ if plan.recovery_point.time == time => return Ok(plan),
                 Some(next) => return plan.advance_until(next, time).map(|()| plan),
                 None if number > self.last() => bail!(
-                    "{} is after the latest moment of the backup, so later changes may be missing. Choose {nearest}",
+                    "{} is after the latest recovery point of the backup, so later changes may be missing. Choose {nearest}",
                     rfc3339(time)
                 ),
                 None => bail!(Corrupt(format!(
-                    "manifest {number} is missing or damaged, so the changes after {nearest} are unknown. Choose this time"
+                    "manifest {number} is missing or corrupt, so the changes after {nearest} are unknown. Choose that time"
                 ))),
             }
         }
     }
 
-    /// Returns the last manifest that ends up to `time`. The search skips damaged ones.
+    /// Returns the last intact manifest that ends at or before `time`.
     pub(crate) async fn last_intact_until(&self, time: u64) -> anyhow::Result<Option<Manifest>> {
         let mut candidates = &self.listed[..];
         let mut found = None;
@@ -227,7 +227,8 @@ impl Catalog {
         Ok(found)
     }
 
-    /// Returns the number of the first intact manifest that `is_late` accepts, or the number after the last one.
+    /// Binary-searches for the first intact manifest that satisfies `is_late`. Returns one past the last number if none
+    /// does.
     async fn search(&self, is_late: impl Fn(&Manifest) -> bool) -> anyhow::Result<u64> {
         let mut low = *self.numbers.start();
         let mut high = self.last().saturating_add(1);
@@ -252,7 +253,7 @@ impl Catalog {
 }
 
 impl RestorePlan {
-    /// Returns the last moment up to `time`, or the latest one.
+    /// Plans a restore of the last recovery point at or before `time`, or of the latest one.
     pub(crate) async fn find(bucket: &Bucket, time: Option<u64>) -> anyhow::Result<Self> {
         let Some(time) = time else {
             return Self::latest(bucket).await;
@@ -270,20 +271,21 @@ impl RestorePlan {
         loop {
             let last = last_number(bucket).await?.context(NO_BACKUP)?;
             let plan = Self::at_end(bucket, last).await;
-            // The maintenance can only delete these manifests after a later base.
+            // Retention can delete these manifests only once a later base exists, so retry only if the backup has
+            // grown.
             if plan.is_ok() || last_number(bucket).await? == Some(last) {
                 return plan;
             }
         }
     }
 
-    /// Returns the last moment of a manifest.
+    /// Plans a restore to the end of manifest `number`.
     pub(crate) async fn at_end(bucket: &Bucket, number: u64) -> anyhow::Result<Self> {
         let manifest = bucket.manifest(number).await?;
         if manifest.base == number {
             return Self::at_base(bucket, manifest);
         }
-        let missing = |number| Corrupt(format!("manifest {number} is missing or damaged"));
+        let missing = |number| Corrupt(format!("manifest {number} is missing or corrupt"));
         let base = bucket.intact_manifest(manifest.base).await?;
         let mut plan = Self::at_base(bucket, base.with_context(|| missing(manifest.base))?)?;
         let mut chain = bucket.intact_manifests(manifest.base + 1..number);
@@ -294,7 +296,7 @@ impl RestorePlan {
         Ok(plan)
     }
 
-    /// Returns the last moment of a base.
+    /// Plans a restore to the end of a base.
     pub(crate) fn at_base(bucket: &Bucket, manifest: Manifest) -> anyhow::Result<Self> {
         let mut contents = Contents::default();
         let mut contents_bytes = 0;
@@ -307,7 +309,7 @@ impl RestorePlan {
         })
     }
 
-    /// Moves from the end of a manifest to the end of a later one. The records of any manifests between them are omitted.
+    /// Advances to the end of a later manifest. Records in any skipped manifests are left out.
     pub(crate) fn advance(&mut self, bucket: &Bucket, next: Manifest) -> anyhow::Result<()> {
         if next.number == self.manifest.number + 1 {
             next.check_start(&self.recovery_point)?;
@@ -318,7 +320,7 @@ impl RestorePlan {
         Ok(())
     }
 
-    /// Moves from the end of a manifest to the last moment up to `time` in the next one.
+    /// Advances into the next manifest, to its last recovery point at or before `time`.
     fn advance_until(&mut self, next: Manifest, time: u64) -> anyhow::Result<()> {
         next.check_start(&self.recovery_point)?;
         let mut recovery_points = next.earlier.iter().copied();
@@ -338,7 +340,7 @@ impl RestorePlan {
         };
         ensure!(
             !next.follows_gap && !next.follows_restart,
-            "the backup has no moments between {} and {}, because {cause}. Choose one of these two times",
+            "the backup has no recovery points between {} and {}, because {cause}. Choose one of these two times",
             rfc3339(self.recovery_point.time),
             rfc3339(next.earlier.first().unwrap_or(&next.end).time)
         );
@@ -346,10 +348,10 @@ impl RestorePlan {
     }
 }
 
-/// Continues `contents` with the next manifest, and updates the estimate of their memory in `bytes`.
+/// Applies the next manifest to `contents`, and updates the memory estimate in `bytes`.
 ///
 /// # Errors
-/// The manifests since the last base name more parts than two manifests of the maximum length.
+/// The manifests since the last base list more parts than would fit in two manifests of the maximum size.
 fn apply(
     bucket: &Bucket,
     next: &Manifest,
@@ -360,8 +362,7 @@ fn apply(
     let total = kept + next.contents_bytes();
     ensure!(
         total <= 2 * bucket.manifest_bytes,
-        "the manifests {} to {} name too many parts for the memory of this process. If Warren has written them, \
-         increase the memory limit",
+        "manifests {} to {} list too many parts for this process's memory. If Warren wrote them, increase the memory limit",
         next.base,
         next.number
     );
@@ -429,7 +430,7 @@ pub(crate) mod tests {
         let too_early = restored(&catalog, 9).await.unwrap_err();
         assert!(too_early.contains("00.010Z or a later time"), "{too_early}");
         let in_gap = restored(&catalog, 41).await.unwrap_err();
-        assert!(in_gap.contains("no moments between"), "{in_gap}");
+        assert!(in_gap.contains("no recovery points between"), "{in_gap}");
         let too_late = restored(&catalog, 91).await.unwrap_err();
         assert!(
             too_late.contains("Choose 1970-01-01T00:00:00.090Z"),
@@ -457,7 +458,7 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn lost_or_corrupt_manifests_cost_only_the_recovery_points_that_need_them() {
-        // Each moment with the manifests that it needs.
+        // Each recovery point with the manifests that it needs.
         let recovery_points: [(u64, &[u64]); 8] = [
             (10, &[1]),
             (12, &[1, 2]),

@@ -1,4 +1,4 @@
-//! Keeps a new broker from serving clients beside a backup that has the messages of a lost one.
+//! Stops a new, empty broker from serving clients while its backup destination holds the messages of a lost broker.
 
 use std::time::Duration;
 
@@ -14,19 +14,19 @@ use crate::location::Location;
 use crate::manifest::Manifest;
 use crate::status::{catch_panic, reason};
 
-/// Time between two looks at the destination, unless the interval of the backup is shorter.
+/// How often to check the destination, unless the backup interval is shorter.
 const POLL_SECONDS: u64 = 5;
 
-/// Maximum time for a look at the store of a region that may be lost.
+/// Timeout for reading from a store whose region may be down.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The destination of a broker whose data directory is empty.
 #[derive(Clone)]
 pub(crate) struct Destination {
     config: BackupConfig,
-    /// The section `[restore]`. This backup must not replace the moment that it asks for.
+    /// The `[restore]` section. The destination's backup must not be restored in place of the one that it asks for.
     restore: Option<RestoreConfig>,
-    /// True if the node would create a cluster, whose other nodes may still run.
+    /// Whether this node would bootstrap a cluster whose other nodes may still be running.
     has_peers: bool,
     watch: WriterWatch,
 }
@@ -34,11 +34,11 @@ pub(crate) struct Destination {
 /// The state of a [`Destination`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Finding {
-    /// It has no backup.
+    /// There is no backup.
     Empty,
-    /// It has a backup whose writer is silent, and the broker may restore it.
+    /// There is a backup whose writer is unresponsive, and the broker may restore it.
     Abandoned,
-    /// The broker waits, for this reason.
+    /// The broker has to wait, for the given reason.
     Blocked(String),
 }
 
@@ -56,19 +56,19 @@ impl Destination {
         }
     }
 
-    /// Returns the section `[restore]`.
+    /// Returns the `[restore]` section.
     pub(crate) fn restore(&self) -> Option<&RestoreConfig> {
         self.restore.as_ref()
     }
 
-    /// Looks at the destination once.
+    /// Checks the destination once.
     pub(crate) async fn examine(&mut self) -> Finding {
         match catch_panic(self.try_examine()).await {
             Ok(finding) => finding,
             Err(error) => {
                 self.watch = WriterWatch::default();
                 Finding::Blocked(format!(
-                    "this new broker serves no clients until it knows whether {} has a backup to restore: {}",
+                    "this new broker won't serve clients until it knows whether {} has a backup to restore: {}",
                     self.config.destination,
                     reason(&error)
                 ))
@@ -76,7 +76,7 @@ impl Destination {
         }
     }
 
-    /// Returns when the destination is empty or abandoned. Calls `report` with each reason to wait.
+    /// Waits until the destination is empty or abandoned, calling `report` with the reason each time it isn't.
     pub(crate) async fn wait(&mut self, report: impl Fn(String)) -> Finding {
         loop {
             match self.examine().await {
@@ -104,29 +104,30 @@ impl Destination {
         };
         let last = last_intact(&bucket, number).await?;
         let fix = if last.demotion.is_some() {
-            "Its writer was demoted, so a standby may have the messages now. Choose an empty destination, and make this \
-             broker a standby or restore the backup. A new standby needs the current broker's backup as its source"
+            "Its writer was demoted, so a standby may have the messages now. Choose an empty destination, then make \
+             this broker a standby or restore the backup. A new standby must use the active broker's backup as its \
+             source"
                 .to_owned()
         } else if self.prefers_source(&last).await {
             format!(
-                "It ends at {}. To restore it, remove the settings of the restore or standby. To restore the configured \
+                "It ends at {}. To restore it, remove the restore or standby settings. To restore the configured \
                  source instead, choose an empty destination",
                 rfc3339(last.end.time)
             )
         } else if self.config.if_exists == IfExists::Wait {
-            "To restore it, set backup.if_exists = \"restore\" (spec.backup.ifExists: Restore). To begin without its \
+            "To restore it, set backup.if_exists = \"restore\" (spec.backup.ifExists: Restore). To start without its \
              messages, choose an empty destination"
                 .to_owned()
         } else if self.is_writer_unresponsive(&bucket).await? {
             return Ok(Finding::Abandoned);
         } else {
             let seconds = self.watch.timeout().as_secs();
-            format!("The broker restores it after its writer has been silent for {seconds} s")
+            format!("It will be restored once its writer has been unresponsive for {seconds} s")
         };
         Ok(self.blocked(&fix))
     }
 
-    /// Returns whether the section `[restore]` asks for other messages than those of the `last` manifest of the destination.
+    /// Returns whether `[restore]` asks for different data from the destination's `last` manifest.
     async fn prefers_source(&self, last: &Manifest) -> bool {
         let Some(restore) = &self.restore else {
             return false;
@@ -134,7 +135,8 @@ impl Destination {
         if !restore.standby {
             return restore.time.is_some() || restore.source != self.config.destination;
         }
-        // The settings of a promotion often stay for long. The broker's own backup is then newer than its source.
+        // Promotion settings are often left in place long afterwards, by which time the broker's own backup is newer
+        // than the source.
         let source = last_manifest(&Location::of_restore(restore))
             .await
             .unwrap_or_default();
@@ -145,24 +147,25 @@ impl Destination {
         bucket
             .check_writes()
             .await
-            .context("the store refuses writes, so a running writer would be silent, too")?;
+            .context("the store refuses writes, so a running writer would look unresponsive too")?;
         self.watch.is_unresponsive(bucket).await
     }
 
     fn blocked(&self, fix: &str) -> Finding {
         let peers = if self.has_peers {
-            ". Without Kubernetes, if the other nodes still have their data, remove cluster.bootstrap instead, so that this node joins them"
+            ". Outside Kubernetes, if the other nodes still have their data, remove cluster.bootstrap instead so that \
+             this node joins them"
         } else {
             ""
         };
         Finding::Blocked(format!(
-            "this new broker serves no clients, because {} has a backup. {fix}{peers}",
+            "this new broker is not serving clients because {} has a backup. {fix}{peers}",
             self.config.destination
         ))
     }
 }
 
-/// Returns the last manifest of a backup, or `None` if it has none. Fails unless the store responds soon.
+/// Returns a backup's last intact manifest, if any. Fails if the store doesn't respond within [`LOOK_TIMEOUT`].
 pub(crate) async fn last_manifest(location: &Location) -> anyhow::Result<Option<Manifest>> {
     let read = async {
         let bucket = Bucket::open(location)?;
@@ -173,5 +176,5 @@ pub(crate) async fn last_manifest(location: &Location) -> anyhow::Result<Option<
     };
     timeout(LOOK_TIMEOUT, catch_panic(read))
         .await
-        .context("the store does not respond")?
+        .context("the store is not responding")?
 }

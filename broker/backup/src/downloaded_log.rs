@@ -1,4 +1,4 @@
-//! Reads the files of an unfinished restore as the directory of a log, to verify their checksums.
+//! Presents the files of an unfinished restore as a log directory, so that their checksums can be verified.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -9,13 +9,13 @@ use warren_storage::{Files, ReadOnlyDirectory, checkpoint, inspect, lost_segment
 
 use crate::manifest::{LOST_SEGMENT, RecoveryPoint};
 
-/// The files of a downloaded moment.
+/// The files of a downloaded recovery point.
 pub(crate) struct DownloadedLog {
     pub(crate) directory: ReadOnlyDirectory,
     pub(crate) recovery_point: RecoveryPoint,
-    /// Name of the file with the checkpoint.
+    /// Name of the checkpoint file.
     pub(crate) checkpoint: Option<String>,
-    /// Number of bytes of the moment in each file. Later ones read as zeros.
+    /// How many bytes of each file belong to the recovery point. The rest reads as zeros.
     pub(crate) used: BTreeMap<String, u64>,
 }
 
@@ -25,7 +25,7 @@ pub(crate) struct OpenFile {
 }
 
 impl DownloadedLog {
-    /// Returns the names of damaged files, each with a reason. Further damage can hide behind them. Blocks the thread.
+    /// Returns the corrupt files by name, each with a reason. They can mask further corruption. Blocks the thread.
     pub(crate) fn corrupt_files(&self) -> anyhow::Result<BTreeMap<String, String>> {
         let mut corrupt = BTreeMap::new();
         for name in self.used.keys() {
@@ -40,12 +40,12 @@ impl DownloadedLog {
         for fault in found.faults {
             let name = self.name_on_disk(&fault.file);
             let reason = format!(
-                "{name} is damaged at byte {}: {}",
+                "{name} is corrupt at byte {}: {}",
                 fault.offset, fault.reason
             );
             corrupt.entry(name.to_owned()).or_insert(reason);
         }
-        // Damage to the last records looks like an interrupted write.
+        // Corruption in the last records looks like a torn write, so also check where the log ends.
         let expected = self.recovery_point.last();
         if corrupt.is_empty() && found.tail.and_then(|tail| tail.last) != Some(expected) {
             let name = file_name(self.recovery_point.segment);

@@ -1,4 +1,4 @@
-//! Changes of small files in the data directory.
+//! Helpers for small state files in the data directory.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::Context;
 
-/// Replaces a file in a directory durably and at once.
+/// Replaces a file atomically and durably.
 pub(crate) fn replace_file(directory: &Path, name: &str, content: &[u8]) -> anyhow::Result<()> {
     let path = directory.join(name);
     let unfinished = directory.join(format!("{name}.new"));

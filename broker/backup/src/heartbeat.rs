@@ -1,9 +1,9 @@
-//! Shows readers of a backup that its writer is alive. An idle broker writes no other objects.
+//! The heartbeat tells readers of a backup that its writer is alive, since an idle broker writes nothing else.
 //!
-//! The heartbeat also names the last uploaded moment. Without it, a backup that has lost its newest manifests would look complete.
-//! The last committed moment shows a standby its lag, also if the uploads fail.
+//! It also carries the last uploaded recovery point, without which a backup that lost its newest manifests would look
+//! complete, and the last committed one, which lets a standby measure its lag even while uploads fail.
 //!
-//! A broker that may replace the writer compares no clocks. It measures the time for which the heartbeat stays the same.
+//! A broker that might replace the writer never compares clocks. It measures how long the heartbeat stays unchanged.
 
 use std::time::Duration;
 
@@ -15,32 +15,33 @@ use warren_platform::wall_clock::{rfc3339, wall_clock_ms};
 use crate::bucket::Bucket;
 use crate::manifest::{Corrupt, Manifest, RecoveryPoint};
 
-/// Number of the backup's intervals between two heartbeats.
+/// Backup intervals per heartbeat.
 const INTERVALS_PER_BEAT: u64 = 3;
 
-/// Number of periods without a heartbeat after which the writer is silent.
+/// Missed heartbeats after which the writer counts as unresponsive.
 const MISSED_BEATS: u32 = 4;
 
-/// Period in seconds if the backup has no valid heartbeat. It is that of the default interval.
+/// Heartbeat period to assume if the backup has no valid heartbeat. Matches the default interval.
 const DEFAULT_SECONDS: u64 = 30;
 
-/// Period in seconds for the longest interval.
+/// Heartbeat period for the longest allowed interval.
 const SECONDS_MAX: u64 = 3_600 * INTERVALS_PER_BEAT;
 
-/// Minimum time between two heartbeats for new moments. Google's store limits the changes of an object to this rate.
+/// Minimum time between heartbeats that announce new recovery points. Google Cloud Storage allows one update per object
+/// per second.
 const SPACING: Duration = Duration::from_secs(1);
 
-/// The content of the object.
+/// The contents of the heartbeat object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Beat {
-    /// Differs between any two heartbeats.
+    /// Random, so that no two heartbeats are equal.
     id: u64,
-    /// Milliseconds since 1970 by the writer's clock.
+    /// Unix time in milliseconds, by the writer's clock.
     #[serde(default)]
     pub(crate) time: u64,
-    /// Seconds until the next one.
+    /// Seconds until the next heartbeat.
     period_seconds: u64,
-    /// The end of the last manifest. `None`: the first upload is running.
+    /// End of the last manifest, or `None` during the first upload.
     pub(crate) written: Option<Written>,
     /// The end of the writer's log.
     pub(crate) committed: Option<Written>,
@@ -53,7 +54,7 @@ impl Beat {
         Ok(serde_json::from_slice(&bytes).ok())
     }
 
-    /// Returns the time of the writer's last change in RFC 3339, if the backup up to `last` lacks it.
+    /// Returns the time of the writer's last change in RFC 3339, if the backup up to `last` doesn't include it.
     pub(crate) fn missing_until(&self, last: &Manifest) -> Option<String> {
         let committed = self.committed?;
         // The records after a demotion contain no messages.
@@ -66,18 +67,18 @@ impl Beat {
         Duration::from_secs(self.period_seconds.clamp(1, SECONDS_MAX))
     }
 
-    /// Returns the time without a further heartbeat after which the writer is silent.
+    /// Returns how long to wait for the next heartbeat before the writer counts as unresponsive.
     pub(crate) fn timeout(&self) -> Duration {
         self.period() * MISSED_BEATS
     }
 }
 
-/// A moment that the writer has reached.
+/// A recovery point that the writer has reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Written {
     /// Index of its last record.
     pub(crate) index: u64,
-    /// Milliseconds since 1970.
+    /// Unix time in milliseconds.
     pub(crate) time: u64,
 }
 
@@ -89,7 +90,8 @@ impl Written {
         }
     }
 
-    /// Returns the end of the last manifest by the heartbeat. Call this before reading the manifests, because they are written first.
+    /// Returns where the heartbeat says the last manifest ends. Call this before reading the manifests: the writer
+    /// writes them first, so the opposite order could report a manifest as missing.
     pub(crate) async fn read(bucket: &Bucket) -> anyhow::Result<Option<Self>> {
         Ok(Beat::read(bucket).await?.and_then(|beat| beat.written))
     }
@@ -98,11 +100,11 @@ impl Written {
         self.index > recovery_point.index
     }
 
-    /// Fails if this end of a manifest is later than the `end` of another one, but has fewer records.
+    /// Fails if this point is later than `end` but has fewer records, which means that the timelines have diverged.
     pub(crate) fn check_timeline(self, end: &RecoveryPoint) -> Result<(), Corrupt> {
         if self.time > end.time && self.index < end.index {
             return Err(Corrupt(format!(
-                "the last manifest ends at {}, and belongs to another history than the writer's upload of {}",
+                "the last manifest ends at {}, and its timeline has diverged from the writer's upload at {}",
                 rfc3339(end.time),
                 rfc3339(self.time)
             )));
@@ -114,16 +116,16 @@ impl Written {
 /// Writes the heartbeats of a leader.
 pub(crate) struct Heartbeat {
     period: Duration,
-    /// The time of the next one.
+    /// When the next heartbeat is due.
     due: Instant,
-    /// The earliest time of one for a new moment.
+    /// The earliest time at which a new recovery point may be announced.
     earliest: Instant,
-    /// `None`: this leader has written no manifest yet.
+    /// `None` until this leader has written a manifest.
     written: Option<Written>,
 }
 
 impl Heartbeat {
-    /// `interval_seconds`: the interval of the backup.
+    /// Creates the heartbeat for a backup with the given upload interval.
     pub(crate) fn new(interval_seconds: u64) -> Self {
         Self {
             period: Duration::from_secs(interval_seconds * INTERVALS_PER_BEAT),
@@ -133,7 +135,8 @@ impl Heartbeat {
         }
     }
 
-    /// Makes a heartbeat with the end of a new manifest due. `is_last`: the archiver may end now.
+    /// Schedules a heartbeat that announces a new manifest. It is due immediately if `is_last`, as the archiver may be
+    /// about to exit.
     pub(crate) fn set_written(&mut self, end: &RecoveryPoint, is_last: bool) {
         self.written = Some(Written::of(end));
         self.due = if is_last {
@@ -175,18 +178,18 @@ pub(crate) struct WriterWatch(Option<Observation>);
 
 #[derive(Clone)]
 struct Observation {
-    /// `None`: the backup has no valid heartbeat.
+    /// `None` if the backup has no valid heartbeat.
     beat: Option<Beat>,
-    /// The first and the last time at which the bucket had this heartbeat.
+    /// When this heartbeat was first and last seen.
     first: Instant,
     last: Instant,
 }
 
 impl WriterWatch {
-    /// Returns whether the writer has missed several heartbeats. Sends at most two requests in each of its periods.
+    /// Returns whether the writer has missed several heartbeats. Makes at most two requests per heartbeat period.
     ///
     /// # Errors
-    /// The store fails. The time begins again then, because the writer could not write either.
+    /// The store is unavailable. This resets the timer, because the writer may have been unable to write too.
     pub(crate) async fn is_unresponsive(&mut self, bucket: &Bucket) -> anyhow::Result<bool> {
         let observation = match self.0.take() {
             Some(known) if known.last.elapsed() < known.period() / 2 => known,
@@ -207,7 +210,7 @@ impl WriterWatch {
         Ok(unchanged >= self.timeout())
     }
 
-    /// Returns the time without a heartbeat after which the writer is silent.
+    /// Returns how long the heartbeat must stay unchanged before the writer counts as unresponsive.
     pub(crate) fn timeout(&self) -> Duration {
         let period = self.0.as_ref().map(Observation::period);
         period.unwrap_or(Duration::from_secs(DEFAULT_SECONDS)) * MISSED_BEATS

@@ -1,4 +1,4 @@
-//! The HTTP client of `object_store`, made of the hyper and rustls that the workspace has anyway.
+//! An HTTP client for `object_store`, built on the hyper and rustls that the workspace already uses.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -28,20 +28,21 @@ use warren_platform::https_client::{Authorities, HttpsError, tls_config};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time without a sent or received byte after which a request fails. It includes the time in which the last bytes of an
-/// upload leave the buffers of this host. The duration of a request has no limit, so slow lines make progress.
+/// A request fails after this long without sending or receiving a byte. This has to cover the time that the end of an
+/// upload spends in local socket buffers. There is no overall timeout, so that slow links still make progress.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Maximum length in bytes of a response that is not an object, such as a page of a listing or a token.
+/// Size limit in bytes for responses other than objects, such as listing pages and tokens.
 const RESPONSE_BYTES: u64 = 8 << 20;
 
-/// The extension of a request for an object, with its maximum length in bytes. The response for a longer object has no body.
+/// Request extension with the maximum object size in bytes. If the object is larger, the response comes back without a
+/// body.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ObjectLimit(pub(crate) u64);
 
 type StoreClient = Client<HttpsConnector<TimeoutConnector<Dialer>>, HttpRequestBody>;
 
-/// Returns whether `HTTPS_PROXY` has a value that [`Matcher`] ignores. Requests would bypass the proxy.
+/// Returns whether `HTTPS_PROXY` is set to something that [`Matcher`] ignores, so that requests would bypass the proxy.
 fn has_invalid_proxy() -> bool {
     let mut values = ["HTTPS_PROXY", "https_proxy"]
         .into_iter()
@@ -73,7 +74,7 @@ impl tower::Service<Uri> for Dialer {
 
     fn call(&mut self, server: Uri) -> Self::Future {
         let tcp = self.tcp.clone();
-        // Servers without TLS are local, such as the metadata service with the identity of the node.
+        // Plain HTTP servers are local, like the instance metadata service, so they bypass the proxy.
         let proxy = match server.scheme() == Some(&Scheme::HTTPS) {
             true => self.proxies.intercept(&server),
             false => None,
@@ -108,14 +109,14 @@ impl Connector {
         let mut tcp = connect::HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
-        // This divides the time between the addresses of a host.
+        // hyper divides this timeout among the host's addresses.
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
         let proxies = Arc::new(Matcher::from_env());
         let mut timed = TimeoutConnector::new(Dialer { tcp, proxies });
         timed.set_connect_timeout(Some(IDLE_TIMEOUT));
         timed.set_read_timeout(Some(IDLE_TIMEOUT));
         timed.set_write_timeout(Some(IDLE_TIMEOUT));
-        // The server is silent while it receives an upload.
+        // The server sends nothing while it receives an upload, so count writes as activity.
         timed.set_reset_reader_on_write(true);
         let connector = HttpsConnectorBuilder::new()
             .with_tls_config((*tls_config(authorities)?).clone())
@@ -155,8 +156,8 @@ impl HttpService for Service {
 }
 
 impl Service {
-    /// Reads the whole response, so that `object_store` also repeats a request whose response is cut. Each request of a
-    /// backup can be repeated.
+    /// Buffers the whole response, so that `object_store` also retries truncated ones. All backup requests are safe to
+    /// retry.
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let object = request.extensions().get::<ObjectLimit>().copied();
         let response = self.client.request(request).await.map_err(|error| {
@@ -166,7 +167,8 @@ impl Service {
         let (head, body) = response.into_parts();
         let limit = object.map_or(RESPONSE_BYTES, |object| object.0);
         if object.is_some() && body.size_hint().lower() > limit {
-            // The caller finds the length in the head, and reports the object. After an error, the request would be repeated.
+            // Returning an error would trigger retries. The caller sees the length in the headers and reports the
+            // object.
             return Ok(HttpResponse::from_parts(head, Bytes::new().into()));
         }
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
@@ -190,7 +192,7 @@ mod tests {
 
     use super::*;
 
-    /// Downloads 100 bytes with this pause between them. The clock is paused, and advances while all tasks wait.
+    /// Downloads 100 bytes with `pause` between them, on a paused clock that advances whenever all tasks are idle.
     async fn download(pause: Duration) -> Result<HttpResponse, HttpError> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());

@@ -1,4 +1,4 @@
-//! Notices a standby that falls behind its writer, whether the uploads, the copy of the bucket or the downloads are the cause.
+//! Detects a standby falling behind its writer, whether the cause is slow uploads, bucket replication or downloads.
 
 use std::time::Duration;
 
@@ -11,36 +11,40 @@ use crate::heartbeat::{Beat, Written};
 use crate::location::Location;
 use crate::manifest::RecoveryPoint;
 
-/// Maximum number of awaited moments. A period of the heartbeat adds at most two, so the oldest one is overdue then.
+/// Maximum number of recovery points to wait for. Each heartbeat period adds at most two, so the oldest is overdue by
+/// then.
 const AWAITED_MAX: usize = 16;
 
-/// Compares the moment of a standby with the heartbeats of its source.
+/// Compares a standby's recovery point with the heartbeats of its source.
 #[derive(Default)]
 pub(crate) struct LagWatch {
-    /// `None`: the next check reads the credentials again.
+    /// `None` makes the next check reload the credentials.
     bucket: Option<Bucket>,
-    /// `None`: this process has read no valid heartbeat.
+    /// `None` until a valid heartbeat has been read.
     writer: Option<Writer>,
-    /// Committed moments that the standby lacks, oldest first, each with the time since which it is known.
+    /// Committed recovery points that the standby is missing, oldest first, each with when we learned of it.
     awaited: Vec<(Written, Instant)>,
-    /// The time since which the backup ends with a demotion.
+    /// When we first saw the backup end in a demotion.
     demoted: Option<Instant>,
 }
 
-/// The last valid heartbeat. Only a later one ends a silence: neither its loss does, nor a failure of the store.
+/// The last valid heartbeat. Only a newer one makes the writer count as alive again; a lost heartbeat or a store outage
+/// doesn't.
 #[derive(Clone, Copy)]
 struct Writer {
     beat: Beat,
-    /// The last time at which the bucket had this heartbeat.
+    /// When this heartbeat was last seen.
     read: Instant,
-    /// The time from which the writer is silent.
+    /// When the writer starts to count as unresponsive.
     deadline: Instant,
-    /// The heartbeat that has set the deadline. It can return after an older version of the object.
+    /// The heartbeat that set the deadline. It may reappear after a stale version of the object, and must not count
+    /// twice.
     counted: Beat,
 }
 
 impl Writer {
-    /// Judges a heartbeat by its time. If only a clock is wrong, the next heartbeat corrects the result.
+    /// Derives the deadline from the heartbeat's timestamp. If that is off because of clock skew, the next heartbeat
+    /// corrects it.
     fn new(beat: Beat) -> Self {
         let age = Duration::from_millis(wall_clock_ms().saturating_sub(beat.time));
         let read = Instant::now();
@@ -53,11 +57,11 @@ impl Writer {
         }
     }
 
-    /// Continues with the heartbeat that the bucket has now.
+    /// Records the heartbeat that was just read.
     fn update(&mut self, beat: Beat) {
         if beat != self.beat && beat != self.counted && beat.time >= self.beat.time {
             self.counted = beat;
-            // After a long time without a read, a new heartbeat can be old already.
+            // If we haven't read for a long time, a heartbeat that is new to us may already be stale.
             self.deadline = if self.read.elapsed() > beat.timeout() {
                 Self::new(beat).deadline
             } else {
@@ -70,7 +74,8 @@ impl Writer {
 }
 
 impl LagWatch {
-    /// Fails if the writer is silent or demoted for too long, or if its moments take too long to become the standby's `own`.
+    /// Fails if the writer has been unresponsive or demoted for too long, or if the standby's `own` recovery point lags
+    /// too far behind.
     pub(crate) async fn check(
         &mut self,
         source: &Location,
@@ -84,29 +89,29 @@ impl LagWatch {
         self.read_heartbeat(&bucket).await?;
         self.bucket = Some(bucket);
         let Writer { beat, deadline, .. } = self.writer.context(
-            "it has no valid heartbeat, so this standby may lack recent messages. Check the other broker, and the \
-             replication of the bucket",
+            "it has no valid heartbeat, so this standby may be missing recent messages. Check the source broker and \
+             bucket replication",
         )?;
         if let Some(written) = beat.written {
-            written.check_timeline(own).map_err(|corrupt| {
-                anyhow!("{corrupt}. Compare the bucket with that of the writer")
-            })?;
+            written
+                .check_timeline(own)
+                .map_err(|corrupt| anyhow!("{corrupt}. Compare this bucket with the writer's"))?;
         }
         let patience = beat.timeout();
         let seconds = patience.as_secs();
         if is_demoted {
             ensure!(
                 self.demoted.get_or_insert_with(Instant::now).elapsed() < patience,
-                "its writer has been demoted for more than {seconds} s, and serves no clients. Give this standby the token, \
-                 or cancel the demotion"
+                "its writer has been demoted for more than {seconds} s and is not serving clients. Give this standby \
+                 the promotion token, or cancel the demotion"
             );
             return Ok(());
         }
         self.demoted = None;
         ensure!(
             Instant::now() < deadline,
-            "its writer has been silent for more than {seconds} s, so this standby may lack recent messages. Check the other \
-             broker, and the replication of the bucket"
+            "its writer has been unresponsive for more than {seconds} s, so this standby may be missing recent \
+             messages. Check the source broker and bucket replication"
         );
         if let Some(newest) = beat.committed {
             self.note(newest);
@@ -118,14 +123,14 @@ impl LagWatch {
         };
         ensure!(
             since.elapsed() < patience,
-            "the changes up to {} have not arrived for more than {seconds} s, so this standby lacks messages. Check the \
-             backup of the other broker, the replication of the bucket, and the speed of the network",
+            "the changes up to {} have not arrived for more than {seconds} s, so this standby is missing messages. \
+             Check the source broker's backup, bucket replication and network throughput",
             rfc3339(awaited.time)
         );
         Ok(())
     }
 
-    /// Reads a valid heartbeat at most twice in each of its periods.
+    /// Reads the heartbeat, at most twice per period once a valid one is known.
     async fn read_heartbeat(&mut self, bucket: &Bucket) -> anyhow::Result<()> {
         if self
             .writer
@@ -142,7 +147,8 @@ impl LagWatch {
     }
 
     fn note(&mut self, newest: Written) {
-        // A new cluster can continue the backup without the last records of a lost one.
+        // The index can go backwards: a replacement cluster may continue the backup without the lost cluster's last
+        // records.
         self.awaited
             .retain(|(recovery_point, _)| recovery_point.index <= newest.index);
         if self

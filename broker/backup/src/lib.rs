@@ -1,4 +1,4 @@
-//! Continuous backup of the log to an object store, restore to a moment, and a standby in another region.
+//! Continuous backup of the message log to an object store, point-in-time restore, and standbys for disaster recovery.
 //!
 //! ```text
 //! log ─▶ archiver ─▶ bucket: parts, then a manifest ─▶ catalog ─▶ restored directory ─▶ a new cluster
@@ -6,20 +6,25 @@
 //!                  maintenance
 //! ```
 //!
-//! The archiver uploads committed bytes of the log as parts, and then creates the next manifest only if its number is absent. A new
-//! leader continues after the last manifest, if its log has the same records there. Checkpoints keep segments for the archiver as
-//! for a follower, up to a limit. Beyond it, the backup has a gap, and no publisher waits.
+//! The archiver uploads committed log bytes as *parts*, then publishes them by creating the next numbered *manifest*.
+//! After a leader change, the new leader picks up from the last manifest, provided that its log has the same records
+//! there. Checkpoints retain segments for the archiver as they do for a follower, but only up to a limit: if uploads
+//! fall further behind, the backup gets a gap rather than blocking publishers.
 //!
-//! A restore cuts the files at a moment, and gives them a new cluster id. The demotion of a standby's source is a global parameter, so
-//! it also applies to the next leader.
+//! A restore truncates the files at a *recovery point* and gives them a new cluster id. A standby is a restore that
+//! keeps following the backup until it is promoted. For a switchover, the source is first *demoted*; the demotion is a
+//! global parameter, so it survives a leader change.
 //!
 //! # Order of calls
 //!
-//! Before a node recovers, [`Standby::if_needed`](standby::Standby::if_needed) says whether it has to wait or to fill its data directory. When the
-//! node's tasks run, create the [`Parameters`](parameters::Parameters) and call [`start_archiver`]. At the end,
-//! [`Backup::flush`] uploads the last records. [`list`], [`verify()`] and [`restore()`] need no running node.
+//! 1. Before the node recovers its log, [`Standby::if_needed`](standby::Standby::if_needed) decides whether it must
+//!    first wait or restore.
+//! 2. Once the node's tasks are running, create the [`Parameters`](parameters::Parameters) and call [`start_archiver`].
+//! 3. On shutdown, [`Backup::flush`] uploads the remaining records.
 //!
-//! This crate imports `warren-node`, because it replays queues to verify a backup, and creates a cluster from a restored one.
+//! [`list`], [`verify()`] and [`restore()`] work without a running node.
+//!
+//! This crate depends on `warren-node` to replay queues during verification and to turn a restored log into a cluster.
 //!
 //! # Modules
 //!
@@ -27,18 +32,18 @@
 //!
 //! | modules | contain |
 //! | --- | --- |
-//! | `archiver`, `standby` | the thread that copies committed records; a restore that continues until its promotion |
-//! | `maintenance`, `restore`, `stored_queues`, `upload` | the deletion of old objects; a data directory from a backup; some queues for a running broker; the parts of a manifest |
-//! | `verify`, `timeline` | the replay of a backup without a data directory; a backup that does not continue its download |
-//! | `stored_log`, `downloaded_log`, `parameters` | a backup or its download as the directory of a log; a restore, a demotion or a refusal that all nodes need to know |
-//! | `destination`, `scheduled_check` | a new broker that finds a backup at its destination; the pauses between the checks of a standby |
-//! | `status` | the progress of the archiver |
-//! | `survey`, `salvage`, `lag` | the gaps of a backup; a moment without its damaged objects; a standby that falls behind |
-//! | `catalog`, `heartbeat` | the manifests for a moment; the writer's sign of life |
-//! | `bucket` | the objects of a backup |
-//! | `location` | the credentials and the client of an object store |
-//! | `manifest`, `http`, `files` | the format of a backup; the transport of that client; small files in the data directory |
-//! | `disk_loss`, `restore_settings` | messages that the writer's disk has lost after their upload; a restore on a used volume |
+//! | `archiver`, `standby` | the upload thread; restoring at startup and following a backup until promotion |
+//! | `maintenance`, `restore`, `stored_queues`, `upload` | retention and scheduled verification; restoring a data directory; restoring queues online; uploading parts |
+//! | `verify`, `timeline` | replaying a backup without a data directory; detecting a diverged timeline |
+//! | `stored_log`, `downloaded_log`, `parameters` | a backup, or a download of it, presented as a log directory; cluster-wide restore and demotion state |
+//! | `destination`, `scheduled_check` | what a new broker does if its destination holds a backup; rate limits for a standby's checks |
+//! | `status` | the archiver's progress and health |
+//! | `survey`, `salvage`, `lag` | finding gaps; restoring despite corruption; detecting standby lag |
+//! | `catalog`, `heartbeat` | finding the manifests for a recovery point; writer liveness |
+//! | `bucket` | reading and writing backup objects |
+//! | `location` | object store credentials and clients |
+//! | `manifest`, `http`, `files` | the backup format; the HTTP transport; atomic file updates |
+//! | `disk_loss`, `restore_settings` | messages lost on the writer's disk after upload; restore settings on a volume that already has data |
 
 mod archiver;
 mod bucket;

@@ -1,4 +1,4 @@
-//! The URL of a backup, and the credentials for its object store.
+//! Backup URLs and object store credentials.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
@@ -21,8 +21,8 @@ use warren_platform::https_client::Authorities;
 
 use crate::http::Connector;
 
-/// The files that a directory with credentials can have. Other settings of `object_store` name files of this host, and the
-/// owner of a Secret must not send those to a server.
+/// The files allowed in a credentials directory. This is an allowlist because other `object_store` settings name local
+/// files, which the owner of a Secret could otherwise have sent to a server of their choice.
 const SETTINGS: [&str; 22] = [
     "AWS_ACCESS_KEY_ID",
     "AWS_SECRET_ACCESS_KEY",
@@ -55,14 +55,14 @@ const ENDPOINTS: [&str; 3] = [
     "AZURE_STORAGE_ENDPOINT",
 ];
 
-/// The settings that become a part of a host name. With a dot or a slash, they could name another server.
+/// Settings that become part of a host name, where a dot or slash could redirect requests to another server.
 const HOST_LABELS: [&str; 3] = [
     "AWS_REGION",
     "AWS_DEFAULT_REGION",
     "AZURE_STORAGE_ACCOUNT_NAME",
 ];
 
-/// The sets of settings that replace the identity of the pod or its node, with their `credential_type` for Azure.
+/// Sets of settings that override the pod's or node's identity, each with its Azure `credential_type`.
 const KEYS: [(&[&str], Option<&str>); 5] = [
     (&["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"], None),
     (&["GOOGLE_SERVICE_ACCOUNT_KEY"], None),
@@ -74,25 +74,25 @@ const KEYS: [(&[&str], Option<&str>); 5] = [
     (&["AZURE_STORAGE_SAS_TOKEN"], Some("sas_token")),
 ];
 
-/// The keys for encryption, with the value of `AWS_SERVER_SIDE_ENCRYPTION` that they need.
+/// Encryption keys, each with the `AWS_SERVER_SIDE_ENCRYPTION` value that it requires.
 const ENCRYPTION_KEYS: [(&str, &str); 2] = [
     ("AWS_SSE_KMS_KEY_ID", "aws:kms"),
     ("AWS_SSE_CUSTOMER_KEY_BASE64", "sse-c"),
 ];
 
-/// The contents of the files in a directory with credentials, by name.
+/// The contents of a credentials directory, by file name.
 type Settings = BTreeMap<&'static str, String>;
 
-/// The file in a directory with credentials that has the CAs of the store.
+/// The file in a credentials directory that holds the store's CA certificates.
 const CA_FILE: &str = "ca.crt";
 
-/// The place of a backup.
+/// Where a backup is stored, and how to authenticate there.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Location {
     /// `s3://bucket/path`, `gs://bucket/path`, `az://container/path` or `file:///path`.
     pub url: String,
-    /// Directory with a file for each setting of the store, such as `AWS_ACCESS_KEY_ID`. The files take precedence over
-    /// environment variables with these names.
+    /// Directory with one file per store setting, such as `AWS_ACCESS_KEY_ID`. The files override environment variables
+    /// of the same name.
     pub credentials: Option<PathBuf>,
 }
 
@@ -124,7 +124,7 @@ impl Location {
         Ok(())
     }
 
-    /// Reads the credentials, and returns a client of the store. Sends no request.
+    /// Loads the credentials and builds a client, without contacting the store.
     pub(crate) fn open(&self) -> anyhow::Result<Arc<dyn ObjectStore>> {
         match BackupUrl::parse(&self.url).map_err(|reason| anyhow!("the URL {reason}"))? {
             BackupUrl::Directory(directory) => {
@@ -150,7 +150,7 @@ impl Location {
 
     fn open_bucket(&self, provider: Provider, name: &str) -> anyhow::Result<Box<dyn ObjectStore>> {
         let connector = Connector::new(&self.authorities())?;
-        // The callers report a failure and try again.
+        // Give up early: callers report the failure and retry on their own.
         let retry = RetryConfig {
             max_retries: 5,
             retry_timeout: Duration::from_secs(10),
@@ -164,7 +164,8 @@ impl Location {
                     builder = builder.with_config(key.to_lowercase().parse()?, value);
                 }
                 check_encryption(&builder, &settings)?;
-                // Amazon's Object Lock refuses uploads without a checksum. Some other servers refuse those with one.
+                // Amazon S3 Object Lock rejects uploads without a checksum, while some compatible servers reject
+                // uploads with one.
                 if builder
                     .get_config_value(&AmazonS3ConfigKey::Endpoint)
                     .is_none()
@@ -198,7 +199,7 @@ impl Location {
         })
     }
 
-    /// Refuses settings for a directory, where even a key for encryption would have no effect.
+    /// Rejects store settings for a `file://` URL, where even an encryption key would be silently ignored.
     fn check_no_settings(&self) -> anyhow::Result<()> {
         let Some(directory) = &self.credentials else {
             return Ok(());
@@ -251,8 +252,8 @@ impl Location {
                 .collect();
             ensure!(
                 find_key(&settings).is_some(),
-                "the credentials have {endpoint} but no key, so this server would receive the token of the pod or its \
-                 node. Add {}",
+                "the credentials have {endpoint} but no key, so that server would receive the pod's or node's \
+                 identity token. Add {}",
                 keys.join(", or ")
             );
         }
@@ -260,7 +261,7 @@ impl Location {
     }
 }
 
-/// Refuses a file that would have no effect. The volume of a Secret also has entries that begin with a dot.
+/// Rejects a file that would be ignored. Dot files are allowed because Secret volumes contain them.
 fn check_name(name: &str, prefix: &str) -> anyhow::Result<()> {
     let known: Vec<_> = SETTINGS
         .into_iter()
@@ -274,7 +275,7 @@ fn check_name(name: &str, prefix: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Refuses a key that would not encrypt the backup.
+/// Rejects an encryption key that would go unused, leaving the backup unencrypted.
 fn check_encryption(builder: &AmazonS3Builder, settings: &Settings) -> anyhow::Result<()> {
     let mode = builder.get_config_value(&"aws_server_side_encryption".parse()?);
     for (key, needed) in ENCRYPTION_KEYS {
@@ -288,13 +289,13 @@ fn check_encryption(builder: &AmazonS3Builder, settings: &Settings) -> anyhow::R
     Ok(())
 }
 
-/// Returns the first of [`KEYS`] that is complete.
+/// Returns the first entry of [`KEYS`] whose settings are all present.
 fn find_key(settings: &Settings) -> Option<(&'static [&'static str], Option<&'static str>)> {
     let mut keys = KEYS.into_iter();
     keys.find(|(names, _)| names.iter().all(|name| settings.contains_key(name)))
 }
 
-/// Checks that a setting is valid in a request. The error omits the value, which may be secret.
+/// Checks that a value is safe to put in a request. The error leaves out the value, which may be a secret.
 fn check_setting(name: &str, value: &str) -> anyhow::Result<()> {
     if ENDPOINTS.contains(&name) {
         let is_url = value.parse::<Uri>().is_ok_and(|uri| {

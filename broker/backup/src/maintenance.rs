@@ -1,4 +1,4 @@
-//! Deletes the objects that no moment of the window needs, looks for damage, and verifies the backup on a schedule.
+//! Enforces the retention period, looks for corruption, and verifies the backup on a schedule.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,36 +18,36 @@ use crate::status::{Backup, catch_panic, reason};
 use crate::survey::{Depth, Survey};
 use crate::verify::inspect_latest;
 
-/// Maximum time between two deletions of old objects. Each of them lists all objects.
+/// Maximum time between retention runs. Each run lists every object.
 const DELETION_PERIOD: Duration = Duration::from_secs(3_600);
 
-/// Number of deletions between two surveys. Each survey reads all manifests.
+/// Retention runs per survey. Surveys are rarer because they read every manifest.
 const DELETIONS_PER_SURVEY: u32 = 24;
 
-/// Maximum time after a failed deletion until the next attempt.
+/// Maximum delay before retrying a failed retention run.
 const DELETION_RETRY: Duration = Duration::from_secs(60);
 
-/// Time after a failed verification until the next attempt. It doubles, because each attempt can download all objects.
+/// Backoff after a failed verification. It doubles, because each attempt may download every object.
 const VERIFICATION_RETRY_MIN: Duration = Duration::from_secs(10);
 const VERIFICATION_RETRY_MAX: Duration = Duration::from_secs(600);
 
-/// Number of parts that one request deletes.
+/// Parts per delete request.
 const DELETED_AT_ONCE: usize = 1_000;
 
-/// Time by which the last moment may be ahead of the store's clock, in milliseconds.
+/// How far the last recovery point may be ahead of the store's clock, in milliseconds.
 const CLOCK_SKEW_MS: u64 = 3_600_000;
 
-/// The part of a backup that the maintenance keeps.
+/// The retention window: the part of a backup that must be kept.
 struct Window {
-    /// The cluster that has written the last manifest.
+    /// The cluster that wrote the last manifest.
     cluster: String,
-    /// The oldest base that is needed. `None`: all objects stay.
+    /// The oldest base still needed. `None` means that nothing may be deleted.
     base: Option<Manifest>,
-    /// The reason why the backup cannot restore each moment of the period, and the remedy.
+    /// Why part of the retention period cannot be restored, and how to fix it.
     problem: Option<String>,
 }
 
-/// Maintains the backup while it belongs to this log. Never returns.
+/// Runs retention and verification whenever this log owns the backup. Never returns.
 pub(crate) async fn maintain(backup: &Backup) {
     tokio::join!(enforce_retention(backup), verify_on_schedule(backup));
 }
@@ -62,13 +62,13 @@ async fn enforce_retention(backup: &Backup) {
         backup.owns_backup().await;
         let round = async {
             let bucket = Bucket::open(&Location::of_backup(&backup.config))?;
-            // A store that refuses deletions can still be surveyed.
+            // Defer the error, so that a store that rejects deletions still gets surveyed.
             let problem = delete_old_objects(backup, &bucket).await;
             if Instant::now() >= next_survey {
                 survey(backup, &bucket, Depth::Listing).await?;
                 next_survey = Instant::now() + period * DELETIONS_PER_SURVEY;
             }
-            Ok(problem?.or_else(|| Some(format!("is damaged: {}", backup.corruption()?))))
+            Ok(problem?.or_else(|| Some(format!("is corrupt: {}", backup.corruption()?))))
         };
         let (problem, pause) = match catch_panic(round).await {
             Ok(problem) => (problem, period),
@@ -93,7 +93,7 @@ async fn enforce_retention(backup: &Backup) {
     }
 }
 
-/// Reports the gaps of the backup, and has the log uploaded again if the latest moment is damaged.
+/// Publishes the backup's gaps, and triggers a re-upload of the log if the latest recovery point is corrupt.
 async fn survey(backup: &Backup, bucket: &Bucket, depth: Depth) -> anyhow::Result<Survey> {
     let survey = Survey::of(bucket, depth).await?;
     if let Some(corruption) = &survey.corrupt_end {
@@ -103,7 +103,8 @@ async fn survey(backup: &Backup, bucket: &Bucket, depth: Depth) -> anyhow::Resul
     Ok(survey)
 }
 
-/// Deletes all manifests before the base of the window, and the parts that only they name. Returns the problem of the window.
+/// Deletes the manifests before the window's base, and the parts that only they list. Returns the window's health
+/// issue, if any.
 async fn delete_old_objects(backup: &Backup, bucket: &Bucket) -> anyhow::Result<Option<String>> {
     let catalog = Catalog::read(bucket).await?;
     match find_missing_objects(bucket, catalog.last()).await {
@@ -112,7 +113,7 @@ async fn delete_old_objects(backup: &Backup, bucket: &Bucket) -> anyhow::Result<
     }
     let retention = backup.config.retention_seconds * 1_000;
     let window = Window::find(bucket, &catalog, wall_clock_ms(), retention).await?;
-    // The destination may have been emptied and used by another cluster since the last manifest of this one.
+    // Since our last manifest, the destination may have been emptied and taken over by another cluster.
     if window.cluster != backup.cluster {
         return Ok(window.problem);
     }
@@ -120,7 +121,8 @@ async fn delete_old_objects(backup: &Backup, bucket: &Bucket) -> anyhow::Result<
         return Ok(window.problem);
     };
     backup.set_oldest_kept(base.end.time);
-    // In this order, an interruption leaves no hole and no manifest without its parts.
+    // Marker, then manifests oldest first, then parts: an interruption never leaves a hole or a manifest without its
+    // parts.
     if base.number != catalog.window_start {
         bucket.put_window_start(base.number).await?;
     }
@@ -137,7 +139,8 @@ async fn delete_old_objects(backup: &Backup, bucket: &Bucket) -> anyhow::Result<
     Ok(window.problem)
 }
 
-/// Fails with [`Corrupt`] if the end of a manifest lacks an object. Downloads only parts with a wrong length.
+/// Fails with [`Corrupt`] if an object needed for the end of manifest `number` is missing. Downloads only parts of the
+/// wrong size.
 pub(crate) async fn find_missing_objects(bucket: &Bucket, number: u64) -> anyhow::Result<()> {
     let contents = RestorePlan::at_end(bucket, number).await?.contents;
     let mut missing: BTreeMap<&str, &Part> = contents
@@ -159,7 +162,7 @@ pub(crate) async fn find_missing_objects(bucket: &Bucket, number: u64) -> anyhow
 }
 
 impl Window {
-    /// `now` and `keep` are in milliseconds.
+    /// Finds the window for a retention period. `now` and `retention` are in milliseconds.
     async fn find(
         bucket: &Bucket,
         catalog: &Catalog,
@@ -171,7 +174,7 @@ impl Window {
             .manifest_time(last.number)
             .await?
             .context("the last manifest was deleted")?;
-        // A leader whose clock is ahead would otherwise delete the whole window.
+        // Cap by the store's clock. Otherwise a leader whose clock is ahead would delete the whole window.
         let start = now.min(stored).saturating_sub(retention);
         let base = catalog.base_for(start).await;
         let mut missing = catalog.missing();
@@ -185,8 +188,9 @@ impl Window {
             && !base.as_ref().is_ok_and(|base| base.end.time <= start)
         {
             let problem = format!(
-                "lacks manifest {number}, so some earlier moments cannot be restored. Recover this object from a copy or \
-                 an older version. The broker deletes no objects until then, or until these moments have expired"
+                "is missing manifest {number}, so some earlier recovery points cannot be restored. Recover the object \
+                 from a replica or an older version. The broker deletes nothing until you do, or until those \
+                 recovery points expire"
             );
             return Ok(Self {
                 cluster: last.cluster,
@@ -195,8 +199,8 @@ impl Window {
             });
         }
         let problem = (last.end.time > stored + CLOCK_SKEW_MS).then(|| {
-            "has moments in the future, so a restore to a time cannot find recent ones. Correct the clocks of the \
-             nodes and the store. If the problem remains, choose an empty destination"
+            "has recovery points in the future, so a point-in-time restore cannot find recent ones. Correct the \
+             clocks of the nodes and the store. If that doesn't help, choose an empty destination"
                 .to_owned()
         });
         Ok(Self {
@@ -207,8 +211,8 @@ impl Window {
     }
 }
 
-/// Deletes the parts up to a base that it does not name. Later manifests name only those and later parts. Returns the
-/// bytes of the remaining ones.
+/// Deletes the parts uploaded up to `base` that it doesn't list, which no later manifest can list either. Returns the
+/// total size of the remaining parts in bytes.
 async fn delete_parts(bucket: &Bucket, base: &Manifest) -> anyhow::Result<u64> {
     let parts = base.contents.iter().flat_map(Contents::parts);
     let needed: BTreeSet<&str> = parts.map(|part| part.object.as_str()).collect();
@@ -247,13 +251,14 @@ async fn verify_on_schedule(backup: &Backup) {
                 let destination = &backup.config.destination;
                 let reason = reason(&error);
                 let message = format!(
-                    "the verification of the backup at {destination} failed: {reason}. The broker replaces damaged objects. \
-                     If records are damaged, check its volume with `warren doctor`, and run `warren backup full-backup`"
+                    "the verification of the backup at {destination} failed: {reason}. The broker replaces corrupt \
+                     objects automatically. If records are corrupt, check its volume with `warren doctor`, then run \
+                     `warren backup full-backup`"
                 );
                 problems.set(ProblemKind::BackupUnverified, message);
                 let next_period = Instant::now() + period;
                 sleep(period.min(retry)).await;
-                // Another download would only find the same records.
+                // Downloading again would only find the same corrupt records.
                 while backup.has_corrupt_records() && Instant::now() < next_period {
                     sleep(VERIFICATION_RETRY_MIN).await;
                 }
@@ -263,13 +268,14 @@ async fn verify_on_schedule(backup: &Backup) {
     }
 }
 
-/// Returns the time until the next verification. The bucket has the time of the last one, because leaders change.
+/// Verifies the backup if that is due, and returns the time until the next verification. The schedule is kept in the
+/// bucket so that it survives leader changes.
 async fn verify_if_due(backup: &Backup, period: Duration) -> anyhow::Result<Duration> {
     let bucket = Bucket::open(&Location::of_backup(&backup.config))?;
-    // There is usually one such object. Each verification deletes those that it has listed.
+    // There is normally just one marker, since each verification deletes the ones that it listed.
     let listed = bucket.list(VERIFIED).take(DELETED_AT_ONCE);
     let earlier: Vec<_> = listed.try_collect().await?;
-    // A time in the future comes from a wrong clock, and must not suspend the verifications.
+    // Ignore a marker from the future, so that a wrong clock can't suspend verification.
     if let Some(last) = earlier.iter().map(|object| object.number).max()
         && let Some(age) = wall_clock_ms().checked_sub(last)
     {
@@ -281,14 +287,15 @@ async fn verify_if_due(backup: &Backup, period: Duration) -> anyhow::Result<Dura
     let survey = survey(backup, &bucket, Depth::Download).await?;
     mark_corrupt_parts(&bucket, &survey.corrupt_parts).await?;
     backup.has_new_gaps.notify_one();
-    // Intact objects can contain records that were damaged on the leader's disk.
+    // Intact objects can still contain records that were corrupt on the leader's disk.
     let bytes = inspect_latest(&bucket).await?;
     match survey.corruption() {
         Some(corruption) => warn!(
             bytes,
-            corruption, "the latest moment of the backup is intact, but earlier ones are damaged"
+            corruption,
+            "the latest recovery point of the backup is intact, but earlier ones are corrupt"
         ),
-        None => info!(bytes, "the backup is verified"),
+        None => info!(bytes, "backup verified"),
     }
     let now = wall_clock_ms();
     bucket.put(VERIFIED, &numbered(now), Vec::new()).await?;
@@ -297,13 +304,14 @@ async fn verify_if_due(backup: &Backup, period: Duration) -> anyhow::Result<Dura
     if let Err(error) = bucket.delete(VERIFIED, &names).await {
         warn!(
             reason = reason(&error),
-            "cannot delete the times of earlier verifications of the backup"
+            "cannot delete old verification markers from the backup"
         );
     }
     Ok(period)
 }
 
-/// Replaces the marks of damaged parts, so that later leaders and `backup list` find them without downloading all parts.
+/// Replaces the markers for corrupt parts, so that later leaders and `backup list` find them without downloading
+/// everything.
 async fn mark_corrupt_parts(bucket: &Bucket, parts: &BTreeSet<String>) -> anyhow::Result<()> {
     for name in parts {
         bucket.put(CORRUPT, name, Vec::new()).await?;
@@ -348,7 +356,7 @@ mod tests {
         bucket.delete(MANIFESTS, &[numbered(3)]).await.unwrap();
         let (base, problem) = window(&bucket, 100, 80).await;
         assert_eq!(base, None);
-        assert!(problem.contains("lacks manifest 3"), "{problem}");
+        assert!(problem.contains("is missing manifest 3"), "{problem}");
         assert_eq!(window(&bucket, 170, 80).await, (Some(5), String::new()));
     }
 
@@ -358,9 +366,9 @@ mod tests {
         bucket.delete(MANIFESTS, &[numbered(1)]).await.unwrap();
         let (base, problem) = window(&bucket, 100, 80).await;
         assert_eq!(base, None);
-        assert!(problem.contains("lacks manifest 1"), "{problem}");
+        assert!(problem.contains("is missing manifest 1"), "{problem}");
         assert_eq!(window(&bucket, 110, 80).await, (Some(3), String::new()));
-        // A longer period does not miss the manifests that have expired under the shorter one.
+        // Extending the retention period must not report already expired manifests as missing.
         bucket.put_window_start(3).await.unwrap();
         assert_eq!(window(&bucket, 110, 100).await, (Some(3), String::new()));
     }

@@ -1,24 +1,25 @@
-//! The format of a backup. No manifest and no part changes after it is written.
+//! The backup format. Manifests and parts are immutable once written.
 //!
 //! ```text
-//! manifests/<number>        JSON of a `Manifest`, then a line with its crc32c. Numbers count from 1 without holes
-//! parts/<number>-<random>   up to 4 MiB of a file of the log, uploaded for the manifest with this number
-//! damaged/<part>            empty; a leader has found this part damaged
-//! heartbeat/writer          JSON that the leader replaces regularly, see `heartbeat`
-//! heartbeat/probe           one byte from a new broker that waits for the silence of the writer
-//! window/start              the number of the oldest manifest that has not expired; absent for 1
-//! verified/<time>           empty; the time of the last scheduled verification in milliseconds since 1970
+//! manifests/<number>        a `Manifest` as JSON, then a line with its crc32c; numbered consecutively from 1
+//! parts/<number>-<random>   up to 4 MiB of a log file, uploaded for manifest <number>
+//! damaged/<part>            empty marker: a leader found this part corrupt
+//! heartbeat/writer          JSON that the leader rewrites periodically, see `heartbeat`
+//! heartbeat/probe           one byte, written by a new broker to check that the store accepts writes
+//! window/start              number of the oldest manifest within retention; absent means 1
+//! verified/<time>           empty marker: Unix time in milliseconds of the last scheduled verification
 //! ```
 //!
-//! An archiver writes the parts first, and then creates the next manifest only if it is absent. Of two archivers, one
-//! fails, and no manifest names its parts.
+//! The archiver uploads the parts first and then creates the next manifest with a conditional write. If two archivers
+//! race, one loses, and its parts are never referenced.
 //!
-//! Each manifest names the parts that continue the log of the previous one. A *base* also names all parts that its last
-//! moment needs: the checkpoint, older segments with live messages, and the log after the checkpoint. A restore reads a
-//! base and the manifests after it.
+//! Each manifest lists the parts appended since the previous one. A *base* also lists every part needed for its last
+//! recovery point: the checkpoint, older segments that still hold messages, and the log after the checkpoint. A restore
+//! reads one base and the manifests that follow it.
 //!
-//! If a bucket loses its last manifests, the writer uses their numbers again. This begins another *history*, and a copy of the
-//! bucket can have manifests of both. So each manifest also names the end of the previous one.
+//! If a bucket loses its newest manifests, the writer reuses their numbers and so starts a new *timeline*. A replica of
+//! the bucket can end up with manifests from both timelines. To detect that, each manifest records where the previous
+//! one ended.
 
 use std::collections::BTreeMap;
 
@@ -32,34 +33,34 @@ use crate::disk_loss::DiskLoss;
 /// Version of this format.
 pub(crate) const FORMAT: u32 = 1;
 
-/// Maximum length of a part in bytes. An upload cuts a file at multiples of it.
+/// Maximum part size in bytes. Uploads split files at multiples of this size.
 pub(crate) const PART_BYTES: u64 = 4 << 20;
 
-/// Length of the name of a part in bytes. Reports contain these names, so a manifest must not have longer ones.
+/// Length of a part name in bytes. Names appear in reports, so manifests with longer ones are rejected.
 const PART_NAME_BYTES: usize = 37;
 
-/// Maximum number of manifests after a base. A restore reads all of them.
+/// Maximum number of manifests after a base, which bounds how many a restore has to read.
 pub(crate) const MANIFESTS_PER_BASE: u64 = 256;
 
-/// The reason why a restore needs an accepted loss although all objects are intact.
-pub(crate) const CORRUPT_RECORDS: &str = "some records were already damaged on the writer's disk";
+/// Why a restore needs `accept_loss` even though every object is intact.
+pub(crate) const CORRUPT_RECORDS: &str = "some records were already corrupt on the writer's disk";
 
-/// The fault of a checkpoint with [lost segments](warren_storage::lost_segments).
+/// The fault reported for a checkpoint with [lost segments](warren_storage::lost_segments).
 pub(crate) const LOST_SEGMENT: &str = "queues have messages in a segment that the writer has lost";
 
-/// An object is missing or differs from what was written. Unlike a failure of the store, this does not pass.
+/// An object is missing or differs from what was written. Unlike a store outage, retrying won't help.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Corrupt(pub(crate) String);
 
-/// One step of a backup.
+/// Describes one upload: the recovery points and parts that it adds to the backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     /// See [`FORMAT`].
     pub(crate) format: u32,
     /// The release of Warren that wrote the manifest.
     pub(crate) release: String,
-    /// Id of the cluster, in hexadecimal digits.
+    /// Cluster id in hexadecimal.
     pub(crate) cluster: String,
     /// Random id of the process that wrote the manifest.
     #[serde(default)]
@@ -67,46 +68,47 @@ pub(crate) struct Manifest {
     pub(crate) number: u64,
     /// Number of the newest base, which may be this manifest.
     pub(crate) base: u64,
-    /// Number of the last base that shares no parts with earlier manifests.
+    /// Number of the newest base that shares no parts with earlier manifests.
     pub(crate) origin: u64,
-    /// True if records after the previous manifest are missing. Such a manifest is a base without earlier moments.
-    /// In the first manifest, it shows that the destination has lost an earlier backup.
+    /// Whether records are missing between the previous manifest and this one, which is then a base with a single
+    /// recovery point. On manifest 1, it means that the destination lost an earlier backup.
     pub(crate) follows_gap: bool,
-    /// True if the records between the previous manifest and the first moment of this one have no times, because the
-    /// broker has restarted or the leader has changed.
+    /// Whether the records between the previous manifest and the first recovery point of this one have no timestamps,
+    /// because of a restart or leader change.
     #[serde(default)]
     pub(crate) follows_restart: bool,
-    /// True if the writer has dropped damaged records since the previous manifest, which may still have their messages.
+    /// Whether the writer dropped corrupt records since the previous manifest, which may still contain their messages.
     #[serde(default)]
     pub(crate) follows_loss: bool,
-    /// Id of the last such loss.
+    /// Id of the most recent such loss.
     pub(crate) loss: Option<String>,
-    /// The last such loss within the period `keep`.
+    /// The most recent such loss within the retention period.
     pub(crate) recent_loss: Option<DiskLoss>,
-    /// The time at which the last complete full copy began, in milliseconds since 1970. No needed part is older.
+    /// When the last completed full backup started, in Unix milliseconds. No part that is still needed is older.
     #[serde(default)]
     #[serde(rename = "copied")]
     pub(crate) full_backup_started: u64,
-    /// Id of the demotion after which the cluster accepts no more messages.
+    /// Id of the demotion that this manifest completes. The cluster accepts no messages after it.
     pub(crate) demotion: Option<String>,
-    /// The end of the last intact manifest that the writer has found. `None`: the destination was empty.
+    /// End of the last intact manifest that the writer found, or `None` if the destination was empty.
     pub(crate) start: Option<RecoveryPoint>,
-    /// Moments after the previous manifest, oldest first. They need the base of the previous manifest.
+    /// Recovery points between the previous manifest and `end`, oldest first. They build on the previous manifest's
+    /// base.
     pub(crate) earlier: Vec<RecoveryPoint>,
-    /// The last moment.
+    /// The last recovery point.
     pub(crate) end: RecoveryPoint,
-    /// See [`Retention::digest`](warren_storage::Retention::digest). `None`: the segment was deleted meanwhile.
+    /// See [`Retention::digest`](warren_storage::Retention::digest). `None` if the segment had already been deleted.
     pub(crate) digest: Option<u32>,
     /// The log between the end of the previous manifest and `end`.
     pub(crate) appended: Segments,
-    /// Only in a base: all files for `end`.
+    /// Every file needed to restore `end`. Only a base has this.
     pub(crate) contents: Option<Contents>,
 }
 
-/// The end of the committed log at one time.
+/// A point in time that can be restored: a timestamp, and where the committed log ended then.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RecoveryPoint {
-    /// Milliseconds since 1970.
+    /// Unix time in milliseconds.
     pub(crate) time: u64,
     pub(crate) segment: u32,
     pub(crate) offset: u32,
@@ -127,7 +129,7 @@ pub(crate) type Segments = BTreeMap<u32, StoredFile>;
 /// A checkpoint in the bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredCheckpoint {
-    /// Its number, and the index of the last record before its replay position.
+    /// The checkpoint's number, and the index of the last record before its replay position.
     pub(crate) id: (u64, u64),
     pub(crate) file: StoredFile,
 }
@@ -140,23 +142,24 @@ pub(crate) struct StoredFile {
     pub(crate) parts: Vec<Part>,
 }
 
-/// An object with bytes of a file.
+/// An object that holds a byte range of a file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Part {
-    /// Name below `parts/`.
+    /// Object name under `parts/`.
     pub(crate) object: String,
     /// Offset in the file.
     pub(crate) offset: u64,
-    /// Number of bytes in the file.
+    /// Uncompressed length in bytes.
     pub(crate) len: u32,
-    /// Checksum of these bytes.
+    /// Checksum of the uncompressed bytes.
     pub(crate) crc32c: u32,
-    /// True if the object is a block of LZ4.
+    /// Whether the object is an LZ4 block.
     pub(crate) lz4: bool,
-    /// The length of that block in bytes.
+    /// Compressed length in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lz4_len: Option<u32>,
-    /// True if some of the bytes were already damaged on the leader's disk. In a checkpoint: it needs a segment that the leader has lost.
+    /// Whether some of the bytes were already corrupt on the leader's disk. For a checkpoint, whether it refers to a
+    /// segment that the leader has lost.
     #[serde(
         rename = "has_damaged_records",
         default,
@@ -165,7 +168,7 @@ pub(crate) struct Part {
     pub(crate) has_corrupt_records: bool,
 }
 
-/// The fields that all formats have.
+/// The fields common to all format versions.
 #[derive(Deserialize)]
 struct Version {
     format: u32,
@@ -174,11 +177,11 @@ struct Version {
 
 impl Manifest {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let json = serde_json::to_string(self).expect("texts and numbers are valid in JSON");
+        let json = serde_json::to_string(self).expect("a manifest always serializes to JSON");
         format!("{json}\n{}\n", crc32c::crc32c(json.as_bytes())).into_bytes()
     }
 
-    /// Decodes the object with the manifest `number`.
+    /// Decodes manifest `number` and checks its checksum, format version and consistency.
     pub(crate) fn decode(number: u64, bytes: &[u8]) -> anyhow::Result<Self> {
         let text = std::str::from_utf8(bytes).unwrap_or_default();
         let (json, crc) = text.trim_end().rsplit_once('\n').unwrap_or_default();
@@ -206,13 +209,13 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// Fails if this manifest continues another one than the previous one in the bucket, which ends with `previous`.
+    /// Fails if this manifest is on a different timeline from its predecessor in the bucket, which ends at `previous`.
     pub(crate) fn check_start(&self, previous: &RecoveryPoint) -> Result<(), Corrupt> {
         if self.follows_gap || self.start.is_none_or(|start| start == *previous) {
             return Ok(());
         }
         Err(Corrupt(format!(
-            "manifest {} belongs to another history than manifest {}",
+            "the timeline of manifest {} has diverged from manifest {}",
             self.number,
             self.number - 1
         )))
@@ -223,7 +226,7 @@ impl Manifest {
         appended.chain(self.contents.iter().flat_map(Contents::parts))
     }
 
-    /// Estimates the memory of the files and parts that the manifest adds to [`Contents`], in bytes.
+    /// Estimates how many bytes of memory this manifest's files and parts add to [`Contents`].
     pub(crate) fn contents_bytes(&self) -> u64 {
         let (segments, checkpoint) = match &self.contents {
             Some(contents) => (&contents.segments, contents.checkpoint.as_ref()),
@@ -240,7 +243,7 @@ impl Manifest {
         bytes as u64
     }
 
-    /// Returns the token with which a standby takes over, if the cluster was demoted without a loss.
+    /// Returns the promotion token for a standby, if the cluster was demoted without losing messages.
     pub(crate) fn token(&self) -> Option<String> {
         if self.has_loss_in_demotion() {
             return None;
@@ -248,7 +251,7 @@ impl Manifest {
         Some(format!("{}-{}", self.number, self.demotion.as_ref()?))
     }
 
-    /// Returns whether this manifest ends a demotion during which the writer has reported a loss.
+    /// Returns whether this manifest completes a demotion during which the writer reported a loss.
     pub(crate) fn has_loss_in_demotion(&self) -> bool {
         self.demotion.is_some()
             && self
@@ -257,7 +260,8 @@ impl Manifest {
                 .is_some_and(|loss| loss.demotion == self.demotion)
     }
 
-    /// Returns whether this manifest ends the demotion of a token. After a repair, it has another number than the token.
+    /// Returns whether this manifest completes the demotion that issued `token`. The manifest number in the token is
+    /// ignored, because a repair changes it.
     pub(crate) fn accepts_token(&self, token: &str) -> bool {
         token
             .split_once('-')
@@ -290,7 +294,7 @@ impl RecoveryPoint {
         }
     }
 
-    /// Returns the number of bytes of a segment that belong to this moment.
+    /// Returns how many bytes of `segment` belong to this recovery point.
     pub(crate) fn used_len(&self, segment: u32, file_len: u64) -> u64 {
         if segment == self.segment {
             self.offset.into()
@@ -301,7 +305,7 @@ impl RecoveryPoint {
 }
 
 impl Contents {
-    /// Continues with the next manifest.
+    /// Applies the next manifest.
     pub(crate) fn apply(&mut self, manifest: &Manifest) {
         match &manifest.contents {
             Some(contents) => self.clone_from(contents),
@@ -318,7 +322,7 @@ impl Contents {
         }
     }
 
-    /// Removes the parts after a moment. The last part may still have later bytes.
+    /// Drops the parts after a recovery point. The last remaining part may extend past it.
     pub(crate) fn cut(&mut self, recovery_point: &RecoveryPoint) {
         self.segments
             .retain(|seq, _| *seq <= recovery_point.segment);
@@ -328,7 +332,7 @@ impl Contents {
         }
     }
 
-    /// Returns the parts from `point` on, which is the start of a part or of a segment.
+    /// Returns the parts from `point` onwards. `point` must be the start of a part or segment.
     pub(crate) fn after(&self, point: LogPoint) -> Segments {
         let mut later: Segments = self
             .segments
@@ -341,7 +345,7 @@ impl Contents {
         later
     }
 
-    /// Returns whether the leader has uploaded damaged records of these files.
+    /// Returns whether any part was already corrupt when the leader uploaded it.
     pub(crate) fn has_corrupt_records(&self) -> bool {
         self.parts().any(|part| part.has_corrupt_records)
     }
@@ -361,7 +365,7 @@ impl StoredFile {
 }
 
 impl Part {
-    /// Returns whether the intact object can have this length in bytes.
+    /// Returns whether `bytes` is a plausible size for this part's object.
     pub(crate) fn fits_object(&self, bytes: u64) -> bool {
         let expected = if self.lz4 {
             self.lz4_len
@@ -382,7 +386,7 @@ impl Part {
     }
 }
 
-/// Returns the id of a cluster as manifests contain it.
+/// Formats a cluster id the way manifests store it.
 pub(crate) fn cluster_name(id: u128) -> String {
     format!("{id:032x}")
 }
@@ -391,7 +395,7 @@ pub(crate) fn cluster_name(id: u128) -> String {
 pub(crate) mod tests {
     use super::*;
 
-    /// Returns a moment at which segment 0 ends after `time` blocks of 4096 bytes.
+    /// Returns a recovery point at which segment 0 ends after `time` blocks of 4096 bytes.
     pub(crate) fn recovery_point(time: u64) -> RecoveryPoint {
         RecoveryPoint {
             time,

@@ -1,6 +1,7 @@
-//! The state of a restore, a demotion, a loss or a refused backup that all nodes of a cluster need. It is stored in global parameters.
+//! Backup state that every node of a cluster needs, stored as global parameters: restore origin, demotion, disk loss
+//! and divergence.
 //!
-//! Each value contains the id of its cluster. So it has no effect in a cluster that has restored or imported it.
+//! Each value includes its cluster's id, so it has no effect in a cluster that restores or imports it.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -30,35 +31,36 @@ use crate::location::Location;
 use crate::manifest::{Manifest, cluster_name};
 use crate::restore_settings::{Effect, RestoreSettings};
 
-/// The file in the data directory with [`Restored`], until the log has it.
+/// File in the data directory that holds [`Restored`] until it is written to the log.
 const RESTORED_FILE: &str = "restored.json";
 
-/// Reason why the shovels of a restored cluster do not run.
-pub const SHOVELS_STOPPED_REASON: &str = "shovels are stopped after a restore, because those of the original broker may \
-     still run. If it does, delete the restored shovels first, or they take its messages. Then run \
-     `warren backup start-shovels`";
+/// Explains to the user why a restored cluster's shovels aren't running.
+pub const SHOVELS_STOPPED_REASON: &str = "shovels are stopped after a restore, because the original broker may still \
+    be running its own. If so, delete the restored shovels first, or they will take its messages. Then run `warren \
+    backup start-shovels`";
 
 /// The origin of a restored cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Restored {
     /// Id of the new cluster.
     pub(crate) cluster: String,
-    /// Id of the cluster that wrote the restored moment.
+    /// Id of the cluster that wrote the restored recovery point.
     #[serde(default)]
     pub(crate) original: String,
     pub(crate) source: String,
-    /// The restored moment, in RFC 3339.
+    /// The restored recovery point, in RFC 3339.
     pub(crate) time: String,
-    /// `None`: an earlier release has restored the cluster.
+    /// `None` if an earlier release restored the cluster.
     pub(crate) settings: Option<RestoreSettings>,
     pub(crate) takeover: Takeover,
-    /// The first damage whose loss was accepted, or a recent loss on the writer's disk. Messages from before `time` may be missing, too.
+    /// The first corruption that was accepted as a loss, or a recent loss on the writer's disk. If set, messages from
+    /// before `time` may be missing too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) corruption: Option<String>,
-    /// The time of the old writer's last known change in RFC 3339, if its backup lacked it.
+    /// The time of the old writer's last known change in RFC 3339, if its backup didn't include that change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) missing_until: Option<String>,
-    /// The end of the backup that this cluster continues. `None`: it needs an empty destination.
+    /// The end of the backup that this cluster may continue. With `None`, it needs an empty destination.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) predecessor: Option<Predecessor>,
 }
@@ -70,17 +72,17 @@ pub(crate) struct Predecessor {
     pub(crate) index: u64,
 }
 
-/// The reason why a cluster began with the messages of another one.
+/// How a cluster came to start with another cluster's messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Takeover {
-    /// A restore. The other cluster may still run.
+    /// A manual restore. The other cluster may still be running.
     Restore,
-    /// A standby has accepted the token of the other cluster, and has all its messages.
+    /// A standby was promoted with the other cluster's token, and has all of its messages.
     Switchover,
-    /// A standby has taken over without a token.
+    /// A standby was promoted without a token.
     Failover,
-    /// A new broker has restored the backup at its own destination, whose writer was silent.
+    /// A new broker restored the backup at its own destination after the writer became unresponsive.
     Automatic,
 }
 
@@ -101,14 +103,14 @@ impl Restored {
     }
 }
 
-/// Returns the milliseconds since the restored moment at the first start after a restore, and otherwise 0. Messages must not
-/// expire for this time, in which no consumer could take them.
+/// On the first start after a restore, returns the age of the restored recovery point in milliseconds; otherwise 0.
+/// This time must not count towards message TTLs, because no consumer could have received the messages.
 ///
 /// # Errors
-/// The file with the origin of the data directory is damaged.
+/// `restored.json` in the data directory is unreadable or corrupt.
 pub fn age_of_restore(data_dir: &Path) -> anyhow::Result<u64> {
     match Restored::read(data_dir)? {
-        // A planned swap is like a restart. Its last moment can be old, because an idle broker has no new ones.
+        // Treat a switchover like a restart. Its last recovery point may be old merely because the broker was idle.
         Some(restored) if restored.takeover != Takeover::Switchover => {
             let time = parse_time(&restored.time)
                 .map_err(|reason| anyhow!("the restored time {reason}"))?;
@@ -118,19 +120,19 @@ pub fn age_of_restore(data_dir: &Path) -> anyhow::Result<u64> {
     }
 }
 
-/// Reads and changes the parameters of this node's cluster.
+/// Reads and updates this cluster's backup parameters.
 pub struct Parameters {
     topology: Arc<ArcSwap<Topology>>,
     metadata: MetadataHandle,
-    /// Changes whenever the topology may have other global parameters.
+    /// Signalled whenever the global parameters may have changed.
     changes: watch::Sender<()>,
     cluster_id: u128,
-    /// Id of the demotion with which this process has started.
+    /// Id of the demotion in effect when this process started.
     pub(crate) demotion: Option<String>,
 }
 
 impl Parameters {
-    /// Reads the demotion with which a node has started.
+    /// Creates the handle, and remembers whether the node started demoted.
     pub fn new(node: &Handles) -> Self {
         let cluster_id = node.log.cluster_id();
         Self {
@@ -142,7 +144,7 @@ impl Parameters {
         }
     }
 
-    /// Returns whether this process has started with a demotion. It then serves no clients.
+    /// Returns whether the cluster was demoted when this process started, in which case it serves no clients.
     pub fn has_started_demoted(&self) -> bool {
         self.demotion.is_some()
     }
@@ -152,10 +154,10 @@ impl Parameters {
         demotion(topology, self.cluster_id).is_some()
     }
 
-    /// Writes the origin of a restored data directory to the log at its first start, and returns whether this is that start.
+    /// On the first start after a restore, writes the restore's origin to the log and returns true.
     ///
     /// # Errors
-    /// The parameters cannot be stored, so that the shovels would start.
+    /// The parameters cannot be stored. The node must not continue, or the restored shovels would start.
     pub async fn record_restore(&self, data_dir: &Path) -> anyhow::Result<bool> {
         let Some(restored) = Restored::read(data_dir)? else {
             return Ok(false);
@@ -164,7 +166,7 @@ impl Parameters {
         let mut shovels = topology.vhosts().flat_map(Vhost::shovels);
         let is_migrating = topology.migration().is_some_and(|it| !it.vhosts.is_empty());
         let moves_messages = shovels.next().is_some() || is_migrating;
-        // A restored move cannot be told from a new one.
+        // A restored `warren move` is indistinguishable from a new one, so if there is one, no move may run.
         let has_move = topology
             .vhosts()
             .flat_map(Vhost::shovels)
@@ -181,10 +183,11 @@ impl Parameters {
         Ok(true)
     }
 
-    /// Reports a problem if the section `[restore]` asks for another moment than the one with which this cluster began.
+    /// Raises a health issue if `[restore]` asks for a different recovery point from the one that this cluster started
+    /// with.
     ///
     /// # Errors
-    /// The section asks for a promotion that this cluster has not made. Clients would get old messages.
+    /// `[restore]` asks for a promotion that this cluster never made, so clients would get stale messages.
     pub fn check_restore(&self, config: &RestoreConfig, problems: &Problems) -> anyhow::Result<()> {
         let used = match self.origin().map(|restored| restored.settings) {
             Some(Some(settings)) => settings,
@@ -196,9 +199,9 @@ impl Parameters {
             return Ok(());
         }
         let message = format!(
-            "the restore or promotion from {} has no effect, because this broker had a log before it got these settings. To \
-             get the messages of that backup, use empty volumes. To keep the present ones, remove the section [restore] \
-             (spec.restore or spec.standbyOf), and restart the broker",
+            "the restore or promotion from {} has no effect, because this broker already had data when it got these \
+             settings. To restore that backup, use empty volumes. To keep the current messages, remove the [restore] \
+             section (spec.restore or spec.standbyOf) and restart the broker",
             config.source
         );
         ensure!(effect == Effect::Ignored, message);
@@ -225,9 +228,9 @@ impl Parameters {
                 && last.demotion.is_none()
             {
                 let message = format!(
-                    "this volume was restored to {}, but {} now has data up to {}. A restore happens only once, so use empty \
-                     volumes to get that data. To keep this volume, make sure that no client uses the original broker, remove \
-                     the section [restore] (spec.restore or spec.standbyOf), and restart",
+                    "this volume was restored to {}, but {} now has data up to {}. A restore happens only once, so \
+                     use empty volumes to get that data. To keep this volume, make sure that no client uses the \
+                     original broker, remove the [restore] section (spec.restore or spec.standbyOf), and restart",
                     restored.time,
                     source.url,
                     rfc3339(last.end.time)
@@ -241,7 +244,7 @@ impl Parameters {
         serde_json::from_value(find(&self.topology.load(), RESTORED, self.cluster_id)?).ok()
     }
 
-    /// Returns whether this cluster began with the end of this manifest, and may write the next one.
+    /// Returns whether this cluster was restored from the end of `manifest`, and so may write the next one.
     pub(crate) fn is_successor_of(&self, manifest: &Manifest) -> bool {
         self.origin()
             .and_then(|restored| restored.predecessor)
@@ -259,24 +262,26 @@ impl Parameters {
         Some(value)
     }
 
-    /// Returns the name of this cluster in backups. A restore and a promotion create another cluster.
+    /// Returns this cluster's id as it appears in backups. A restore or promotion creates a cluster with a new id.
     pub fn cluster(&self) -> String {
         cluster_name(self.cluster_id)
     }
 
-    /// Returns whether this cluster has taken over from a demoted one, and so has all its changes.
+    /// Returns whether this cluster took over in a switchover, and so has all of its predecessor's changes.
     pub fn is_planned_successor(&self) -> bool {
         self.origin()
             .is_some_and(|it| matches!(it.takeover, Takeover::Switchover))
     }
 
-    /// Returns whether the migration must not run. See [`Self::may_run`] for each shovel.
+    /// Returns whether a demotion or restore has stopped shovels and the migration. For a single shovel, use
+    /// [`Self::may_run`].
     pub fn are_shovels_stopped(&self) -> bool {
         let topology = self.topology.load();
         self.demotion.is_some() || find(&topology, SHOVELS_STOPPED, self.cluster_id).is_some()
     }
 
-    /// Returns whether a shovel may run. A user can move messages out of a restored copy without starting its other shovels.
+    /// Returns whether a shovel may run. `warren move` is exempt, so that users can move messages out of a restored
+    /// copy without starting its other shovels.
     pub fn may_run(&self, shovel: &Shovel) -> bool {
         if self.demotion.is_some() {
             return false;
@@ -287,7 +292,7 @@ impl Parameters {
         }
     }
 
-    /// Returns the change that begins a demotion.
+    /// Returns the topology change that demotes this cluster.
     pub fn demote(&self) -> Administration {
         let id = format!("{:016x}", random() as u64);
         put(
@@ -296,22 +301,22 @@ impl Parameters {
         )
     }
 
-    /// Waits until a demotion begins or ends. The node then has to start again.
+    /// Waits until a demotion starts or ends, after which the node has to restart.
     pub async fn demotion_changed(&self) {
         let mut changes = self.changes.subscribe();
         while demotion(&self.topology.load(), self.cluster_id) == self.demotion {
-            // The sender is a field of `self`.
+            // Can't fail, because `self` holds the sender.
             let _ = changes.changed().await;
         }
     }
 
-    /// Returns the destination whose backup differs from the cluster's log.
+    /// Returns the destination whose backup has diverged from this cluster's log, if any.
     pub(crate) fn diverged_from(&self) -> Option<String> {
         let value = find(&self.topology.load(), BACKUP_DIVERGED, self.cluster_id)?;
         Some(value["destination"].as_str()?.to_owned())
     }
 
-    /// Changes the result of [`Self::diverged_from`] on all nodes.
+    /// Sets [`Self::diverged_from`] on all nodes.
     pub(crate) async fn set_diverged_from(&self, destination: Option<&str>) -> anyhow::Result<()> {
         if self.diverged_from().as_deref() == destination {
             return Ok(());
@@ -329,13 +334,13 @@ impl Parameters {
         self.change(administration).await
     }
 
-    /// Returns the id of the last loss of damaged records.
+    /// Returns an id for the last time that corrupt records were dropped.
     pub(crate) fn loss(&self) -> Option<String> {
         let value = find(&self.topology.load(), BACKUP_LOSS, self.cluster_id)?;
         Some(value["id"].as_str()?.to_owned())
     }
 
-    /// Changes the result of [`Self::loss`] to a new id on all nodes.
+    /// Gives [`Self::loss`] a new id on all nodes.
     pub(crate) async fn record_loss(&self) -> anyhow::Result<()> {
         let id = format!("{:016x}", random() as u64);
         let value = json!({"cluster": cluster_name(self.cluster_id), "id": id});
@@ -353,15 +358,13 @@ impl Parameters {
             .metadata
             .request(MetadataRequest::Topology(request))
             .await
-            .context("the node stops")?;
-        answer.map_err(|refusal| {
-            anyhow!("cannot store a global parameter of the backup: {refusal:?}")
-        })?;
+            .context("the node is shutting down")?;
+        answer.map_err(|refusal| anyhow!("cannot store a backup parameter: {refusal:?}"))?;
         Ok(())
     }
 }
 
-/// Returns whether a shovel empties a queue of this broker once, like those of `warren move`.
+/// Returns whether a shovel drains a local queue once, as those created by `warren move` do.
 fn is_move(shovel: &Shovel) -> bool {
     let definition: Json = serde_json::from_str(&shovel.definition.0).unwrap_or_default();
     let source = definition["src-uri"].as_str().unwrap_or_default();
@@ -374,7 +377,7 @@ fn demotion(topology: &Topology, cluster_id: u128) -> Option<String> {
     Some(value["id"].as_str()?.to_owned())
 }
 
-/// Returns the change that ends a demotion.
+/// Returns the topology change that cancels a demotion.
 pub fn end_demotion() -> Administration {
     Administration::DeleteGlobalParameter {
         name: DEMOTED.to_owned(),

@@ -1,12 +1,13 @@
-//! Fills an empty data directory from a backup, and makes it the directory of a new cluster.
+//! Restores a backup into an empty data directory, and turns it into a new cluster.
 //!
 //! ```text
-//! restoring/     the files of the log; the name of a checkpoint identifies its upload
-//! restoring.json the moment for which `restoring/` has all bytes
-//! replacement/   both of these for a moment that shares no files with them, until a standby has downloaded it
+//! restoring/     the log files; a checkpoint's name identifies its upload
+//! restoring.json the recovery point that `restoring/` holds completely
+//! replacement/   the same two for a recovery point that shares no files with them, while a standby downloads it
 //! ```
 //!
-//! The directory `restoring` gets the name `log` last. So no broker opens half a log, and a restore can continue after a crash.
+//! Renaming `restoring` to `log` is the last step, so a broker never opens a partial log, and a restore can resume
+//! after a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -49,20 +50,20 @@ const STAGING_DIRECTORY: &str = "restoring";
 const STATE_FILE: &str = "restoring.json";
 const REPLACEMENT_DIRECTORY: &str = "replacement";
 
-/// Memory limit of the process for each part that is downloaded at once, in bytes. A download needs up to 12 MiB.
+/// Allow one concurrent download per this many bytes of memory limit. A download uses up to 12 MiB.
 const MEMORY_PER_DOWNLOAD: u64 = 64 << 20;
 
 const DOWNLOADS_MAX: u64 = 8;
 
-const NO_RECOVERY_POINT: &str = "no moment of the backup is downloaded yet";
+const NO_RECOVERY_POINT: &str = "no recovery point has been downloaded yet";
 
-/// Restores the last moment up to `time`, or the latest one, to a data directory without a log. Needs a runtime with several
-/// threads.
+/// Restores the last recovery point at or before `time`, or the latest one, into a data directory without a log.
+/// Requires a multi-threaded runtime.
 ///
-/// `accepts_loss`: continues without damaged objects, and lists them in the result.
+/// With `accepts_loss`, skips corrupt objects and lists them in the result.
 ///
 /// # Errors
-/// The directory has a log, or the backup has no such moment, cannot be read, or is damaged.
+/// The directory has a log, or the backup has no such recovery point, cannot be read, or is corrupt.
 pub async fn restore(
     location: &Location,
     time: Option<u64>,
@@ -71,10 +72,10 @@ pub async fn restore(
 ) -> anyhow::Result<Verified> {
     ensure!(
         !has_data(data_dir),
-        "{} is the data directory of a broker, and a restore never replaces messages. Choose an empty directory",
+        "{} is the data directory of a broker, and a restore never overwrites messages. Choose an empty directory",
         data_dir.display()
     );
-    // All segments are open at once.
+    // The restore keeps every segment open at once.
     raise_file_limit();
     let bucket = Bucket::open(location)?;
     let mut salvaged = salvage::find(&bucket, time, accepts_loss).await?;
@@ -108,28 +109,30 @@ pub(crate) fn has_data(data_dir: &Path) -> bool {
     is_member || data_dir.join("log").exists()
 }
 
-/// Returns whether a restore has begun in a data directory.
+/// Returns whether a data directory holds an unfinished restore.
 pub(crate) fn is_unfinished(data_dir: &Path) -> bool {
     data_dir.join(STAGING_DIRECTORY).exists() && !data_dir.join("log").exists()
 }
 
-/// A data directory during a restore. No other process can open it meanwhile.
+/// A data directory that is being restored. It stays locked against other processes.
 pub(crate) struct RestoredDirectory {
     data_dir: PathBuf,
     disk: FileDisk,
-    /// `None`: the directory has no complete moment.
+    /// `None` until a recovery point is completely downloaded.
     state: Option<State>,
-    /// Objects that were written to the files since the last complete moment.
+    /// Objects written to the files since the last complete recovery point.
     written: BTreeSet<String>,
-    /// Damaged files that were downloaded again in vain, with the [full copy](Manifest::full_backup_started) of that time.
+    /// Files that were still corrupt after a second download, each with the
+    /// [full backup](Manifest::full_backup_started) that was tried.
     corrupt_in_backup: BTreeMap<String, u64>,
-    /// The [process](Manifest::process) whose log differs from the files. Each comparison would download a segment again.
+    /// The [process](Manifest::process) whose timeline is known to have diverged. Cached because each comparison
+    /// downloads a segment.
     diverged: Option<u64>,
     /// The unfinished download in [`REPLACEMENT_DIRECTORY`].
     replacement: Option<Box<Self>>,
 }
 
-/// A moment for which the files have all bytes. They may have later ones, too.
+/// A recovery point that the files hold completely. They may contain later bytes too.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct State {
     cluster: String,
@@ -139,18 +142,18 @@ struct State {
     end: Downloaded,
     /// See [`Manifest::recent_loss`].
     recent_loss: Option<DiskLoss>,
-    /// True if the writer has marked some of the bytes as damaged.
+    /// Whether the writer marked any of the bytes as corrupt.
     #[serde(default)]
     #[serde(rename = "has_damaged_records")]
     has_corrupt_records: bool,
-    /// Name of the file with the checkpoint.
+    /// Name of the checkpoint file.
     checkpoint: Option<String>,
-    /// Number of needed bytes in each file.
+    /// How many bytes of each file belong to the recovery point.
     used: BTreeMap<String, u64>,
 }
 
 impl RestoredDirectory {
-    /// Begins a restore, or continues one.
+    /// Starts a restore, or resumes an interrupted one.
     pub(crate) fn open(data_dir: &Path) -> anyhow::Result<Self> {
         data_directory::create(data_dir)?;
         let is_continued = is_unfinished(data_dir);
@@ -174,24 +177,24 @@ impl RestoredDirectory {
         Ok(directory)
     }
 
-    /// Returns the moment for which the directory has all files.
+    /// Returns the last recovery point that is completely downloaded.
     pub(crate) fn recovery_point(&self) -> Option<RecoveryPoint> {
         self.state.as_ref().map(|state| state.end.recovery_point)
     }
 
-    /// Returns the writer's last loss before this moment.
+    /// Returns the writer's last loss before this recovery point.
     pub(crate) fn recent_loss(&self) -> Option<&DiskLoss> {
         self.state.as_ref()?.recent_loss.as_ref()
     }
 
-    /// Returns the number of parts that were downloaded for the next moment.
+    /// Returns how many parts have been downloaded towards the next recovery point.
     pub(crate) fn pending_parts(&self) -> usize {
         let replacement = self.replacement.as_ref();
         self.written.len() + replacement.map_or(0, |directory| directory.written.len())
     }
 
-    /// Like [`download`](Self::download), but always keeps the last moment until `plan` is complete. Fails unless `plan`
-    /// continues that moment.
+    /// Like [`download`](Self::download), but never gives up the current recovery point before `plan` is complete.
+    /// Fails unless `plan` is on the same timeline.
     pub(crate) async fn follow(
         &mut self,
         bucket: &Bucket,
@@ -210,9 +213,10 @@ impl RestoredDirectory {
         if let Some(state) = &self.state {
             ensure!(
                 state.has_corrupt_records || !plan.contents.has_corrupt_records(),
-                "the writer has uploaded its log again with damaged records, and this standby may have their last intact \
-                 copy. It keeps its moment, {}, also in a forced promotion, until the writer's backup is intact. Unless a \
-                 cluster repairs the records, promote this standby away from your applications, and move its messages",
+                "the writer has re-uploaded its message log with corrupt records, and this standby may hold their \
+                 last intact copy. It stays at {}, even in a failover, until the writer's backup is intact. Unless a \
+                 cluster repairs the records, promote this standby in isolation from your applications and move its \
+                 messages",
                 rfc3339(state.end.recovery_point.time)
             );
         }
@@ -227,7 +231,7 @@ impl RestoredDirectory {
         self.adopt_replacement()
     }
 
-    /// Fails if `plan` may lack records that the directory has.
+    /// Fails if `plan` may be missing records that the directory already has.
     async fn check_timeline(&mut self, bucket: &Bucket, plan: &RestorePlan) -> anyhow::Result<()> {
         let Some(state) = &self.state else {
             return Ok(());
@@ -244,33 +248,35 @@ impl RestoredDirectory {
         let cause = match relation {
             Relation::Continues => return Ok(()),
             _ if state.cluster != plan.manifest.cluster => {
-                "the source now has the backup of another cluster, which may lack messages of this standby"
+                "the source now has the backup of another cluster, which may be missing messages that this standby has"
             }
             Relation::Shorter => {
-                "the backup has lost records that this standby has. Wait for the writer to upload them again, unless it has returned to a snapshot"
+                "the backup has lost records that this standby has. Wait for the writer to upload them again, unless \
+                 it was rolled back to a snapshot"
             }
             Relation::Diverged => {
-                "the backup has other records than this standby, so its writer has returned to a snapshot"
+                "the backup's timeline has diverged from this standby's, so its writer was rolled back to a snapshot"
             }
             Relation::Unknown => {
-                "the backup no longer has the moment of this standby, so its writer may have returned to a snapshot"
+                "the backup no longer has this standby's recovery point, so its writer may have been rolled back to a \
+                 snapshot"
             }
         };
         bail!(
-            "{cause}. This standby keeps its moment, {}, also in a forced promotion. To discard it and follow the backup, \
-             which ends at {}, start the standby with an empty volume",
+            "{cause}. This standby stays at {}, even in a failover. To discard its data and follow the backup, which \
+             ends at {}, restart the standby with an empty volume",
             rfc3339(state.end.recovery_point.time),
             rfc3339(plan.recovery_point.time)
         )
     }
 
-    /// Moves the files of a complete replacement to this directory. Can be repeated after a crash or an error.
+    /// Moves the files of a completed replacement into this directory. Safe to repeat after a crash or error.
     fn adopt_replacement(&mut self) -> anyhow::Result<()> {
         let directory = self.data_dir.join(REPLACEMENT_DIRECTORY);
         let Some(state) = State::read(&directory)? else {
             return Ok(());
         };
-        // Until all files are moved, they belong to two moments.
+        // Until all files have moved, the directory is a mix of two recovery points.
         self.state = None;
         for name in state.used.keys() {
             let source = directory.join(STAGING_DIRECTORY).join(name);
@@ -293,8 +299,8 @@ impl RestoredDirectory {
         Ok(())
     }
 
-    /// Downloads the bytes of `plan` that the directory lacks. After an error, the directory still has its last moment, unless
-    /// `plan` does not continue that one.
+    /// Downloads whatever the directory is missing for `plan`. After an error, the directory still has its last
+    /// recovery point, unless `plan` doesn't build on it.
     pub(crate) async fn download(
         &mut self,
         bucket: &Bucket,
@@ -309,7 +315,7 @@ impl RestoredDirectory {
         self.extend(bucket, plan).await
     }
 
-    /// Downloads the bytes between the directory's moment and `plan`, which continues it.
+    /// Downloads the bytes between the directory's recovery point and `plan`, which must build on it.
     async fn extend(&mut self, bucket: &Bucket, plan: &RestorePlan) -> anyhow::Result<()> {
         let (next, files) = State::of(plan);
         if self.state.as_ref() == Some(&next) {
@@ -337,7 +343,8 @@ impl RestoredDirectory {
         self.save(Some(next))
     }
 
-    /// Verifies all records of `plan`, which is downloaded, and downloads damaged files again. Returns the damage that remains.
+    /// Verifies every record of the downloaded `plan`, and downloads corrupt files again. Returns any corruption that
+    /// remains.
     pub(crate) async fn check(
         &mut self,
         bucket: &Bucket,
@@ -355,12 +362,12 @@ impl RestoredDirectory {
                 .retain(|name, _| self.corrupt_in_backup.get(name) != Some(&full_backup_started));
             if corrupt.is_empty() {
                 return Ok(Some(format!(
-                    "the log in the backup has damaged records ({first})"
+                    "the message log in the backup has corrupt records ({first})"
                 )));
             }
             for (name, reason) in corrupt {
                 if let Some((_, stored)) = files.iter().find(|(other, _)| *other == name) {
-                    warn!(reason, "downloading a damaged file of the log again");
+                    warn!(reason, "downloading a corrupt log file again");
                     self.download_again(bucket, &name, stored)
                         .await
                         .context(reason)?;
@@ -370,7 +377,8 @@ impl RestoredDirectory {
         }
     }
 
-    /// Verifies all records of the last complete moment. Returns the names of damaged files, each with a reason.
+    /// Verifies every record of the last complete recovery point. Returns the corrupt files by name, each with a
+    /// reason.
     pub(crate) async fn corrupt_files(&self) -> anyhow::Result<BTreeMap<String, String>> {
         let state = self.state.clone().context(NO_RECOVERY_POINT)?;
         let log = DownloadedLog {
@@ -382,7 +390,7 @@ impl RestoredDirectory {
         blocking::run(move || log.corrupt_files()).await?
     }
 
-    /// Replaces a file when its new copy is complete.
+    /// Downloads a file again, and replaces the old one only when the new copy is complete.
     async fn download_again(
         &self,
         bucket: &Bucket,
@@ -430,7 +438,7 @@ impl RestoredDirectory {
         Ok(self.disk.sync_dir()?)
     }
 
-    /// Stores the state, and then deletes the files that it does not need.
+    /// Persists `state`, then deletes the files that it doesn't need.
     fn save(&mut self, state: Option<State>) -> anyhow::Result<()> {
         replace_file(&self.data_dir, STATE_FILE, &serde_json::to_vec(&state)?)?;
         self.state = state;
@@ -448,7 +456,8 @@ impl RestoredDirectory {
         Ok(self.disk.sync_dir()?)
     }
 
-    /// Makes the last complete moment the log of a new cluster, whose only member this node is. Returns the cluster's id.
+    /// Turns the last complete recovery point into the log of a new cluster with this node as its only member. Returns
+    /// the cluster id.
     ///
     /// See [`Restored`] for the arguments.
     pub(crate) fn finish(
@@ -498,11 +507,11 @@ impl RestoredDirectory {
         Ok(cluster_id)
     }
 
-    /// Replaces the records after a moment by zeros.
+    /// Zeroes the records after a recovery point.
     fn erase_after(&self, recovery_point: &RecoveryPoint) -> io::Result<()> {
         static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
         let file = match self.disk.open(&file_name(recovery_point.segment)) {
-            // A forced promotion continues without a lost segment.
+            // A failover proceeds even if the segment is lost.
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             file => file?,
         };
@@ -516,7 +525,7 @@ impl RestoredDirectory {
 }
 
 impl State {
-    /// Returns the state in a data directory, or `None` if it has no complete moment.
+    /// Reads a data directory's state. Returns `None` if it has no complete recovery point.
     fn read(data_dir: &Path) -> anyhow::Result<Option<Self>> {
         let path = data_dir.join(STATE_FILE);
         match fs::read(&path) {
@@ -526,7 +535,7 @@ impl State {
         }
     }
 
-    /// Returns the state with all bytes of `plan`, and its files by name.
+    /// Returns the state after downloading `plan`, and the plan's files by name.
     fn of(plan: &RestorePlan) -> (Self, Vec<(String, &StoredFile)>) {
         let mut files = Vec::new();
         let mut used = BTreeMap::new();
@@ -538,7 +547,8 @@ impl State {
             files.push((file_name(*seq), file));
         }
         let checkpoint = plan.contents.checkpoint.as_ref().map(|stored| {
-            // Two nodes or two histories can have different checkpoints with one id. Names of objects are random.
+            // Different nodes or timelines can produce different checkpoints with the same id, so mix in the random
+            // object name.
             let object = stored.file.parts.first().map_or("", |part| &part.object);
             let name = format!(
                 "checkpoint-{}-{:08x}",
@@ -566,16 +576,17 @@ impl State {
     }
 }
 
-/// A part that a file lacks.
+/// A part that has yet to be written to its file.
 struct Download {
     file: Arc<File>,
     part: Part,
-    /// Bytes at the start of the part that the file has. They stay, because they may come from another node.
+    /// Leading bytes of the part that the file already has. They aren't overwritten, because they may come from a
+    /// different node.
     skipped: usize,
 }
 
 impl Download {
-    /// `known`: the number of bytes that the file has.
+    /// `known` is how many bytes the file already has.
     fn new(file: &Arc<File>, part: &Part, known: u64) -> Self {
         Self {
             file: Arc::clone(file),
@@ -603,7 +614,7 @@ mod tests {
     use crate::manifest::Contents;
     use crate::manifest::tests::manifest;
 
-    /// Returns a moment with a new origin. Its time is `origin`, like each byte of its two segments.
+    /// Returns a plan with a new origin. Its time, and every byte of its two segments, equals `origin`.
     async fn point(bucket: &Bucket, origin: u8) -> RestorePlan {
         let number = origin.into();
         let mut contents = Contents::default();

@@ -1,28 +1,29 @@
-//! Compares the section `[restore]` with the one that has filled the volume. A restore never replaces a log, so other settings
-//! have no effect.
+//! Compares the current `[restore]` section with the one that filled the volume. A restore never overwrites a log, so
+//! changing the settings afterwards has no effect.
 
 use serde::{Deserialize, Serialize};
 use warren_config::RestoreConfig;
 
-/// The settings that have selected the first moment of a cluster. They are empty if it had no section `[restore]`.
+/// The settings that selected a cluster's initial recovery point. Empty if there was no `[restore]` section.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct RestoreSettings {
     source: String,
-    /// Milliseconds since 1970.
+    /// Unix time in milliseconds.
     time: Option<u64>,
     standby: bool,
     /// The id of the demotion in the promotion token.
     demotion: Option<String>,
 }
 
-/// The meaning of the current settings for a cluster that has a log.
+/// What the current settings mean for a cluster that already has a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// The cluster began with their moment.
+    /// The cluster started from the recovery point that they select.
     Applied,
-    /// They ask for another moment. Somebody may only have edited them after the restore, so the cluster keeps serving.
+    /// They select a different recovery point. Someone may just have edited them after the restore, so the cluster
+    /// keeps serving.
     Ignored,
-    /// They ask for a promotion that this cluster has not made. Its clients would get old messages.
+    /// They ask for a promotion that this cluster never made, so its clients would get stale messages.
     OldVolume,
 }
 
@@ -36,7 +37,7 @@ impl RestoreSettings {
     }
 
     pub(crate) fn of(config: &RestoreConfig) -> Self {
-        // The number before the id changes with a repair of the backup.
+        // Ignore the manifest number before the id, because repairing the backup changes it.
         let demotion = config.token().and_then(|token| token.rsplit('-').next());
         Self {
             standby: config.standby,
@@ -53,9 +54,9 @@ impl RestoreSettings {
         }
         let is_same = self.source == wanted.source && self.time == wanted.time;
         match (&self.demotion, &wanted.demotion) {
-            // The source may have been a copy of the bucket.
+            // Don't compare the sources: one may be a replica of the other bucket.
             (Some(used), Some(given)) if used == given => Effect::Applied,
-            // The old broker may have returned after a forced swap, and may be demoted now.
+            // The old broker may have come back after a failover and been demoted since.
             (None, Some(_)) if is_same => Effect::Ignored,
             (_, Some(_)) => Effect::OldVolume,
             (Some(_), None) if is_promotion => Effect::Ignored,
@@ -69,13 +70,13 @@ impl RestoreSettings {
 mod tests {
     use super::*;
 
-    /// Returns the settings for a source and `restore`, `waiting`, `forced` or a token.
+    /// Returns the settings for a source and `restore`, `waiting`, `failover` or a token.
     fn config(text: &str) -> RestoreConfig {
         let (source, mode) = text.split_once(' ').unwrap();
         RestoreConfig {
             source: source.to_owned(),
             standby: mode != "restore",
-            accept_loss: mode == "forced",
+            accept_loss: mode == "failover",
             promotion_token: if mode.contains('-') {
                 mode.to_owned()
             } else {
@@ -89,16 +90,16 @@ mod tests {
     fn only_a_promotion_that_the_cluster_has_not_made_stops_it() {
         for (used, current, expected) in [
             ("east restore", "east/ restore", Effect::Applied),
-            ("east forced", "east forced", Effect::Applied),
+            ("east failover", "east failover", Effect::Applied),
             ("east 1-a", "east waiting", Effect::Applied),
             ("copy 1-a", "east 2-a", Effect::Applied),
             ("east restore", "west restore", Effect::Ignored),
-            ("copy forced", "east forced", Effect::Ignored),
-            ("east forced", "east 1-a", Effect::Ignored),
-            ("east 1-a", "east forced", Effect::Ignored),
-            ("east restore", "east forced", Effect::OldVolume),
+            ("copy failover", "east failover", Effect::Ignored),
+            ("east failover", "east 1-a", Effect::Ignored),
+            ("east 1-a", "east failover", Effect::Ignored),
+            ("east restore", "east failover", Effect::OldVolume),
             ("east 1-a", "east 1-b", Effect::OldVolume),
-            ("east forced", "west 1-a", Effect::OldVolume),
+            ("east failover", "west 1-a", Effect::OldVolume),
         ] {
             let effect = RestoreSettings::of(&config(used)).effect_of(&config(current));
             assert_eq!(effect, expected, "{used}, then {current}");

@@ -1,6 +1,7 @@
-//! Finds a moment without its damaged objects, for a user who accepts their loss.
+//! Plans a restore that skips corrupt objects, for users who accept the loss.
 //!
-//! The restored files have zeros in the place of these objects. The log skips them like damage on its own disk.
+//! The restored files contain zeros where those objects would be, and the log skips them as it does corruption on its
+//! own disk.
 
 use std::collections::BTreeSet;
 
@@ -13,19 +14,19 @@ use crate::catalog::{Catalog, RestorePlan};
 use crate::heartbeat::{Beat, Written};
 use crate::manifest::{CORRUPT_RECORDS, Contents, Corrupt, Manifest, Part};
 
-/// Maximum number of manifests by which a restore goes back to find an intact end.
+/// How many manifests a restore may step back to find an intact end.
 const STEPS_MAX: usize = 256;
 
-/// A moment, and a description of each object that it lacks.
+/// A restore plan, and a description of everything that it leaves out.
 pub(crate) struct Salvaged {
     pub(crate) plan: RestorePlan,
     pub(crate) losses: Vec<String>,
-    /// See [`Beat::missing_until`]. Only the latest moment has it.
+    /// See [`Beat::missing_until`]. Only set when restoring the latest recovery point.
     pub(crate) missing_until: Option<String>,
 }
 
 impl Salvaged {
-    /// `beat`: a heartbeat that was read before the manifests.
+    /// `beat` must have been read before the manifests.
     pub(crate) fn new(plan: RestorePlan, losses: Vec<String>, beat: Option<Beat>) -> Self {
         Self {
             missing_until: beat.and_then(|beat| beat.missing_until(&plan.manifest)),
@@ -34,7 +35,7 @@ impl Salvaged {
         }
     }
 
-    /// Describes the omitted objects, and the messages that the writer had lost before the moment.
+    /// Describes the skipped objects, and any messages that the writer had already lost.
     pub(crate) fn describe_losses(&self) -> Vec<String> {
         let mut losses = self.losses.clone();
         losses.extend(
@@ -48,7 +49,8 @@ impl Salvaged {
     }
 }
 
-/// Returns the last moment up to `time`, or the latest one. With `accepts_loss`, downloads its parts and omits the damaged ones.
+/// Plans a restore of the last recovery point at or before `time`, or of the latest one. With `accepts_loss`, downloads
+/// every part and leaves out the corrupt ones.
 pub(crate) async fn find(
     bucket: &Bucket,
     time: Option<u64>,
@@ -63,7 +65,7 @@ pub(crate) async fn find(
         Some(_) => None,
         None => Beat::read(bucket).await?,
     };
-    // The time of the wanted moment, if its manifests are intact.
+    // The time of the requested recovery point, if its manifests are intact.
     let mut wanted = None;
     let mut plan = match find_complete(bucket, time, beat.and_then(|beat| beat.written)).await {
         Ok(plan) if !accepts_loss => {
@@ -83,7 +85,7 @@ pub(crate) async fn find(
             salvage.omit_corrupt_parts(&mut plan.contents).await?;
             if !salvage.losses.is_empty() {
                 let queues =
-                    "any queue that only these objects declare, also with its later messages";
+                    "any queue declared only in these objects, including its later messages";
                 salvage.losses.push(queues.to_owned());
             }
             if plan.contents.has_corrupt_records() {
@@ -104,11 +106,11 @@ pub(crate) async fn find(
             .with_context(|| format!("no restore is possible without {part}"))?;
     }
     anyhow::bail!(
-        "the last {STEPS_MAX} manifests lack their checkpoint or their last records. Choose an earlier time"
+        "the last {STEPS_MAX} manifests are missing their checkpoint or their last records. Choose an earlier time"
     )
 }
 
-/// Like [`RestorePlan::find`], but fails if the bucket has lost the manifests up to `written`.
+/// Like [`RestorePlan::find`], but fails if the bucket ends before `written`.
 async fn find_complete(
     bucket: &Bucket,
     time: Option<u64>,
@@ -132,19 +134,19 @@ async fn find_complete(
 
 struct Salvage<'a> {
     bucket: &'a Bucket,
-    /// The objects that were downloaded without an error.
+    /// Objects that passed their checksum.
     intact: BTreeSet<String>,
     losses: Vec<String>,
 }
 
 impl Salvage<'_> {
-    /// Returns the end of the last manifest up to `time` that is intact and has an intact base.
+    /// Returns the end of the last intact manifest at or before `time` that also has an intact base.
     async fn until(&mut self, mut time: u64) -> anyhow::Result<RestorePlan> {
         let catalog = Catalog::read(self.bucket).await?;
         loop {
             let manifest = catalog.last_intact_until(time).await?;
             let manifest =
-                manifest.context("the backup has no earlier moment with an intact base")?;
+                manifest.context("the backup has no earlier recovery point with an intact base")?;
             if let Some(base) = self.bucket.intact_manifest(manifest.base).await?
                 && base.contents.is_some()
             {
@@ -159,7 +161,7 @@ impl Salvage<'_> {
         }
     }
 
-    /// Returns the end of the manifest `last`, or of the last one before it in the history of `base`.
+    /// Advances from `base` to the end of manifest `last`, stopping early if the timeline diverges.
     async fn at_end(&mut self, base: Manifest, last: u64) -> anyhow::Result<RestorePlan> {
         let mut chain = self.bucket.intact_manifests(base.number + 1..=last);
         let mut plan = RestorePlan::at_base(self.bucket, base)?;
@@ -169,7 +171,7 @@ impl Salvage<'_> {
                     .push(format!("manifest {number}{}", self.period(number).await?));
                 continue;
             };
-            // Behind a missing manifest, only these fields can show another history.
+            // After a missing manifest, these fields are the only evidence of a diverged timeline.
             if next.base != plan.manifest.base || next.end.time < plan.recovery_point.time {
                 break;
             }
@@ -181,7 +183,7 @@ impl Salvage<'_> {
         Ok(plan)
     }
 
-    /// Names a damaged object without which the log would not open, or not end at the moment.
+    /// Names a corrupt object without which the log wouldn't open, or wouldn't end at the recovery point.
     async fn corrupt_essential_part(
         &mut self,
         plan: &RestorePlan,
@@ -194,7 +196,7 @@ impl Salvage<'_> {
             .collect();
         let last = contents.segments.get(&plan.recovery_point.segment);
         let parts = last.map_or(&[][..], |file| &file.parts);
-        // The first part has the header of the segment.
+        // The first part holds the segment header.
         let Some(first) = parts.first().filter(|part| part.offset == 0) else {
             return Ok(Some(format!(
                 "the start of segment {}",
@@ -241,7 +243,7 @@ impl Salvage<'_> {
         Ok(self.intact.contains(&part.object))
     }
 
-    /// Describes the period of a lost manifest, as far as its predecessor shows it.
+    /// Describes the period that a lost manifest covered, as far as its predecessor reveals it.
     async fn period(&self, number: u64) -> anyhow::Result<String> {
         let previous = self.bucket.intact_manifest(number - 1).await?;
         let period =

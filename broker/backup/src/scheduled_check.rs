@@ -1,4 +1,4 @@
-//! Limits the share of its time that a standby spends on a check.
+//! Limits the fraction of time that a standby spends on an expensive check.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use tokio::time::Instant;
 
 use crate::status::reason;
 
-/// The minimum pause after a check, and the ratio between the pause and the duration of the check.
+/// The minimum pause after a check, and the pause as a multiple of the check's duration.
 const PAUSE_AFTER_SUCCESS: (Duration, u32) = (Duration::from_secs(60), 100);
 const PAUSE_AFTER_FAILURE: (Duration, u32) = (Duration::from_secs(10), 4);
 
-/// A check that runs at its first use, and then after pauses.
+/// A check that runs on first use, and afterwards only when its pause has elapsed.
 #[derive(Default)]
 pub(crate) struct ScheduledCheck {
     next: Option<Instant>,

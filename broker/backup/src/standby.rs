@@ -1,13 +1,14 @@
-//! A broker that fills its empty data directory from a backup before it serves clients. A standby does so until its promotion.
-//! A new broker also waits here while its own destination has a backup.
+//! Fills an empty data directory from a backup before the broker serves clients. A standby keeps doing so until it is
+//! promoted, and a new broker waits here while its own destination holds a backup.
 //!
-//! Only the metrics port is open meanwhile:
+//! Call [`Standby::if_needed`], serve [`Standby::router`] on the metrics port, and await [`Standby::run`]. No other
+//! port is open in the meantime.
 //!
 //! | path | response |
 //! |---|---|
 //! | `/startupz`, `/livez` | 200 |
 //! | `/readyz` | 503 with the progress |
-//! | `/restore` | JSON with the `source`, the `time` of the last downloaded moment, a `problem`, and whether the broker is `waiting` at its destination |
+//! | `/restore` | JSON: `source`, the `time` of the last downloaded recovery point, any `problem`, and whether the broker is `waiting` on its destination |
 //! | `/metrics` | the metrics with the prefix `warren_` |
 
 use std::convert::Infallible;
@@ -54,40 +55,41 @@ use crate::salvage::{self, Salvaged};
 use crate::scheduled_check::ScheduledCheck;
 use crate::status::{catch_panic, reason};
 
-/// Marks a volume that has waited as a standby, and contains the URL of its source. Only such a volume can be promoted, so a
+/// Marks a volume that has run as a standby, and holds the URL of its source. Only such a volume can be promoted, so a
 /// leftover setting can't promote a new standby.
 ///
-/// A node that has joined a promoted standby needs no token if it has this file, because it got its log after the promotion.
+/// A node that joined a promoted standby needs no token if it has this file, because it received its log after the
+/// promotion.
 const STANDBY_FILE: &str = "standby.url";
 
-const LEFTOVER_PROMOTION: &str = "this standby was created with promotion_token or accept_loss already set, probably from an \
-     earlier promotion, so it serves no clients. Create it again without them. To start a new broker from the backup instead, \
-     restore it";
+const LEFTOVER_PROMOTION: &str = "this standby was created with promotion_token or accept_loss already set, probably \
+    from an earlier promotion, so it won't serve clients. Create it again without them. To start a new broker from \
+    the backup, use a restore instead";
 
-/// Time between two searches for later manifests. A listing costs more than a read.
+/// How often to list manifests in search of one after a hole. Listing costs more than reading.
 const SEARCH_PERIOD: Duration = Duration::from_secs(20);
 
-/// Maximum time between two failing attempts. Each of them reads all manifests after the last base.
+/// Maximum retry delay. Each attempt reads every manifest since the last base.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(16);
 
-/// Time between two looks for the next manifest.
+/// How often to poll for the next manifest.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Minimum time between two changes of a problem's text.
+/// Minimum time between changes to the health issue's text.
 const PROBLEM_PERIOD: Duration = Duration::from_secs(10);
 
-/// Time without a successful request after which a forced promotion continues with the moment that it has.
+/// A failover proceeds with the data that it has after this long without a successful request.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Number of failures in a row after which a forced promotion continues with the moment that it has.
+/// A failover proceeds with the data that it has after this many consecutive failures.
 const FAILOVER_ATTEMPTS: u32 = 3;
 
-/// The progress of a restore.
+/// A broker that is restoring a backup, or following one, before it serves clients.
 pub struct Standby {
     config: RestoreConfig,
-    /// The broker's own backup, if that is the source.
+    /// The broker's own backup destination, if that is what it restores from.
     destination: Option<Destination>,
-    /// The place of the backup that the broker will write.
+    /// Where the broker will write its own backup once it serves clients.
     next_backup: Option<Location>,
     metrics: Metrics,
     progress: Mutex<Progress>,
@@ -155,21 +157,21 @@ struct Progress {
     problem_since: Instant,
 }
 
-/// The last moment of the source that a standby knows.
+/// The newest recovery point that a standby has found in its source.
 struct Source {
     bucket: Bucket,
     plan: RestorePlan,
-    /// The damaged objects that `plan` omits.
+    /// The corrupt objects that `plan` omits.
     losses: Vec<String>,
-    /// See [`Beat::missing_until`]. Unknown after the first moment.
+    /// See [`Beat::missing_until`]. Only known for the first recovery point.
     missing_until: Option<String>,
-    /// The number of the last manifest that was found unchanged, and the time at which the store has received it.
+    /// The number and store timestamp of the last manifest that was confirmed unchanged.
     compared: Option<(u64, u64)>,
-    /// Earliest time of the next search for manifests behind a missing one.
+    /// When to next search for manifests after a hole.
     next_search: Instant,
 }
 
-/// The checks that accompany the downloads. A promotion starts the process again, so all of them are due then.
+/// Checks that run between downloads. A promotion restarts the process, so all of them run again before the takeover.
 #[derive(Default)]
 struct Checks {
     volume: ScheduledCheck,
@@ -177,7 +179,7 @@ struct Checks {
 }
 
 impl Standby {
-    /// Returns `None` unless this node has to fill its data directory, or to wait, before it serves clients.
+    /// Returns a `Standby` if this node has to restore or wait before it serves clients.
     ///
     /// # Errors
     /// The configuration and the data directory contradict each other.
@@ -188,7 +190,8 @@ impl Standby {
         let data_dir = &config.data_dir;
         let shown = config.data_dir.display();
         let restore = config.restore.as_ref();
-        // The other nodes copy the log from the one that creates the cluster. They have a member file before that.
+        // Only the bootstrapping node restores. The others replicate its log, and have a member file before they have a
+        // log.
         let founds = config
             .cluster
             .as_ref()
@@ -201,12 +204,12 @@ impl Standby {
             };
             ensure!(
                 standby_of.as_ref() == Some(&waiting.source),
-                "restore.standby is true, but {shown} is the data directory of a broker. If this cluster has taken over, remove \
-                 the section [restore]. A new standby needs an empty directory"
+                "restore.standby is true, but {shown} is the data directory of a broker. If this cluster has taken \
+                 over, remove the [restore] section. A new standby needs an empty directory"
             );
             return Ok(None);
         }
-        // The promotion of a standby must not depend on another store.
+        // A standby skips the destination check, so that its promotion doesn't depend on a second store.
         let is_standby = restore.is_some_and(|it| {
             it.is_waiting() || (it.standby && standby_of.as_ref() == Some(&it.source))
         });
@@ -226,7 +229,7 @@ impl Standby {
         let Some(restore) = restore else {
             ensure!(
                 !is_unfinished(data_dir),
-                "{shown} contains an unfinished restore or the data of a standby. Configure the section [restore] again, or \
+                "{shown} contains an unfinished restore or a standby's data. Add the [restore] section again, or \
                  delete the directory"
             );
             return Ok(None);
@@ -262,7 +265,7 @@ impl Standby {
         })
     }
 
-    /// Returns the router of the metrics port.
+    /// Returns the routes to serve on the metrics port.
     pub fn router(self: &Arc<Self>) -> Router {
         let router = Router::new()
             .route("/startupz", get(async || "ok\n"))
@@ -276,18 +279,18 @@ impl Standby {
         server::limit_bodies(router, 0)
     }
 
-    /// Returns when the data directory has the log of a new cluster, or when the broker's destination is empty. Tries again
-    /// while the backup cannot be read. The process then has to start again.
+    /// Runs until the data directory holds the log of a new cluster, or the broker's destination turns out to be empty.
+    /// Keeps retrying while the backup is unreadable. The process must restart afterwards.
     ///
-    /// The result is true for a standby, which may lead before the other listed nodes exist. After a restore, these nodes
-    /// could still form the original cluster.
+    /// Returns true for a promoted standby, which may become leader before the other configured nodes exist. A restored
+    /// node may not, because those nodes could still form the original cluster.
     ///
     /// # Errors
-    /// The data directory cannot be changed.
+    /// The data directory cannot be written.
     pub async fn run(&self, data_dir: &Path) -> anyhow::Result<bool> {
         if self.config.standby && !data_dir.join(STANDBY_FILE).try_exists()? {
             self.set_problem(LEFTOVER_PROMOTION.to_owned());
-            // A change of the settings restarts the process.
+            // Fixing the settings restarts the process.
             return std::future::pending().await;
         }
         let mut destination = self.destination.clone();
@@ -352,7 +355,7 @@ impl Standby {
         if missing_until.is_some() {
             warn!(
                 missing_until,
-                "the backup lacks the last changes that the heartbeat of its writer names"
+                "the backup is missing the last changes announced in its writer's heartbeat"
             );
         }
         block_in_place(|| {
@@ -368,17 +371,18 @@ impl Standby {
         let time = self.time();
         match takeover {
             Takeover::Restore | Takeover::Automatic => {
-                info!(source, time, "the backup is restored")
+                info!(source, time, "backup restored")
             }
             Takeover::Switchover => info!(
                 source,
-                time, "this standby takes over with all messages of the demoted broker"
+                time,
+                "switchover: this standby is taking over with all messages of the demoted broker"
             ),
             Takeover::Failover => warn!(
                 source,
                 time,
-                "this standby takes over without a token; messages that were published after this time are missing, and \
-                 those that were acknowledged after it arrive again"
+                "failover: this standby is taking over without a token. Messages published after this time are \
+                 missing, and messages acknowledged after it will be redelivered"
             ),
         }
         Ok(self.config.standby)
@@ -394,7 +398,7 @@ impl Standby {
         Ok(directory)
     }
 
-    /// Downloads moments until this broker may serve clients.
+    /// Downloads recovery points until this broker may serve clients.
     async fn follow(&self, directory: &mut RestoredDirectory) -> Takeover {
         let mut source = None;
         let mut delay = POLL_INTERVAL;
@@ -405,7 +409,7 @@ impl Standby {
                 Ok(None) => self.metrics.problems.clear(ProblemKind::RestoreFailed),
                 Err(error) => self.failed(&error),
             }
-            // Only a standby continues with later moments.
+            // Only a standby advances from the point that it has. A restore starts each attempt afresh.
             if !self.config.standby {
                 source = None;
             }
@@ -417,7 +421,7 @@ impl Standby {
         }
     }
 
-    /// Reports a lag, also during a long download.
+    /// Reports lag. Runs alongside the downloads, so that a long download can't hide it.
     async fn watch_lag(&self) -> Infallible {
         let source = Location::of_restore(&self.config);
         let mut watch = LagWatch::default();
@@ -439,7 +443,7 @@ impl Standby {
             if let State::Following { lag, .. } = &mut self.progress.lock().state {
                 *lag = failure.as_ref().map(reason);
             }
-            // A failed download is the more exact reason.
+            // Don't overwrite a download failure, which is the more specific reason.
             if let Some(error) = failure
                 && self.problem().is_none()
             {
@@ -448,7 +452,7 @@ impl Standby {
         }
     }
 
-    /// Downloads and checks the next moment. Returns whether this broker may serve clients.
+    /// Downloads and checks the next recovery point. Returns `Some` once this broker may serve clients.
     async fn step(
         &self,
         directory: &mut RestoredDirectory,
@@ -470,7 +474,7 @@ impl Standby {
         if takeover.is_none() {
             ensure!(
                 !source.plan.contents.has_corrupt_records(),
-                "{CORRUPT_RECORDS}. `warren backup status` there shows the remedy"
+                "{CORRUPT_RECORDS}. Run `warren backup status` on the writer to see how to fix this"
             );
             if let State::Following { lag: Some(lag), .. } = self.state() {
                 bail!("{lag}");
@@ -480,7 +484,8 @@ impl Standby {
         Ok(takeover)
     }
 
-    /// Fails if the downloaded log has damage that the backup cannot repair, unless the user accepts the loss.
+    /// Fails if the downloaded log has corruption that downloading again can't repair, unless the user accepts the
+    /// loss.
     async fn check_volume(
         &self,
         directory: &mut RestoredDirectory,
@@ -503,24 +508,24 @@ impl Standby {
     fn accept_loss(&self, lost: String) {
         warn!(
             lost,
-            "the restore continues past damage, so messages from before its moment may be missing"
+            "the restore is skipping corrupt data, so messages from before its recovery point may be missing"
         );
         self.progress.lock().corruption.get_or_insert(lost);
     }
 
     fn fix_for_corruption(&self) -> &'static str {
         if self.config.standby {
-            "Cancel a demotion of the writer, and let it make a full copy. Or promote this standby with accept_loss \
-             (acceptLoss) and without a token"
+            "Cancel any demotion of the writer and take a full backup there, or fail over to this standby with \
+             accept_loss (acceptLoss) and no token"
         } else if self.destination.is_some() {
-            "To choose a time or accept the loss, create a broker with this URL as restore.source, and with an empty destination"
+            "To choose a time or accept the loss, create a broker with this URL as restore.source and an empty destination"
         } else {
             "Set restore.time or restore.accept_loss (acceptLoss)"
         }
     }
 
-    /// Fails if this broker's own destination has a backup, or one that ends `after` a moment. A store that fails is reported,
-    /// but does not prevent a promotion.
+    /// Fails if this broker's own destination already holds a backup. With `after`, only a backup newer than that
+    /// counts. An unreachable store is reported while the standby waits, but never blocks a promotion.
     async fn check_next_backup(&self, after: Option<RecoveryPoint>) -> anyhow::Result<()> {
         let Some(location) = &self.next_backup else {
             return Ok(());
@@ -531,7 +536,7 @@ impl Standby {
         };
         let last = match read.await {
             Err(error) if self.config.is_waiting() => bail!(
-                "this broker's own destination, {}, cannot be read, so it would have no backup after its promotion: {}",
+                "this broker's own destination, {}, cannot be read, so it would have no backup after promotion: {}",
                 location.url,
                 reason(&error)
             ),
@@ -541,8 +546,9 @@ impl Standby {
             && after.is_none_or(|recovery_point| last.end.time > recovery_point.time)
         {
             bail!(
-                "this broker's own destination, {}, has a backup up to {}. If an earlier broker with these settings has \
-                 taken over, remove those of the standby and empty its volume to restore that backup. Otherwise choose an empty destination",
+                "this broker's own destination, {}, has a backup up to {}. If an earlier broker with these settings \
+                 already took over, remove the standby settings and empty the volume to restore that backup. \
+                 Otherwise, choose an empty destination",
                 location.url,
                 rfc3339(last.end.time)
             );
@@ -550,7 +556,8 @@ impl Standby {
         Ok(())
     }
 
-    /// Downloads the latest moment. If the source fails, the last downloaded one is sufficient.
+    /// Downloads the latest recovery point for a failover. If the source keeps failing, settles for the last one
+    /// downloaded.
     async fn follow_while_possible(&self, directory: &mut RestoredDirectory) {
         let mut source = None;
         let mut failures = 0;
@@ -567,9 +574,13 @@ impl Standby {
                     }
                     return;
                 }
-                // The source works and has further messages, and a broker with a full volume would block its publishers.
+                // Don't count this as a failure: the source works and has more messages, and a full volume would block
+                // publishers anyway.
                 Some(Err(error)) if is_volume_full(&error) => {
-                    self.failed(&error.context("the promotion waits for a larger volume; a new broker can restore the backup instead"));
+                    self.failed(&error.context(
+                        "the promotion is waiting for a larger volume; alternatively, restore \
+                        the backup to a new broker",
+                    ));
                 }
                 Some(Err(error)) => {
                     self.failed(&error);
@@ -604,7 +615,7 @@ impl Standby {
         }
     }
 
-    /// Downloads the manifests after the directory's moment one by one, so that it gets all moments before a damaged object.
+    /// Downloads the remaining manifests one at a time, to get as close to the corrupt object as possible.
     async fn download_until_corruption(
         &self,
         directory: &mut RestoredDirectory,
@@ -623,7 +634,7 @@ impl Standby {
         Ok(())
     }
 
-    /// Downloads the configured moment, or the latest one. `known` has this moment afterwards, or none after an error.
+    /// Downloads the configured recovery point, or the latest one. Updates `known` on success, and clears it on error.
     async fn download<'a>(
         &self,
         directory: &mut RestoredDirectory,
@@ -655,7 +666,7 @@ impl Standby {
         Ok(source)
     }
 
-    /// Returns whether this broker may serve clients. `last`: the last manifest, which is downloaded.
+    /// Decides whether this broker may take over, given the `last` downloaded manifest.
     fn takeover(&self, last: &Manifest) -> anyhow::Result<Option<Takeover>> {
         if self.destination.is_some() {
             return Ok(Some(Takeover::Automatic));
@@ -668,8 +679,8 @@ impl Standby {
             None => Ok(None),
             Some(given) if last.accepts_token(given) => Ok(Some(Takeover::Switchover)),
             Some(given) => bail!(
-                "the backup does not end with the promotion token {given}. Demote the other broker, and use its current \
-                 token. If the bucket is a copy of another one, wait for its last objects"
+                "the backup does not end with the promotion token {given}. Demote the source broker and use its \
+                 current token. If the bucket is a replica, wait for replication to catch up"
             ),
         }
     }
@@ -692,7 +703,8 @@ impl Standby {
         self.set_problem(message);
     }
 
-    /// Each change of the problem is logged, and reasons contain durations and ids of requests. So it changes only now and then.
+    /// Sets the health issue, at most once per [`PROBLEM_PERIOD`]. Every change is logged, and the text differs on each
+    /// attempt because it contains durations and request ids.
     fn set_problem(&self, message: String) {
         let is_recent = self.progress.lock().problem_since.elapsed() < PROBLEM_PERIOD;
         if !is_recent || self.problem().is_none() {
@@ -703,7 +715,7 @@ impl Standby {
         }
     }
 
-    /// Returns the time of the last downloaded moment in RFC 3339.
+    /// Returns the time of the last downloaded recovery point in RFC 3339.
     fn time(&self) -> Option<String> {
         self.progress
             .lock()
@@ -724,7 +736,8 @@ impl Source {
             losses,
             missing_until,
         } = if config.standby {
-            // In a copy of the bucket, the heartbeat can arrive before the last manifests.
+            // A heartbeat error isn't fatal, nor is a heartbeat that is ahead: in a bucket replica, it can arrive
+            // before the manifests.
             let beat = Beat::read(&bucket).await.unwrap_or_default();
             Salvaged::new(RestorePlan::find(&bucket, None).await?, Vec::new(), beat)
         } else {
@@ -740,14 +753,14 @@ impl Source {
         })
     }
 
-    /// Returns whether the bucket still has the current manifest. If the bucket loses its last one, the broker uses the
-    /// number again.
+    /// Returns whether the bucket still has the current manifest unchanged. If the bucket loses its last manifest, the
+    /// writer reuses the number.
     async fn is_unchanged(&mut self) -> anyhow::Result<bool> {
         let current = &self.plan.manifest;
         let Some(time) = self.bucket.manifest_time(current.number).await? else {
             return Ok(false);
         };
-        // A base can be too large for a download in each second.
+        // Compare contents only when the timestamp changes, since a base can be too large to download every second.
         if self.compared != Some((current.number, time)) {
             let stored = self.bucket.intact_manifest(current.number).await?;
             if stored.as_ref() != Some(current) {
@@ -758,7 +771,7 @@ impl Source {
         Ok(true)
     }
 
-    /// Looks for manifests behind a missing one, at most once in [`SEARCH_PERIOD`].
+    /// Looks for manifests after a hole, at most once per [`SEARCH_PERIOD`].
     async fn has_later_manifest(&mut self) -> anyhow::Result<bool> {
         if Instant::now() < self.next_search {
             return Ok(false);
@@ -771,7 +784,7 @@ impl Source {
             .await
     }
 
-    /// Continues with the last manifest.
+    /// Advances to the newest manifest.
     async fn advance(mut self) -> anyhow::Result<Self> {
         self.missing_until = None;
         loop {
@@ -783,7 +796,7 @@ impl Source {
                 None if self.is_unchanged().await? && !self.has_later_manifest().await? => {
                     return Ok(self);
                 }
-                // One of both manifests is lost or replaced, or the maintenance has deleted them.
+                // The current or next manifest was lost, replaced, or deleted by retention.
                 _ => {
                     self.plan = RestorePlan::find(&self.bucket, None).await?;
                     return Ok(self);
@@ -802,7 +815,7 @@ fn is_volume_full(error: &anyhow::Error) -> bool {
     })
 }
 
-/// Returns the result of `work`, or `None` if `reads` is not notified for `limit`.
+/// Runs `work`, giving up with `None` if `reads` isn't notified for `limit`.
 async fn while_reading<T>(
     reads: &Notify,
     limit: Duration,
@@ -820,7 +833,7 @@ async fn readyz(standby: extract::State<Arc<Standby>>) -> (StatusCode, String) {
     let source = &standby.config.source;
     let state = match standby.time() {
         Some(time) => format!("this standby has the backup at {source} up to {time}"),
-        None => format!("this broker downloads the backup at {source}"),
+        None => format!("this broker is downloading the backup at {source}"),
     };
     let reason = standby.problem().unwrap_or(state);
     (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))
@@ -886,7 +899,7 @@ mod tests {
         );
         bucket.delete(MANIFESTS, &[numbered(5)]).await.unwrap();
         let error = at(2).await.advance().await.err().unwrap();
-        assert_eq!(error.to_string(), "manifest 3 is missing or damaged");
+        assert_eq!(error.to_string(), "manifest 3 is missing or corrupt");
     }
 
     #[tokio::test]

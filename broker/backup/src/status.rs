@@ -1,4 +1,4 @@
-//! The state that the archiver shares with the node: committed moments, progress and failures.
+//! State shared between the archiver and the node: committed recovery points, progress and failures.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -23,75 +23,75 @@ use crate::disk_loss::NO_TOKEN;
 use crate::manifest::{CORRUPT_RECORDS, Manifest, RecoveryPoint, cluster_name};
 use crate::survey::{Gap, Survey};
 
-/// Time between two moments that can be restored.
+/// Granularity of recovery points.
 const RECOVERY_POINT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Maximum number of moments that wait for a manifest. Beyond it, every second one is dropped.
+/// Maximum number of recovery points awaiting upload. At the limit, every second one is dropped.
 const RECOVERY_POINTS_MAX: usize = 8_192;
 
-/// Number of intervals after which missing records are a problem.
+/// How many intervals the backup may lag before that becomes a health issue.
 const LATE_INTERVALS: u64 = 10;
 
-/// Maximum number of gaps in the status. It has the newest ones.
+/// How many of the newest gaps the status shows.
 const SHOWN_GAPS: usize = 20;
 
-/// Maximum length of the reason for a failure, in bytes. It can contain the response of a server.
+/// Maximum length in bytes of a failure reason, which may include a server's response.
 const REASON_BYTES: usize = 1 << 10;
 
-/// The backup of the cluster that this node leads.
+/// Handle to the backup of the cluster that this node leads.
 pub struct Backup {
     pub(crate) config: BackupConfig,
-    /// Id of the cluster, as manifests contain it.
+    /// The cluster id as manifests store it.
     pub(crate) cluster: String,
     pub(crate) consensus: Consensus,
     pub(crate) metrics: Metrics,
-    /// The records that checkpoints keep for the archiver.
+    /// Tells checkpoints which records to retain for the archiver.
     pub(crate) needs: BackupNeeds,
-    /// Notified when the log has begun a segment, or when the node stops.
+    /// Wakes the archiver early, for example when the log starts a new segment or the node shuts down.
     pub(crate) urgent: Notify,
     /// Notified when the last survey is outdated.
     pub(crate) has_new_gaps: Arc<Notify>,
     state: watch::Sender<State>,
 }
 
-/// Times are milliseconds since 1970.
+/// All times are Unix milliseconds.
 #[derive(Debug, Default)]
 struct State {
-    /// Moments that are in no manifest yet, oldest first.
+    /// Recovery points that aren't in a manifest yet, oldest first.
     pending: Vec<RecoveryPoint>,
-    /// The last moment that was noted.
+    /// The newest recovery point seen by this process.
     newest: Option<RecoveryPoint>,
-    /// Index of the first moment that was noted.
+    /// Record index of the first recovery point seen by this process.
     first_index: Option<u64>,
-    /// Number of the last manifest whose moment was found damaged.
+    /// Number of the last manifest whose end was found to be corrupt.
     corrupt: Option<u64>,
-    /// The last moment in the bucket, if this log continues it.
+    /// The last recovery point in the bucket, if this log continues it.
     archived: Option<RecoveryPoint>,
-    /// True if the destination has lost all manifests, and has no new one yet.
+    /// Whether the destination has lost all manifests and has no new one yet.
     is_emptied: bool,
     last_success: Option<u64>,
     last_failure: Option<(u64, String)>,
     /// The first failure since the last success.
     failing: Option<(u64, String)>,
-    /// True if the failure lasts until an administrator acts.
+    /// Whether the failure is a refusal, which needs an administrator to resolve it.
     is_refused: bool,
-    /// True if the destination has a backup that this broker may continue, even if only with a gap.
+    /// Whether this broker may continue the destination's backup, if necessary after a gap.
     is_accepted: bool,
-    /// True if the latest moment has records that were damaged before their upload.
+    /// Whether the latest recovery point includes records that were corrupt before upload.
     has_corrupt_records: bool,
     earliest: Option<u64>,
-    /// The time of the last survey, its newest gaps, and the damage that it has found.
+    /// When the last survey ran, its newest gaps, and the corruption that it found.
     surveyed: Option<u64>,
     gaps: Vec<Gap>,
     corruption: Option<String>,
     verified: Option<u64>,
-    /// The time at which the last complete full copy began.
+    /// When the last completed full backup started.
     full_backup_started: Option<u64>,
-    /// The time of the last request for a full copy.
+    /// When a full backup was last requested.
     full_backup_requested: u64,
-    /// True if the node has stopped serving. Another leader may continue the backup.
+    /// Whether the node has stopped serving, so that another leader may take over the backup.
     is_stopping: bool,
-    /// The token of the demotion with which the backup has ended, or the reason why it has none.
+    /// If the backup has ended in a demotion: the promotion token, or why there is none.
     demotion: Option<Result<String, &'static str>>,
 }
 
@@ -109,19 +109,19 @@ impl Backup {
         }
     }
 
-    /// Waits until the bucket has all committed records, or until an upload fails again. Returns whether it has them. Call this
-    /// only when the node stops or has resigned.
+    /// Uploads all committed records, and returns whether that succeeded. Gives up at the next upload failure. Call
+    /// this only when the node is shutting down or has stepped down as leader.
     pub async fn flush(&self) -> bool {
         self.state.send_modify(|state| state.is_stopping = true);
         self.upload_now().await
     }
 
-    /// Like [`Self::flush`], for a node that continues.
+    /// Like [`Self::flush`], but for a node that keeps running.
     pub(crate) async fn upload_now(&self) -> bool {
         let end = self.note_recovery_point();
         self.urgent.notify_one();
         let mut updates = self.state.subscribe();
-        // The store may have recovered since an earlier failure.
+        // Wait for a new failure, since the store may have recovered from an earlier one.
         let earlier = updates.borrow().last_failure.clone();
         let state = updates
             .wait_for(|state| {
@@ -131,7 +131,7 @@ impl Backup {
         state.is_ok_and(|state| state.has_uploaded(end.index))
     }
 
-    /// Returns the time of the last moment in the bucket, in milliseconds since 1970.
+    /// Returns the time of the last uploaded recovery point in Unix milliseconds.
     pub(crate) fn latest(&self) -> Option<u64> {
         self.state
             .borrow()
@@ -144,11 +144,12 @@ impl Backup {
         self.state.borrow().is_stopping
     }
 
-    /// Requests a full copy. Returns the time in RFC 3339 that `last_full_backup` in the status reaches when it is complete.
+    /// Requests a full backup, and returns a time in RFC 3339. The backup is complete once `last_full_backup` in the
+    /// status reaches that time.
     pub fn request_full_backup(&self) -> String {
         let mut now = wall_clock_ms();
         self.state.send_modify(|state| {
-            // The last copy may have the time of a clock that was ahead.
+            // The last full backup may have been stamped by a clock that was ahead.
             let last = state
                 .full_backup_started
                 .unwrap_or_default()
@@ -157,27 +158,27 @@ impl Backup {
             state.full_backup_requested = now;
         });
         if self.has_corrupt_records() {
-            // Only a checkpoint shows that the queues no longer need the damaged segments.
+            // It takes a checkpoint to show that the queues no longer need the corrupt segments.
             self.needs.request_checkpoint();
         }
-        // The administrator may have recovered objects.
+        // Survey again, in case the administrator has recovered objects.
         self.has_new_gaps.notify_one();
         self.urgent.notify_one();
         rfc3339(now)
     }
 
-    /// Returns the time of a full copy that begins now. It satisfies all requests so far.
+    /// Returns the timestamp for a full backup that starts now, late enough to satisfy all requests so far.
     pub(crate) fn full_backup_time(&self) -> u64 {
         wall_clock_ms().max(self.state.borrow().full_backup_requested)
     }
 
-    /// Returns whether a full copy should follow the one that began at `full_backup_started`.
+    /// Returns whether a full backup is due or requested, given when the last one started.
     pub(crate) fn needs_full_backup(&self, full_backup_started: u64) -> bool {
         let due = full_backup_started.saturating_add(self.config.full_backup_seconds * 1_000);
         wall_clock_ms() >= due || self.state.borrow().full_backup_requested > full_backup_started
     }
 
-    /// Returns the damage that the last survey has found.
+    /// Returns the corruption found by the last survey.
     pub(crate) fn corruption(&self) -> Option<String> {
         self.state.borrow().corruption.clone()
     }
@@ -211,7 +212,7 @@ impl Backup {
         })
     }
 
-    /// Notes the committed end of the log ten times a second, and reports a backup that is late. Never returns.
+    /// Records a recovery point ten times a second, and reports a lagging backup. Never returns.
     pub(crate) async fn watch_log(self: Arc<Self>) {
         let mut ticks = interval(RECOVERY_POINT_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -226,9 +227,9 @@ impl Backup {
         }
     }
 
-    /// Returns the last moment, after adding one if the log has new committed records.
+    /// Adds a recovery point if new records have been committed, and returns the newest one.
     pub(crate) fn note_recovery_point(&self) -> RecoveryPoint {
-        // No record is committed between the two readings.
+        // Read the clock under the lock, so that no record commits between the two reads.
         let mut recovery_point = self
             .consensus
             .read(|member| RecoveryPoint::new(wall_clock_ms(), member.committed_end()));
@@ -239,30 +240,30 @@ impl Backup {
         recovery_point
     }
 
-    /// Returns the moments that wait for a manifest and are before `end`.
+    /// Returns the pending recovery points before `end`.
     pub(crate) fn recovery_points_before(&self, end: &RecoveryPoint) -> Vec<RecoveryPoint> {
         let mut recovery_points = self.state.borrow().pending.clone();
         recovery_points.retain(|recovery_point| recovery_point.index < end.index);
         recovery_points
     }
 
-    /// Returns whether this leader knows the times of all records after `recovery_point`.
+    /// Returns whether this leader has timestamps for all records after `recovery_point`.
     pub(crate) fn has_recovery_points_after(&self, recovery_point: &RecoveryPoint) -> bool {
         let first = self.state.borrow().first_index;
         first.is_some_and(|first| first <= recovery_point.index)
     }
 
-    /// Reports that the end of a manifest cannot be restored. The archiver then uploads the whole log again.
+    /// Reports that the end of manifest `number` cannot be restored, which makes the archiver re-upload the whole log.
     pub(crate) fn set_corrupt(&self, number: u64, error: &anyhow::Error) {
         warn!(
             reason = reason(error),
-            "the backup is damaged; uploading the whole log again"
+            "the backup is corrupt; re-uploading the whole message log"
         );
         self.state.send_modify(|state| state.corrupt = Some(number));
         self.urgent.notify_one();
     }
 
-    /// Returns whether the last manifest may share objects with a damaged one. Otherwise the damage is past.
+    /// Returns whether `last` may share objects with a corrupt manifest. If it can't, clears the corruption.
     pub(crate) fn check_corruption(&self, last: &Manifest) -> bool {
         self.state.send_if_modified(|state| {
             state
@@ -273,7 +274,7 @@ impl Backup {
         self.state.borrow().corrupt.is_some()
     }
 
-    /// Reports whether the latest moment has records that were damaged before their upload.
+    /// Reports whether the latest recovery point includes records that were corrupt before upload.
     pub(crate) fn set_corrupt_records(&self, has_them: bool) {
         if self.has_corrupt_records() != has_them {
             self.state
@@ -286,7 +287,7 @@ impl Backup {
         self.state.borrow().has_corrupt_records
     }
 
-    /// Reports a base that shares no objects with earlier manifests.
+    /// Clears the corruption, after a base that shares no objects with earlier manifests.
     pub(crate) fn set_repaired(&self) {
         self.state.send_modify(|state| state.corrupt = None);
     }
@@ -297,14 +298,15 @@ impl Backup {
         archived.is_some_and(|archived| archived.index > recovery_point.index)
     }
 
-    /// Reports that the destination has no manifest, and returns whether it has lost some. `had_manifests`: its heartbeat names one.
+    /// Reports that the destination has no manifests, and returns whether it used to have some. `had_manifests` says
+    /// whether its heartbeat refers to one.
     pub(crate) fn set_empty(&self, had_manifests: bool) -> bool {
         self.state.send_modify(|state| {
             let had_manifests = state.archived.take().is_some() || had_manifests;
             if had_manifests && !state.is_emptied {
                 state.is_emptied = true;
                 self.metrics.backup.gaps.inc();
-                warn!("the destination of the backup was emptied, so earlier moments are lost; beginning a new backup");
+                warn!("the backup destination was emptied, so earlier recovery points are lost; starting a new backup");
             }
             state.earliest = None;
             state.demotion = None;
@@ -317,7 +319,7 @@ impl Backup {
         let state = self.state.borrow();
         let lag = state.lag_seconds();
         self.metrics.backup.lag_seconds.set(lag as i64);
-        // The records of the previous leader may have waited for long already.
+        // Be stricter until the first success: the previous leader's records may already have waited a long time.
         let intervals = if state.last_success.is_some() {
             LATE_INTERVALS
         } else {
@@ -327,33 +329,35 @@ impl Backup {
         let failing = state.failing.as_ref();
         let failing_ms = failing.map_or(0, |(since, _)| wall_clock_ms().saturating_sub(*since));
         let effect = if lag > limit || state.is_refused {
-            "lacks recent messages"
+            "is missing recent messages"
         } else if failing_ms / 1_000 > limit {
             "cannot be reached"
         } else if let Some(Err(reason)) = state.demotion {
             return self.metrics.problems.set(ProblemKind::BackupFailed, reason);
         } else if state.corrupt.is_some() || state.has_corrupt_records {
-            "is damaged"
+            "is corrupt"
         } else {
             return self.metrics.problems.clear(ProblemKind::BackupFailed);
         };
         let destination = &self.config.destination;
         let reason = match (failing, state.corrupt) {
             (Some((_, reason)), _) => reason,
-            (None, Some(_)) => "the broker uploads its log again",
+            (None, Some(_)) => "the broker is re-uploading its message log",
             (None, None) if state.has_corrupt_records => &format!(
-                "{CORRUPT_RECORDS}, so a restore has to accept their loss. After a cluster has repaired its log, cancel any demotion and run \
-                 `warren backup full-backup`. Otherwise consume or move the older messages. The newest segment of the log \
-                 keeps its damage until further messages have filled it"
+                "{CORRUPT_RECORDS}, so a restore has to accept their loss. In a cluster, wait for the message log to \
+                 be repaired, cancel any demotion and run `warren backup full-backup`. Otherwise, consume or move \
+                 the older messages. Corruption in the newest segment remains until new messages have filled that \
+                 segment"
             ),
-            (None, None) => "the store does not respond, or is slower than the publishers",
+            (None, None) => "the store is not responding, or cannot keep up with the publishers",
         };
         let message = format!("the backup at {destination} {effect}: {reason}");
         let problems = &self.metrics.problems;
         problems.set(ProblemKind::BackupFailed, message);
     }
 
-    /// Reports the last manifest of the bucket, which this log continues. `has_ended`: it ends the current demotion.
+    /// Reports the bucket's last manifest, which this log continues. `has_ended` says whether it completes the current
+    /// demotion.
     pub(crate) fn continues(&self, manifest: &Manifest, has_ended: bool) {
         let end = manifest.end;
         let latest = &self.metrics.backup.latest;
@@ -385,7 +389,7 @@ impl Backup {
         self.state.send_modify(|state| state.is_accepted = true);
     }
 
-    /// Returns whether this broker is the writer of the backup. Its first upload may still be running.
+    /// Returns whether this broker is the backup's writer, even if its first upload is still running.
     pub(crate) fn is_accepted(&self) -> bool {
         self.state.borrow().is_accepted
     }
@@ -399,20 +403,20 @@ impl Backup {
     pub(crate) fn succeeded(&self) {
         self.state.send_modify(|state| {
             if state.failing.take().is_some() {
-                info!("the backup continues");
+                info!("the backup has resumed");
             }
             state.last_success = Some(wall_clock_ms());
             state.is_refused = false;
         });
     }
 
-    /// `is_refused`: the destination has the backup of another log.
+    /// Records a failure. `is_refused` means that the destination holds the backup of a different log.
     pub(crate) fn failed(&self, error: &anyhow::Error, is_refused: bool) {
         let reason = reason(error);
         self.metrics.backup.failures.inc();
         self.state.send_modify(|state| {
             if state.failing.is_none() || (is_refused && !state.is_refused) {
-                warn!(reason, "cannot write the backup; trying again");
+                warn!(reason, "cannot write the backup; retrying");
                 state.failing = Some((wall_clock_ms(), reason.clone()));
             }
             state.last_failure = Some((wall_clock_ms(), reason));
@@ -426,7 +430,8 @@ impl Backup {
         });
     }
 
-    /// Reports that the maintenance deletes the moments before `time`. Later ones may be damaged.
+    /// Reports that retention is deleting the recovery points before `time`. The earliest restorable one can be later,
+    /// if there is corruption.
     pub(crate) fn set_oldest_kept(&self, time: u64) {
         let earliest = self.state.borrow().earliest;
         self.set_earliest(time.max(earliest.unwrap_or_default()));
@@ -457,7 +462,7 @@ impl Backup {
 }
 
 impl State {
-    /// Adds a moment with new records, and returns the last moment.
+    /// Adds `recovery_point` if it has new records, and returns the newest one.
     fn add(&mut self, recovery_point: RecoveryPoint) -> RecoveryPoint {
         if let Some(newest) = self
             .newest
@@ -476,12 +481,12 @@ impl State {
         recovery_point
     }
 
-    /// Returns whether the bucket has all messages up to this record. Records after a demotion have none.
+    /// Returns whether the bucket has all messages up to record `index`. Records after a demotion contain none.
     fn has_uploaded(&self, index: u64) -> bool {
         self.demotion.is_some() || self.archived.is_some_and(|last| last.index >= index)
     }
 
-    /// Returns the age of the oldest committed record that the bucket lacks.
+    /// Returns the age of the oldest committed record that isn't uploaded yet.
     fn lag_seconds(&self) -> u64 {
         let oldest = self.pending.first();
         oldest.map_or(0, |oldest| {
@@ -504,7 +509,8 @@ impl State {
     }
 }
 
-/// Turns a panic into an error. `object_store` panics if a setting, also one of the environment, gives an invalid request.
+/// Converts a panic into an error. `object_store` panics if a setting or environment variable produces an invalid
+/// request.
 pub(crate) async fn catch_panic<T>(
     work: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
@@ -515,13 +521,13 @@ pub(crate) async fn catch_panic<T>(
             .map(String::as_str)
             .or_else(|| panic.downcast_ref::<&str>().copied());
         Err(anyhow!(
-            "a request to the store has panicked ({}). Check the endpoint, the region and the keys",
+            "a request to the store panicked ({}). Check the endpoint, region and keys",
             text.unwrap_or("no message")
         ))
     })
 }
 
-/// Returns the text of an error with those causes that it does not contain, in one line.
+/// Formats an error and its causes on one line, skipping causes that the text already includes.
 pub(crate) fn reason(error: &anyhow::Error) -> String {
     let mut text = error.to_string();
     for cause in error.chain().skip(1).map(ToString::to_string) {

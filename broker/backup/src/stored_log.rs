@@ -1,4 +1,4 @@
-//! Reads a backup as the directory of a log, without any space on a disk.
+//! Presents a backup as a read-only log directory, without using any disk space.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, ErrorKind, IoSlice};
@@ -16,10 +16,10 @@ use crate::catalog::RestorePlan;
 use crate::manifest::{Corrupt, LOST_SEGMENT, Part, StoredFile};
 use crate::status::reason;
 
-/// Number of parts in memory. A record can begin in one and end in the next.
+/// Number of parts to cache. Two, because a record can span a part boundary.
 const CACHED_PARTS: usize = 2;
 
-/// The files of a moment in the bucket. Reads block, so they need a thread outside the runtime.
+/// The files of one recovery point, read straight from the bucket. Reads block, so use this outside the async runtime.
 #[derive(Clone)]
 pub(crate) struct StoredLog(Arc<Reader>);
 
@@ -28,9 +28,9 @@ struct Reader {
     runtime: Handle,
     plan: RestorePlan,
     files: BTreeMap<String, Arc<OpenFile>>,
-    /// The last parts that were read, by object.
+    /// The most recently read parts, by object name.
     cache: Mutex<VecDeque<(String, Bytes)>>,
-    /// The objects that were read.
+    /// Every object read so far.
     read: Mutex<BTreeSet<String>>,
     /// The error of the last failed download.
     failure: Mutex<Option<anyhow::Error>>,
@@ -38,12 +38,12 @@ struct Reader {
 
 pub(crate) struct OpenFile {
     stored: StoredFile,
-    /// Later bytes are not part of the moment, and read as zeros.
+    /// Bytes beyond this length are after the recovery point, and read as zeros.
     used: u64,
 }
 
 impl StoredLog {
-    /// Call this on a thread of the runtime that will drive the downloads.
+    /// Must be called on the runtime that will drive the downloads.
     pub(crate) fn new(bucket: &Bucket, plan: RestorePlan) -> Self {
         let mut files = BTreeMap::new();
         for (seq, stored) in plan.contents.segments.clone() {
@@ -71,7 +71,7 @@ impl StoredLog {
         Ok(u128::from_str_radix(&self.0.plan.manifest.cluster, 16)?)
     }
 
-    /// Replaces an error of the log, which blames a disk, by the failed download that has caused it.
+    /// Replaces a log error, which would blame a disk, with the download failure that caused it.
     pub(crate) fn explain(&self, error: anyhow::Error) -> anyhow::Error {
         self.0.failure.lock().take().unwrap_or(error)
     }
@@ -79,7 +79,8 @@ impl StoredLog {
     /// Verifies the checksums of all parts and records.
     pub(crate) fn inspect(&self) -> anyhow::Result<()> {
         let found = inspect(self).map_err(|error| self.explain(error.into()))?;
-        // A restore also needs the parts that have no records, and an unreadable part is the cause of other faults.
+        // Check the remaining parts before reporting faults: a restore also needs parts without records, and an
+        // unreadable part is the root cause of other faults.
         for part in self.0.plan.contents.parts() {
             if !self.0.read.lock().contains(&part.object) {
                 self.0.part(part)?;
@@ -88,7 +89,7 @@ impl StoredLog {
         if let Some(fault) = found.faults.first() {
             let file = &fault.file;
             let offset = fault.offset;
-            bail!("{file} is damaged at byte {offset}: {}", fault.reason);
+            bail!("{file} is corrupt at byte {offset}: {}", fault.reason);
         }
         if self.0.plan.contents.checkpoint.is_some() {
             ensure!(lost_segments(self)? == 0, LOST_SEGMENT);
@@ -108,7 +109,7 @@ impl Reader {
         if let Some((_, bytes)) = cache.iter().find(|(object, _)| *object == part.object) {
             return Ok(bytes.clone());
         }
-        // The log reads on a thread for blocking work. The thread of the runtime drives the sockets meanwhile.
+        // The log reads on a blocking thread, while the runtime's thread keeps driving the sockets.
         let bytes = self
             .runtime
             .block_on(self.bucket.part(part))
@@ -137,7 +138,7 @@ impl Files for StoredLog {
     }
 
     fn open(&self, name: &str) -> io::Result<Self::File> {
-        // A log that accepts loss would write a missing second copy of its checkpoint.
+        // Serve the checkpoint as its own second copy. Otherwise a log that accepts loss would try to write one.
         let name = match name {
             checkpoint::COPY_NAME => checkpoint::FILE_NAME,
             name => name,
@@ -166,7 +167,7 @@ impl Files for StoredLog {
     }
 }
 
-/// Opening an undamaged log only reads and syncs.
+/// Opening an intact log only reads and syncs, so writes can simply fail.
 impl Disk for StoredLog {
     fn read_cached_at(&self, _: &Self::File, _: &mut [u8], _: u64) -> io::Result<bool> {
         Ok(false)

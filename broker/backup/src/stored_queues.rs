@@ -1,4 +1,4 @@
-//! Reads the messages of some queues from a backup, so that a running broker can publish them again.
+//! Reads selected queues from a backup, so that a running broker can republish their messages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,22 +25,22 @@ use crate::status::Backup;
 use crate::stored_log::StoredLog;
 use crate::verify::{is_stored, read_message};
 
-/// Maximum ratio between the memory of a shard or a topology and the length of its snapshot.
+/// Upper bound on how much larger a shard or topology is in memory than its snapshot.
 const SNAPSHOT_GROWTH: u64 = 16;
 
-/// Memory in bytes for the parts that are downloaded and cached.
+/// Memory in bytes to reserve for downloading and caching parts.
 const DOWNLOAD_BYTES: u64 = 20 << 20;
 
-/// Maximum time for which a restore waits for the upload of the newest records.
+/// How long a restore waits for the newest records to be uploaded.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A moment in the bucket of a running broker.
+/// A recovery point in a running broker's own backup.
 pub struct StoredRecoveryPoint {
     files: StoredLog,
     salvaged: Salvaged,
 }
 
-/// The messages of some queues at that moment. All functions block, so they need a thread outside the runtime.
+/// The messages of selected queues at a recovery point. All methods block, so call them outside the async runtime.
 pub struct StoredQueues<'a> {
     recovery_point: &'a StoredRecoveryPoint,
     state: RecoveredState,
@@ -48,15 +48,17 @@ pub struct StoredQueues<'a> {
 }
 
 impl StoredRecoveryPoint {
-    /// Finds the last moment up to `time`. `accepts_loss`: omits damaged objects instead of failing.
+    /// Finds the last recovery point at or before `time`. With `accepts_loss`, skips corrupt objects instead of
+    /// failing.
     ///
     /// # Errors
-    /// The backup has no such moment, or cannot be read.
+    /// The backup has no such recovery point, or cannot be read.
     pub async fn find(backup: &Backup, mut time: u64, accepts_loss: bool) -> anyhow::Result<Self> {
         let is_past = time <= wall_clock_ms();
-        // Right after an accident, the moment may still wait for its upload. The search reports it if the upload fails.
+        // Right after an accident, the recovery point may not be uploaded yet. If the upload fails, the search below
+        // reports it.
         let is_complete = timeout(UPLOAD_TIMEOUT, backup.upload_now()).await == Ok(true);
-        // Unlike another reader of the bucket, its writer knows that the latest moment lasts until now.
+        // Unlike other readers, the writer knows that nothing has changed since the latest recovery point.
         if is_past
             && is_complete
             && let Some(latest) = backup.latest()
@@ -80,17 +82,17 @@ impl StoredRecoveryPoint {
         })
     }
 
-    /// Returns the time of the moment in milliseconds since 1970.
+    /// Returns the time of the recovery point in Unix milliseconds.
     pub fn time(&self) -> u64 {
         self.salvaged.plan.recovery_point.time
     }
 
-    /// Describes the damaged objects that are omitted, and a recent loss on the writer's disk.
+    /// Describes the corrupt objects that were skipped, and any recent loss on the writer's disk.
     pub fn losses(&self) -> Vec<String> {
         self.salvaged.describe_losses()
     }
 
-    /// Replays the topology and these shards. The others would only need memory. Blocks the thread.
+    /// Replays the topology and the given shards, skipping other shards to save memory. Blocks the thread.
     ///
     /// # Errors
     /// The backup cannot be read, or the node has too little free memory.
@@ -126,12 +128,12 @@ impl StoredRecoveryPoint {
         })
     }
 
-    /// Replaces an error of the log, which blames this node's disk, by its cause in the backup.
+    /// Replaces a log error, which would blame this node's disk, with its cause in the backup.
     fn explain(&self, mut error: anyhow::Error) -> anyhow::Error {
         if error.is::<OpenError>() && self.salvaged.plan.contents.has_corrupt_records() {
             error = anyhow!(
-                "{CORRUPT_RECORDS} at this moment. Choose the time `after` of the damaged gap in `warren backup \
-                 status`. Unless they are the last records, --accept-loss omits them"
+                "{CORRUPT_RECORDS} at this point in time. Choose the `after` time of the corrupt gap in `warren \
+                 backup status`, or add --accept-loss to skip them (unless they are the last records)"
             );
         }
         self.files.explain(error)
@@ -139,12 +141,12 @@ impl StoredRecoveryPoint {
 }
 
 impl StoredQueues<'_> {
-    /// Returns the topology at the moment.
+    /// Returns the topology at the recovery point.
     pub fn topology(&self) -> &Topology {
         &self.state.topology
     }
 
-    /// Returns the messages of a queue in a replayed shard, in the order of delivery. They include unacknowledged ones.
+    /// Returns the messages of a queue in a replayed shard in delivery order, including unacknowledged ones.
     pub fn messages(&self, queue: &QueueRecord) -> impl Iterator<Item = StoredMessage> {
         let shard = self.state.shards.get(&queue.shard);
         let id = queue.id;
@@ -153,10 +155,10 @@ impl StoredQueues<'_> {
             .flat_map(move |shard| shard.stored_messages(id))
     }
 
-    /// Downloads a message. `None`: it is damaged, or in an omitted object or a lost segment.
+    /// Downloads a message. Returns `None` if it is corrupt, or lies in a skipped object or lost segment.
     ///
     /// # Errors
-    /// The backup cannot be read or is damaged.
+    /// The backup cannot be read or is corrupt.
     pub fn read(&self, at: LogLocation) -> anyhow::Result<Option<Message>> {
         if !is_stored(&self.recovery_point.salvaged.plan.contents, at) {
             return Ok(None);
@@ -207,13 +209,13 @@ impl LogReplay for PartialReplay<'_> {
     }
 }
 
-/// Checks that the node can allocate these bytes beside the downloads.
+/// Checks that the node can allocate `bytes` on top of the download buffers.
 fn check_memory(alarms: &Alarms, bytes: u64) -> anyhow::Result<()> {
     let needed = bytes.saturating_add(DOWNLOAD_BYTES);
     let room = alarms.memory().room();
     ensure!(
         needed <= room,
-        "the restore needs {needed} bytes of memory, and the broker has {room} left. Increase its memory limit"
+        "the restore needs {needed} bytes of memory, but the broker has only {room} left. Increase its memory limit"
     );
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Finds the periods that a backup can restore. A survey reads all manifests.
+//! Works out which periods a backup can restore, by reading all of its manifests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -14,77 +14,79 @@ use crate::heartbeat::{Beat, Written};
 use crate::location::Location;
 use crate::manifest::{CORRUPT_RECORDS, Manifest, Part, RecoveryPoint};
 
-/// Maximum number of gaps in a survey. Beyond it, the last gap also covers the moments up to the next one.
+/// Maximum number of gaps to report. Further gaps are merged into the last one.
 const GAPS_MAX: usize = 10_000;
 
-/// The reason of the gap before a manifest with [`Manifest::follows_loss`].
-const FOLLOWS_LOSS: &str = "the broker has dropped records that its disk had damaged. Later moments can lack messages that \
-    earlier ones have";
+/// The reason for the gap before a manifest with [`Manifest::follows_loss`].
+const FOLLOWS_LOSS: &str = "the broker dropped records that were corrupt on its disk. Later recovery points may be \
+    missing messages that earlier ones have";
 
-/// The moments that a backup can restore.
+/// What a backup can restore, as printed by `warren backup list`.
 #[derive(Debug, Serialize)]
 pub struct Summary {
     /// Id of the cluster that writes the backup.
     pub cluster: String,
     /// The release of Warren that wrote the last manifest.
     pub release: String,
-    /// The earliest moment that can be restored, in RFC 3339.
+    /// The earliest recovery point, in RFC 3339.
     pub earliest: Option<String>,
-    /// The latest moment that can be restored, in RFC 3339.
+    /// The latest recovery point, in RFC 3339.
     pub latest: Option<String>,
     /// The time of the writer's last heartbeat, in RFC 3339.
     pub last_heartbeat: Option<String>,
-    /// The time of the writer's last change by this heartbeat, in RFC 3339. `None`: the backup has this change.
+    /// The time of the writer's last change according to that heartbeat, in RFC 3339. `None` if the backup includes the
+    /// change.
     pub missing_until: Option<String>,
-    /// Length of all objects in bytes.
+    /// Total size of all objects in bytes.
     pub bytes: u64,
-    /// The token for a standby, if the cluster is demoted.
+    /// The promotion token for a standby, if the cluster is demoted.
     pub demotion_token: Option<String>,
     /// The periods that cannot be restored, oldest first.
     pub gaps: Vec<Gap>,
 }
 
-/// A period that cannot be restored. The times at its ends can.
+/// A period that cannot be restored. Both bounds are exclusive, so the times `after` and `before` can be.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Gap {
-    /// The last time before it, in RFC 3339. `None`: it includes the oldest moment.
+    /// The last restorable time before the gap, in RFC 3339. `None` if the gap extends to the start of the backup.
     pub after: Option<String>,
-    /// The first time after it, in RFC 3339. `None`: it includes the newest moment.
+    /// The first restorable time after the gap, in RFC 3339. `None` if the gap extends to the end of the backup.
     pub before: Option<String>,
-    /// The cause, such as the name of a damaged object.
+    /// The cause, such as the name of a corrupt object.
     pub reason: String,
-    /// True if the store has lost or changed an object, or has received damaged records.
+    /// Whether the cause is corruption: the store lost or altered an object, or was sent corrupt records.
     pub corrupt: bool,
 }
 
-/// The check of the parts.
+/// How thoroughly a survey checks the parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Depth {
-    /// Finds missing parts in a listing, and downloads only those that are marked as damaged or have a wrong length.
+    /// Finds missing parts from a listing, and downloads only those that are marked corrupt or have the wrong size.
     Listing,
-    /// Also downloads each part once, and finds damaged ones.
+    /// Also downloads every part once to verify its checksum.
     Download,
 }
 
 /// The result of a survey.
 #[derive(Debug)]
 pub(crate) struct Survey {
-    /// The first and the last time that can be restored, in milliseconds since 1970.
+    /// The first and last restorable times, in Unix milliseconds.
     pub(crate) period: Option<(u64, u64)>,
     pub(crate) gaps: Vec<Gap>,
-    /// The damaged object that the latest moment needs.
+    /// The corruption that prevents restoring the latest recovery point, if any.
     pub(crate) corrupt_end: Option<String>,
     /// The last intact manifest.
     pub(crate) last: Manifest,
     /// Number of the last listed manifest.
     pub(crate) last_number: u64,
-    /// Names of the parts that do not match their checksums, and cause the gaps.
+    /// Names of the needed parts that fail their checksums.
     pub(crate) corrupt_parts: BTreeSet<String>,
-    /// Length of all objects in bytes.
+    /// Total size of all objects in bytes.
     pub(crate) bytes: u64,
 }
 
-/// Returns the moments that a backup can restore. Only a verification finds all changed parts.
+/// Summarizes what a backup can restore. This finds missing parts, but only [`verify`](crate::verify()) finds all
+/// altered ones.
 ///
 /// # Errors
 /// There is no backup, or it cannot be read.
@@ -117,7 +119,7 @@ impl Survey {
         loop {
             let written = Written::read(bucket).await?;
             let catalog = Catalog::read(bucket).await?;
-            // Parts are written before their manifest, so this listing has those of all listed manifests.
+            // Parts are written before their manifest, so listing them second covers every listed manifest.
             parts.list().await?;
             let mut walk = Walk::default();
             if catalog.oldest > catalog.window_start {
@@ -135,7 +137,7 @@ impl Survey {
                 }
             }
             let Timeline { period, gaps, .. } = walk.timeline.finish();
-            // Objects that the maintenance has deleted meanwhile look like damage.
+            // Objects that retention deleted during the survey look like corruption.
             if gaps.iter().any(|gap| gap.corrupt) && catalog.is_outdated().await? {
                 continue;
             }
@@ -143,7 +145,7 @@ impl Survey {
                 period,
                 gaps,
                 corrupt_end: walk.fault,
-                last: walk.previous.context("all manifests are damaged")?,
+                last: walk.previous.context("all manifests are corrupt")?,
                 last_number: catalog.last(),
                 corrupt_parts: parts.corrupt,
                 bytes: catalog.bytes.saturating_add(parts.bytes),
@@ -151,13 +153,13 @@ impl Survey {
         }
     }
 
-    /// Describes the first damage, and counts the others.
+    /// Describes the first corrupt period and counts the rest.
     pub(crate) fn corruption(&self) -> Option<String> {
         let mut corrupt = self.gaps.iter().filter(|gap| gap.corrupt);
         let first = corrupt.next()?;
         Some(match corrupt.count() {
             0 => first.to_string(),
-            more => format!("{first}; {more} later periods are damaged, too"),
+            more => format!("{first}; {more} later periods are also corrupt"),
         })
     }
 }
@@ -172,26 +174,26 @@ impl std::fmt::Display for Gap {
         };
         write!(
             formatter,
-            "no moment {period} can be restored, because {}",
+            "no recovery point {period} can be restored, because {}",
             self.reason
         )
     }
 }
 
-/// The parts in a bucket. Hashes of their names save memory, because a large window has millions.
+/// The parts in a bucket, keyed by a hash of their names to save memory: a long retention period can hold millions.
 struct Parts<'a> {
     bucket: &'a Bucket,
     depth: Depth,
     known: BTreeMap<u64, PartState>,
-    /// Names of the damaged ones that were needed.
+    /// Names of the corrupt parts that some manifest needs.
     corrupt: BTreeSet<String>,
-    /// The length of all parts in bytes.
+    /// Total size of all parts in bytes.
     bytes: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PartState {
-    /// It counts as intact if this length in bytes is right.
+    /// Assumed intact if this size in bytes matches the manifest.
     Listed(u32),
     NeedsDownload,
     Intact,
@@ -199,17 +201,18 @@ enum PartState {
 }
 
 impl Parts<'_> {
-    /// Lists the parts again, and remembers the results of earlier downloads.
+    /// Lists the parts again, keeping the results of earlier downloads.
     async fn list(&mut self) -> anyhow::Result<()> {
         let earlier = std::mem::take(&mut self.known);
         self.bytes = 0;
         let mut listed = self.bucket.list(PARTS);
         while let Some(part) = listed.try_next().await? {
-            // The map then needs about six times the memory of one manifest.
+            // At this limit, the map takes about six times the memory budget of one manifest.
             let limit = self.bucket.manifest_bytes / 4;
             ensure!(
                 (self.known.len() as u64) < limit,
-                "the directory {PARTS} has more than {limit} objects. Increase the memory limit, or shorten the period `keep`"
+                "the directory {PARTS} has more than {limit} objects. Increase the memory limit, or shorten the \
+                 retention period"
             );
             let key = hash(&part.name);
             let state = match self.depth {
@@ -226,7 +229,7 @@ impl Parts<'_> {
             let mut marks = self.bucket.list(CORRUPT);
             while let Some(mark) = marks.try_next().await? {
                 if let Some(state) = self.known.get_mut(&hash(&mark.name)) {
-                    // An administrator may have recovered the part since.
+                    // Don't trust the marker: an administrator may have recovered the part since.
                     *state = PartState::NeedsDownload;
                 }
             }
@@ -234,7 +237,7 @@ impl Parts<'_> {
         Ok(())
     }
 
-    /// Returns the reason why a restore cannot use a part.
+    /// Returns why a restore can't use `part`, or `None` if it can.
     async fn fault(&mut self, part: &Part) -> anyhow::Result<Option<String>> {
         let name = &part.object;
         let Some(state) = self.known.get_mut(&hash(name)) else {
@@ -270,22 +273,23 @@ fn hash(name: &str) -> u64 {
     hasher.finish()
 }
 
-/// The state of a survey after some manifests. Its rules are those of [`RestorePlan::find`](crate::catalog::RestorePlan::find).
+/// A survey's state as it walks the manifests. Must agree with [`RestorePlan::find`](crate::catalog::RestorePlan::find)
+/// on what is restorable.
 #[derive(Default)]
 struct Walk {
     timeline: Timeline,
     /// The last intact manifest, without its parts.
     previous: Option<Manifest>,
-    /// The reason why the end of the last manifest cannot be restored.
+    /// Why the end of the last manifest cannot be restored.
     fault: Option<String>,
-    /// True if that end has records that another upload could not repair.
+    /// Whether that end includes records that were corrupt before upload, which uploading again can't fix.
     has_corrupt_records: bool,
     /// True if the walk has seen a base.
     has_base: bool,
 }
 
 impl Walk {
-    /// `manifest`: `None` if it is damaged.
+    /// Adds the next manifest, which is `None` if it is corrupt.
     async fn add(
         &mut self,
         number: u64,
@@ -313,7 +317,7 @@ impl Walk {
                 self.timeline.interrupt(FOLLOWS_RESTART, false);
             }
         }
-        // The maintenance may have deleted the base of the oldest manifests.
+        // Retention may have deleted the base that the oldest manifests build on.
         if self.has_base {
             self.add_earlier_recovery_points(&manifest, parts).await?;
         }
@@ -333,7 +337,7 @@ impl Walk {
         Ok(())
     }
 
-    /// Adds the moments before the end of a manifest, and checks the parts that continue the log.
+    /// Adds the recovery points before a manifest's end, and checks the appended parts.
     async fn add_earlier_recovery_points(
         &mut self,
         manifest: &Manifest,
@@ -360,7 +364,8 @@ impl Walk {
 
     async fn check(&mut self, part: &Part, parts: &mut Parts<'_>) -> anyhow::Result<()> {
         self.has_corrupt_records |= part.has_corrupt_records;
-        // A part behind the first damaged one needs its mark, too. An administrator may recover only the first one.
+        // Keep checking after the first corrupt part, so that later ones get markers too. An administrator may recover
+        // only the first.
         if let Some(fault) = parts.fault(part).await? {
             self.fault.get_or_insert(fault);
         }
@@ -373,31 +378,31 @@ impl Walk {
     }
 
     fn lose_manifest(&mut self, number: u64) {
-        self.break_chain(format!("manifest {number} is missing or damaged"));
+        self.break_chain(format!("manifest {number} is missing or corrupt"));
     }
 
-    /// Notes that no moment can be restored until the next base.
+    /// Records that nothing can be restored until the next base.
     fn break_chain(&mut self, reason: String) {
         self.timeline.interrupt(&reason, true);
         self.fault.get_or_insert(reason);
     }
 }
 
-/// Turns moments, in the order of their times, into gaps.
+/// Turns a chronological sequence of recovery points into gaps.
 #[derive(Default)]
 struct Timeline {
     /// The first and the last time that can be restored.
     period: Option<(u64, u64)>,
     gaps: Vec<Gap>,
-    /// The gap after `period`.
+    /// The gap after `period`, which has no end yet.
     open: Option<Gap>,
 }
 
 impl Timeline {
-    /// Adds a moment. `fault`: the reason why it cannot be restored.
+    /// Adds a recovery point. `fault` is why it cannot be restored, if so.
     fn add(&mut self, time: u64, fault: Option<&str>) {
         if let Some(reason) = fault {
-            // The previous moment lasts until this one.
+            // The previous recovery point stays valid until just before this one.
             if let (None, Some((_, last))) = (&self.open, &mut self.period) {
                 *last = time.saturating_sub(1);
             }
@@ -410,7 +415,7 @@ impl Timeline {
         self.period.get_or_insert((time, time)).1 = time;
     }
 
-    /// Notes that the times after the last moment cannot be restored.
+    /// Opens a gap after the last recovery point.
     fn interrupt(&mut self, reason: &str, corrupt: bool) {
         if self
             .open
@@ -457,7 +462,7 @@ mod tests {
     use crate::manifest::tests::{manifest, recovery_point};
     use crate::manifest::{Contents, StoredFile};
 
-    /// Writes eight manifests with two moments each, and a part for each moment.
+    /// Writes eight manifests with two recovery points each, and a part for each recovery point.
     async fn write_backup(bucket: &Bucket, random: &mut Random) {
         let mut contents = Contents::default();
         let mut base = 1;

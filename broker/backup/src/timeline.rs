@@ -1,7 +1,7 @@
-//! Decides whether a backup continues the records that a restore or a standby has downloaded.
+//! Detects whether a backup is still on the timeline that a restore or standby has downloaded.
 //!
-//! Neither the cluster id nor the ids of records show this. If the writer's volume and the bucket both return to a snapshot, the
-//! writer cannot notice it, and can give the same ids to other records.
+//! Cluster ids and record ids can't answer this. If the writer's volume and the bucket are both rolled back to a
+//! snapshot, the writer doesn't notice, and may reuse the same ids for different records.
 
 use serde::{Deserialize, Serialize};
 use warren_platform::blocking;
@@ -11,7 +11,7 @@ use crate::catalog::{Catalog, RestorePlan};
 use crate::manifest::{Corrupt, RecoveryPoint};
 use crate::stored_log::StoredLog;
 
-/// A downloaded moment, with the fields of its manifest that identify its history.
+/// A downloaded recovery point, with the manifest fields that identify its timeline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Downloaded {
     #[serde(rename = "moment")]
@@ -23,16 +23,16 @@ pub(crate) struct Downloaded {
     digest: Option<u32>,
 }
 
-/// The relation of a moment in the backup to a downloaded one.
+/// How a recovery point in the backup relates to a downloaded one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Relation {
-    /// Its log has had all downloaded records.
+    /// The backup's log includes every downloaded record.
     Continues,
-    /// It has fewer records.
+    /// The backup has fewer records.
     Shorter,
-    /// It has other records in the place of the downloaded ones.
+    /// The backup has different records in place of the downloaded ones.
     Diverged,
-    /// The backup has no object left that could be compared.
+    /// The backup has no object left to compare with.
     Unknown,
 }
 
@@ -48,7 +48,7 @@ impl Downloaded {
         }
     }
 
-    /// Returns the relation of `plan` to this moment. Downloads at most one segment.
+    /// Compares `plan` with this recovery point. Downloads at most one segment.
     pub(crate) async fn compare(
         &self,
         bucket: &Bucket,
@@ -62,8 +62,8 @@ impl Downloaded {
         {
             return Ok(Relation::Continues);
         }
-        // Each of these can mislead alone. The copy of a bucket can keep the manifests of an abandoned history, and the
-        // snapshot of a virtual machine can include a process.
+        // Neither check is enough on its own: a bucket replica can keep manifests from an abandoned timeline, and a VM
+        // snapshot can preserve the process id.
         let is_in_chain = self.is_in_chain(bucket, plan).await?;
         let is_same_process = self.process == plan.manifest.process;
         if is_in_chain && is_same_process {
@@ -78,7 +78,7 @@ impl Downloaded {
             match self.stored_digest(bucket, plan).await {
                 Ok(stored) if stored == own => return Ok(Relation::Continues),
                 Ok(_) => return Ok(Relation::Diverged),
-                // The download does not need the parts that it has already.
+                // Corruption in parts that we already downloaded doesn't matter.
                 Err(error) if error.is::<Corrupt>() && (is_in_chain || is_same_process) => {}
                 Err(error) => return Err(error),
             }
@@ -89,9 +89,9 @@ impl Downloaded {
         Ok(Relation::Unknown)
     }
 
-    /// Returns whether the manifests before `plan` lead through this moment.
+    /// Returns whether the chain of manifests leading to `plan` passes through this recovery point.
     async fn is_in_chain(&self, bucket: &Bucket, plan: &RestorePlan) -> anyhow::Result<bool> {
-        // The first format of a download has no number.
+        // The first version of the state file had no manifest number.
         if self.number == 0 {
             let own = Catalog::read(bucket)
                 .await?
@@ -109,7 +109,7 @@ impl Downloaded {
         Ok(own.is_some_and(|own| own.end == self.recovery_point))
     }
 
-    /// Returns the digest that the files of `plan` have at this moment's place in the log.
+    /// Computes the digest of `plan`'s files at this recovery point's log position.
     async fn stored_digest(&self, bucket: &Bucket, plan: &RestorePlan) -> anyhow::Result<u32> {
         let files = StoredLog::new(bucket, plan.clone());
         let end = self.recovery_point.point();

@@ -1,4 +1,4 @@
-//! Uploads the bytes of the log that the bucket lacks.
+//! Uploads the log bytes that the bucket doesn't have yet.
 
 use std::io::Read;
 use std::pin::pin;
@@ -13,31 +13,32 @@ use crate::manifest::{
     Contents, Corrupt, PART_BYTES, Part, RecoveryPoint, StoredCheckpoint, StoredFile,
 };
 
-/// Parts below this length in bytes are small.
+/// Parts below this size in bytes are candidates for merging.
 const SMALL_BYTES: u32 = 128 << 10;
 
-/// Number of small parts in a segment above which a base uploads their bytes again as large parts. A restore of a quiet
-/// broker would otherwise need a request for each interval of its life.
+/// If a segment has more small parts than this, the next base re-uploads them as large ones. Otherwise, restoring a
+/// quiet broker would take one request for every interval that it ever ran.
 const SMALL_PARTS_MAX: usize = 64;
 
-/// The uploads for one manifest. They block the thread while they read the log.
+/// The uploads for one manifest. Reading the log blocks the thread.
 pub(crate) struct Upload<'a> {
     pub(crate) bucket: &'a Bucket,
     pub(crate) log: &'a Retention<FileDisk>,
     pub(crate) metrics: &'a BackupMetrics,
     /// Number of the manifest.
     pub(crate) number: u64,
-    /// Its last moment.
+    /// The manifest's last recovery point.
     pub(crate) end: RecoveryPoint,
-    /// Number of parts that are uploaded at once.
+    /// Number of concurrent part uploads.
     pub(crate) concurrency: usize,
 }
 
 impl Upload<'_> {
-    /// Adds the missing bytes of these segments to `staged`. Parts that were uploaded before an error stay there.
+    /// Uploads the missing bytes of `segments` and adds them to `staged`. After an error, `staged` keeps the parts that
+    /// succeeded.
     ///
     /// # Errors
-    /// [`ReadError::Deleted`](warren_storage::ReadError::Deleted) if a checkpoint has deleted a segment meanwhile.
+    /// [`ReadError::Deleted`](warren_storage::ReadError::Deleted) if a checkpoint deleted a segment during the upload.
     pub(crate) async fn segments(
         &self,
         staged: &mut Contents,
@@ -50,7 +51,7 @@ impl Upload<'_> {
         Ok(())
     }
 
-    /// Uploads all files that the log needs for a start, and returns them.
+    /// Uploads every file needed to open the log, and returns them.
     pub(crate) async fn base(
         &self,
         staged: &mut Contents,
@@ -74,13 +75,14 @@ impl Upload<'_> {
         Ok(base)
     }
 
-    /// Uploads one segment of `staged` again that has parts for manifests before `number`. Returns false if there is none.
+    /// Re-uploads one segment in `staged` that still has parts from before manifest `number`. Returns false if there is
+    /// none left.
     pub(crate) async fn renew_segment(
         &self,
         staged: &mut Contents,
         number: u64,
     ) -> anyhow::Result<bool> {
-        // The next base does not name the segments that the log has deleted.
+        // Skip segments that the log has deleted: the next base won't list them.
         let is_old = |seq: u32, file: &StoredFile| {
             file.parts.iter().any(|part| part.number() < number)
                 && self.log.segment_len(seq).is_ok()
@@ -91,7 +93,7 @@ impl Upload<'_> {
         };
         let mut renewed = StoredFile::default();
         if !self.is_intact(*seq, file) {
-            // The bucket may have received the segment before the disk damaged it.
+            // The bucket may have received the segment before it was corrupted on disk.
             match self.copy_in_bucket(file).await {
                 Err(error) if error.is::<Corrupt>() => {}
                 copy => renewed = copy?,
@@ -102,7 +104,7 @@ impl Upload<'_> {
         Ok(true)
     }
 
-    /// Returns whether the disk has intact records for the uploaded bytes of a segment.
+    /// Returns whether the uploaded range of a segment is still intact on disk.
     fn is_intact(&self, segment: u32, file: &StoredFile) -> bool {
         let corrupt = self.log.damaged_ranges(segment, 0..file.end() as u32);
         corrupt.is_ok_and(|ranges| ranges.is_empty())
@@ -182,7 +184,7 @@ impl Upload<'_> {
         Ok(())
     }
 
-    /// Uploads consecutive chunks with their offsets, and appends their parts to `file`.
+    /// Uploads consecutive `(offset, bytes)` chunks, and appends their parts to `file`.
     async fn parts(
         &self,
         file: &mut StoredFile,
@@ -205,7 +207,7 @@ pub(crate) fn checkpoint_id(files: &RecoveryFiles<FileDisk>) -> Option<(u64, u64
     files.checkpoint.as_ref().map(|_| id)
 }
 
-/// Returns the offset and the length of each part for the bytes from `start` to `end`.
+/// Splits the byte range `start..end` into the `(offset, length)` of each part.
 fn ranges(mut start: u64, end: u64) -> impl Iterator<Item = (u64, u64)> {
     std::iter::from_fn(move || {
         let offset = start;
@@ -214,7 +216,7 @@ fn ranges(mut start: u64, end: u64) -> impl Iterator<Item = (u64, u64)> {
     })
 }
 
-/// Returns the index of the first small part, if there are many small ones.
+/// Returns the index of the first small part, if there are enough of them to merge.
 fn first_part_to_merge(file: &StoredFile) -> Option<usize> {
     let mut small = Vec::new();
     for (index, part) in file.parts.iter().enumerate() {
@@ -228,11 +230,11 @@ fn first_part_to_merge(file: &StoredFile) -> Option<usize> {
     Some(small[0])
 }
 
-/// Returns whether this node may upload a segment again from the start of `part`.
+/// Returns whether this node may re-upload a segment starting at `part`.
 ///
-/// An earlier leader may have uploaded the parts before it. Nodes have the same records, but their headers differ in
-/// `synced_upto` and in their checksum, so a header from two nodes would be damaged. Parts end between records, except where
-/// [`ranges`] cuts them at a multiple of [`PART_BYTES`].
+/// An earlier leader may have uploaded the preceding parts. All nodes have the same records, but the record headers
+/// differ in `synced_upto` and checksum, so a header spliced from two nodes would be corrupt. Parts end on record
+/// boundaries, except where [`ranges`] splits at a multiple of [`PART_BYTES`].
 fn begins_between_records(part: &Part) -> bool {
     part.offset == 0 || !part.offset.is_multiple_of(PART_BYTES)
 }

@@ -19,32 +19,32 @@ use crate::salvage::{self, Salvaged};
 use crate::stored_log::StoredLog;
 use crate::survey::{Depth, Survey};
 
-/// The content of a backup at one moment.
+/// What a backup contains at one recovery point.
 #[derive(Debug, Serialize)]
 pub struct Verified {
-    /// The moment, in RFC 3339.
+    /// The recovery point, in RFC 3339.
     pub time: String,
-    /// The time of the writer's last known change in RFC 3339, if the latest moment lacks it.
+    /// The time of the writer's last known change in RFC 3339, if the latest recovery point doesn't include it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing_until: Option<String>,
     /// Number of queues.
     pub queues: u64,
-    /// Number of messages in them.
+    /// Total number of messages in the queues.
     pub messages: u64,
-    /// Length of the log, in bytes.
+    /// Size of the message log in bytes.
     pub bytes: u64,
-    /// The damaged objects without which a restore has continued, and the messages that they are known to contain. Also a
-    /// recent loss on the writer's disk.
+    /// What was lost: corrupt objects that the restore skipped, the messages known to be in them, and any recent loss
+    /// on the writer's disk.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<String>,
 }
 
-/// Downloads all files for the last moment up to `time`. Verifies all checksums, and replays the log.
+/// Downloads the last recovery point at or before `time`, verifies every checksum, and replays the log.
 ///
-/// Without a time, this applies to the latest moment. The function then also downloads the objects of all other moments.
+/// Without `time`, verifies the latest recovery point that way, and also checks the objects of all earlier ones.
 ///
 /// # Errors
-/// The backup has no such moment, cannot be read, or is damaged.
+/// The backup has no such recovery point, cannot be read, or is corrupt.
 pub async fn verify(location: &Location, time: Option<u64>) -> anyhow::Result<Verified> {
     let bucket = Bucket::open(location)?;
     let whole = salvage::find(&bucket, time, false).await?;
@@ -57,13 +57,13 @@ pub async fn verify(location: &Location, time: Option<u64>) -> anyhow::Result<Ve
     if time.is_none()
         && let Some(corruption) = Survey::of(&bucket, Depth::Download).await?.corruption()
     {
-        bail!("the latest moment is intact, but {corruption}");
+        bail!("the latest recovery point is intact, but {corruption}");
     }
     Ok(verified)
 }
 
-/// Verifies the checksums of the latest moment. Omits the replay, which needs the memory of a broker. Returns the length of
-/// the log in bytes.
+/// Verifies the checksums of the latest recovery point, and returns the log's size in bytes. Skips the replay, which
+/// would need as much memory as a second broker.
 pub(crate) async fn inspect_latest(bucket: &Bucket) -> anyhow::Result<u64> {
     let plan = RestorePlan::find(bucket, None).await?;
     let bytes = log_bytes(&plan);
@@ -72,8 +72,7 @@ pub(crate) async fn inspect_latest(bucket: &Bucket) -> anyhow::Result<u64> {
     Ok(bytes)
 }
 
-/// Replays the log of a moment in `disk`, and counts its queues and messages. After a loss, only
-/// messages that can be read count.
+/// Replays the log in `disk`, and counts its queues and messages. After a loss, only readable messages count.
 pub(crate) fn replay(
     disk: impl Disk,
     cluster_id: u128,
@@ -88,10 +87,10 @@ pub(crate) fn replay(
     let log = replay_files(disk, cluster_id, !losses.is_empty(), &mut state)?;
     let last = log.last();
     let expected = plan.recovery_point.last();
-    // Damage of the last records looks like an interrupted write.
+    // Corruption in the last records looks like a torn write, so also check where the log ends.
     ensure!(
         last == expected || (last < expected && !losses.is_empty()),
-        "the log ends with record {last}, but its manifest with record {expected}"
+        "the log ends with record {last}, but its manifest expects record {expected}"
     );
     let totals = state.shards.values().map(|shard| shard.totals());
     let mut verified = Verified {
@@ -110,7 +109,7 @@ pub(crate) fn replay(
     Ok(verified)
 }
 
-/// Lists the messages that a checkpoint knows, and whose bodies are damaged.
+/// Counts the messages that are still queued but whose bodies are corrupt, and reports them as lost.
 fn count_lost_messages(
     state: &RecoveredState,
     is_intact: impl Fn(LogLocation) -> bool,
@@ -135,7 +134,8 @@ fn count_lost_messages(
     }
 }
 
-/// Reads a message. `None`: it was already damaged in the log that was uploaded, for example after a restore that accepted a loss.
+/// Reads a message. Returns `None` if it was already corrupt when uploaded, for example after a restore that accepted a
+/// loss.
 ///
 /// # Errors
 /// Its segment cannot be read.
@@ -151,7 +151,7 @@ pub(crate) fn read_message<D: Disk>(
     Ok(Message::from_log(&command, at.stamped(stamp)).ok())
 }
 
-/// Returns whether the parts contain all bytes at a location.
+/// Returns whether the parts cover every byte of `location`.
 pub(crate) fn is_stored(contents: &Contents, location: LogLocation) -> bool {
     let Some(file) = contents.segments.get(&location.segment) else {
         return false;

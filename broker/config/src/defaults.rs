@@ -1,41 +1,40 @@
-//! The lowest configuration layer: defaults for a binary on a host, or for a container.
+//! The lowest configuration layer: defaults for running on a host or in a container.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
 /// The environment variable that selects the defaults: `host`, `container` or `rabbitmq-image`.
 ///
-/// It is not a setting, because settings depend on it. The container images set it.
+/// The container images set it. It isn't a setting itself, because the settings depend on it.
 pub const DEFAULTS_VARIABLE: &str = "WARREN_DEFAULTS";
 
 /// A set of default values.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Defaults {
-    /// The broker listens on loopback addresses and keeps its data in the working directory.
+    /// Listen on loopback addresses, and keep data in the working directory.
     #[default]
     Host,
-    /// The broker listens on all addresses, keeps its data in the volume of the image, and accepts
-    /// `guest` from other hosts: through a published port, each client has the address of the
-    /// container's gateway.
+    /// Listen on all addresses, keep data in the image's volume, and accept `guest` from other hosts. The last is
+    /// needed because clients of a published port all appear to come from the container's gateway.
     Container,
-    /// Like [`Self::Container`], in the image of `deploy/alpine`, which has its volume at the path of RabbitMQ's.
+    /// Like [`Self::Container`], but for the `deploy/alpine` image, whose volume is at the same path as RabbitMQ's.
     RabbitmqImage,
 }
 
 /// The volume of the container image.
 pub const CONTAINER_DATA_DIR: &str = "/var/lib/warren";
 
-/// A file with the path of the container's data directory. The broker writes it for local commands, which
-/// do not know the variables of a start script.
+/// File in which the broker records its data directory for local commands, which can't see the variables that an
+/// entrypoint script has set.
 pub const DATA_DIR_POINTER: &str = "/var/lib/warren/data-dir";
 
 /// The data directory in the volume of RabbitMQ's image.
 const RABBITMQ_DATA_DIR: &str = "/var/lib/rabbitmq/warren";
 
-/// The directory in which RabbitMQ has one for each node.
+/// The parent of RabbitMQ's per-node data directories.
 const MNESIA: &str = "/var/lib/rabbitmq/mnesia/";
 
-/// Volumes of containers that were written for RabbitMQ's image, and the broker's directory there, beside the data of RabbitMQ.
+/// Volume paths used with RabbitMQ's image, each with the directory that Warren uses there, next to RabbitMQ's data.
 const RABBITMQ_VOLUMES: [(&str, &str); 2] = [
     (
         "/var/lib/rabbitmq/mnesia",
@@ -44,7 +43,7 @@ const RABBITMQ_VOLUMES: [(&str, &str); 2] = [
     ("/var/lib/rabbitmq", RABBITMQ_DATA_DIR),
 ];
 
-/// The values of [`Defaults::Container`] beside `data_dir` that differ from [`crate::Config::default`].
+/// The [`Defaults::Container`] values, other than `data_dir`, that differ from [`crate::Config::default`].
 const CONTAINER_VALUES: [(&str, &str); 4] = [
     ("listeners.amqp", "[::]:5672"),
     ("listeners.metrics", "[::]:15692"),
@@ -52,11 +51,11 @@ const CONTAINER_VALUES: [(&str, &str); 4] = [
     ("authentication.loopback_users", ""),
 ];
 
-/// The value of `listeners.amqps` in a container with a section `[tls]`.
+/// The default for `listeners.amqps` in a container with a `[tls]` section.
 pub(crate) const CONTAINER_AMQPS: &str = "[::]:5671";
 
 impl Defaults {
-    /// Reads [`DEFAULTS_VARIABLE`], or returns the reason why its value is invalid.
+    /// Reads [`DEFAULTS_VARIABLE`]. The error lists the valid values.
     pub(crate) fn of_environment(variables: &[(OsString, OsString)]) -> Result<Self, String> {
         let value = variables
             .iter()
@@ -85,13 +84,13 @@ impl Defaults {
     }
 }
 
-/// Returns the data directories that a container can have by default.
+/// Returns every possible default data directory of a container.
 pub fn container_data_dirs() -> impl Iterator<Item = &'static str> {
     let of_rabbitmq = RABBITMQ_VOLUMES.iter().map(|(_, data_dir)| *data_dir);
     of_rabbitmq.chain([CONTAINER_DATA_DIR])
 }
 
-/// Returns whether a container with a volume at this path keeps its data there by default.
+/// Returns whether a container uses a volume at `path` for its data by default.
 pub(crate) fn is_rabbitmq_volume(path: &str) -> bool {
     RABBITMQ_VOLUMES
         .iter()
@@ -108,7 +107,7 @@ pub(crate) fn is_mounted(mounts: &str, path: &str) -> bool {
     paths_in(mounts).any(|mounted| mounted == path)
 }
 
-/// Returns the paths at which this process has a mount.
+/// Returns this process's mount points.
 pub fn mount_points() -> Vec<String> {
     paths_in(&mounts()).map(str::to_owned).collect()
 }
@@ -117,15 +116,15 @@ fn paths_in(mounts: &str) -> impl Iterator<Item = &str> {
     mounts.lines().filter_map(|line| line.split(' ').nth(4))
 }
 
-/// Returns the data directory for a container with these mounts. `own`: the directory without a volume for RabbitMQ.
+/// Picks the data directory for a container with these mounts. Falls back to `own` if there is no RabbitMQ volume.
 fn container_data_dir(mounts: &str, own: &str) -> String {
     let links = links_in(MNESIA);
     let mut volumes = paths_in(mounts).chain(links.iter().map(String::as_str));
     if let Some(node) = volumes.find(|path| is_node_directory(path)) {
         return format!("{node}/warren");
     }
-    // Scripts link these paths to a volume elsewhere.
-    // The data of an earlier container stays in use if the user mounts its parent directory instead.
+    // Symlinks count, because scripts link these paths to volumes elsewhere. So does an existing data directory, so
+    // that it stays in use if the user switches to mounting its parent.
     let volume = RABBITMQ_VOLUMES.iter().find(|(path, data_dir)| {
         is_mounted(mounts, path) || Path::new(path).is_symlink() || Path::new(data_dir).is_dir()
     });
@@ -144,14 +143,14 @@ fn links_in(directory: &str) -> Vec<String> {
     links
 }
 
-/// Returns whether a path is the default data directory of a RabbitMQ node, which has a name such as `rabbit@host`.
+/// Returns whether `path` is a RabbitMQ node's default data directory, named like `rabbit@host`.
 fn is_node_directory(path: &str) -> bool {
     path.strip_prefix(MNESIA)
         .is_some_and(|name| is_node_name(name) && !name.contains('/'))
 }
 
-/// Returns whether a directory has the name of a RabbitMQ node. RabbitMQ unpacks its plugins beside that directory, and some
-/// users mount a temporary volume for them.
+/// Returns whether a directory is named after a RabbitMQ node. Excludes the sibling directory where RabbitMQ unpacks
+/// plugins, which some users mount as a temporary volume.
 pub fn is_node_name(name: &str) -> bool {
     name.contains('@') && !name.ends_with("-plugins-expand")
 }

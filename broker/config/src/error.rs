@@ -1,4 +1,4 @@
-//! Errors of the configuration.
+//! Configuration errors.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -30,7 +30,7 @@ pub enum ConfigError {
     Invalid(InvalidSettings),
 }
 
-/// Invalid settings with the reasons.
+/// A list of invalid settings, each with a reason.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct InvalidSettings(Vec<InvalidSetting>);
 
@@ -41,7 +41,7 @@ struct InvalidSetting {
     origin: Origin,
     /// The key with its section, such as `log.segment_bytes`.
     key: String,
-    /// The rest of a sentence that begins with the key: `is 1; must be a multiple of 4096`.
+    /// The rest of a sentence that starts with the key, such as `is 1; must be a multiple of 4096`.
     text: String,
 }
 
@@ -80,7 +80,7 @@ impl InvalidSettings {
         self.0.is_empty()
     }
 
-    /// Adds the origins of the settings, where they are known.
+    /// Fills in where each setting came from, if known.
     pub(crate) fn locate(&mut self, origins: &BTreeMap<String, Origin>) {
         for setting in &mut self.0 {
             if setting.origin == Origin::Default
@@ -108,7 +108,7 @@ impl InvalidSettings {
             .iter()
             .map(|InvalidSetting { origin, key, text }| match origin {
                 Origin::Default => format!("{key}: {text}"),
-                // An unknown variable has no key.
+                // An unknown variable has no key, so don't print its name twice.
                 Origin::Variable(name) if name == key => format!("{key}: {text}"),
                 origin => format!("{origin}: {key}: {text}"),
             })

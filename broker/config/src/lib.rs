@@ -1,9 +1,11 @@
-//! The settings of the broker, in layers: defaults < `rabbitmq.conf` < file (TOML) < environment variables < flags.
+//! The broker's configuration. Later layers override earlier ones: defaults, `rabbitmq.conf`, the TOML file,
+//! environment variables, flags.
 //!
-//! Collect the [`Sources`], and call [`Settings::load`]. It returns a checked [`Config`], or all invalid settings with their
-//! origins. A new setting is a field of a struct in `sections`, from which its key, variable and flag follow.
+//! Collect the [`Sources`] and call [`Settings::load`], which returns either a validated [`Config`] or every invalid
+//! setting with its origin. To add a setting, add a field to a struct in `sections`; its key, variable and flag are
+//! derived from it.
 //!
-//! This crate imports only `warren-platform`, because the command line reads settings too.
+//! This crate depends only on `warren-platform`, because the CLI reads the configuration too.
 //!
 //! # Modules
 //!
@@ -11,11 +13,11 @@
 //!
 //! | modules | contain |
 //! | --- | --- |
-//! | `layers` | the merge of all sources |
-//! | `rabbitmq` | the conversion of RabbitMQ's configuration files |
-//! | `sections` | [`Config`], and a struct with defaults and checks for each section |
+//! | `layers` | merging all sources |
+//! | `rabbitmq` | converting RabbitMQ's configuration files |
+//! | `sections` | [`Config`], and a struct with defaults and validation for each section |
 //! | `error` | invalid settings |
-//! | `defaults`, `origin`, `limits` | the defaults of a container; the place that a value comes from; bounds of settings |
+//! | `defaults`, `origin`, `limits` | container defaults; where a value came from; bounds for settings |
 
 mod defaults;
 mod error;

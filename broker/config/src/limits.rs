@@ -1,8 +1,8 @@
-//! The bounds and defaults of settings that the state machines and the log determine.
+//! Bounds and defaults dictated by the state machines and the message log.
 //!
-//! This crate does not import them, so that the command line builds without the server. Tests compare the values.
+//! They are duplicated here so that the CLI builds without the server crates. Tests keep the values in sync.
 
-/// Minimum of the configurable byte rate of a user. A lower rate would delay heartbeats.
+/// Lowest configurable per-user byte rate. Anything lower would delay heartbeats.
 pub(crate) const PUBLISH_RATE_MIN: u64 = 64 << 10;
 
 /// Default maximum size of a message body in bytes.
@@ -20,7 +20,7 @@ pub(crate) const FRAME_MIN: u32 = 4_096;
 /// The channel limit of a connection that the broker proposes.
 pub(crate) const CHANNEL_MAX: u16 = 2_047;
 
-/// Default time for which queues keep messages for the claims of sidecars, in milliseconds.
+/// Default time for a sidecar to resume before its messages are redelivered, in milliseconds.
 pub(crate) const CLAIM_TIMEOUT_MILLIS: u64 = 10_000;
 
 /// Default consumer timeout of quorum queues in milliseconds.

@@ -1,10 +1,10 @@
-//! Origins of values, for error messages and `config show --origin`.
+//! Tracks where each value came from, for error messages and `config show --origin`.
 
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The layer that a setting's value comes from, from the lowest to the highest.
+/// The layer that a value came from, in order of increasing precedence.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Origin {
     /// The built-in default.
@@ -19,7 +19,7 @@ pub enum Origin {
         /// The line of the key, starting at 1.
         line: usize,
     },
-    /// The absence of this file.
+    /// The value follows from this file not existing.
     MissingFile(Arc<PathBuf>),
     /// The environment variable of this name.
     Variable(String),
@@ -28,7 +28,7 @@ pub enum Origin {
 }
 
 impl fmt::Display for Origin {
-    /// Writes the origin such as `warren.toml:12`, `WARREN_DATA_DIR`, `--data-dir` or `default`.
+    /// Formats the origin, for example as `warren.toml:12`, `WARREN_DATA_DIR`, `--data-dir` or `default`.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Default => formatter.write_str("default"),

@@ -265,7 +265,7 @@ fn unknown_key_is_refused_with_its_line_and_a_suggestion() {
         ),
         (
             "tls = 1",
-            "warren.toml:1: tls: is a section; write its keys below a line with its name in brackets",
+            "warren.toml:1: tls: is a section; write its keys under a [section] header",
         ),
         (
             "colour = 1",
@@ -409,7 +409,7 @@ fn contradictory_settings_are_refused() {
         ),
         (
             "[listeners]\namqps = [\"[::1]:5671\"]",
-            "warren.toml:2: listeners.amqps: needs a section [tls]",
+            "warren.toml:2: listeners.amqps: needs a [tls] section",
         ),
         (
             &format!("{tls}client_certificates = \"optional\""),

@@ -151,7 +151,7 @@ fn silent_store_blocks_no_publisher(proxy: &S3Proxy) -> Result<()> {
     let (directory, _) = store.restore(before["latest"].as_str())?;
     let earlier = Broker::start(&directory)?;
     assert_eq!(take_messages(earlier.address, "orders")?, numbers(0..10));
-    assert_fails(store.restore(Some(&in_gap)), "no moments between");
+    assert_fails(store.restore(Some(&in_gap)), "no recovery points between");
     Ok(())
 }
 

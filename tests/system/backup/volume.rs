@@ -24,7 +24,7 @@ fn forced_standby_waits_for_space_on_its_volume() -> Result<()> {
     archived(&primary.broker)?;
 
     let standby = Node::start_on(standby.directory, &format!("{following}accept_loss = true"))?;
-    wait_for_reason(&standby, "the promotion waits for a larger volume")?;
+    wait_for_reason(&standby, "the promotion is waiting for a larger volume")?;
     fs::remove_file(ballast)?;
     wait_for(&standby.broker, |it| {
         it["restored"]["takeover"] == "failover"

@@ -1,6 +1,6 @@
-//! Loads the settings from all layers: defaults, file, environment variables, flags.
+//! Loads and merges the configuration layers: defaults, file, environment variables and flags.
 //!
-//! Each value keeps its origin. All mistakes are reported together.
+//! Each value remembers its origin, and all errors are reported together.
 
 mod overview;
 pub(crate) mod schema;
@@ -25,25 +25,25 @@ use crate::sections::default_variables::{DEFAULT_VARIABLES, DefaultVariables};
 
 pub use overview::overview;
 
-/// The environment variable with the path of the configuration file. It is not a setting, because the
-/// file cannot contain it.
+/// The environment variable with the path of the configuration file. It isn't a setting, since the file can't name
+/// itself.
 pub const FILE_VARIABLE: &str = "WARREN_CONFIG";
 
-/// The sources of the settings.
+/// The inputs to [`Settings::load`].
 #[derive(Debug, Default)]
 pub struct Sources {
     /// The configuration file, in TOML.
     pub file: Option<PathBuf>,
     /// The environment variables. Unrelated ones are ignored.
     pub variables: Vec<(OsString, OsString)>,
-    /// The flags of the command line. The last flag for a key applies.
+    /// Command-line flags. If a key is repeated, the last flag wins.
     pub flags: Vec<Flag>,
 }
 
 /// A setting from the command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Flag {
-    /// The flag as the help lists it: `--data-dir`, `--set`.
+    /// The flag as shown in the help, such as `--data-dir` or `--set`.
     pub name: &'static str,
     /// The key with its section.
     pub key: String,
@@ -56,22 +56,23 @@ pub struct Flag {
 pub struct Settings {
     /// The valid settings.
     pub config: Config,
-    /// Variables with the prefix `WARREN_` that do not resemble a setting.
+    /// `WARREN_` variables that were ignored because they don't resemble any setting.
     pub ignored_variables: Vec<String>,
-    /// A line for each setting of RabbitMQ that Warren does not have, with the reason or a replacement.
+    /// One warning per unsupported RabbitMQ setting, with the reason or an alternative.
     pub unsupported: Vec<String>,
     /// The defaults that the environment selects.
     pub defaults: Defaults,
-    /// Whether Warren's own file, variables or flags name `data_dir`. The settings of RabbitMQ do not count.
+    /// Whether `data_dir` was set by Warren's own file, variables or flags, rather than derived from RabbitMQ's
+    /// settings.
     pub has_own_data_dir: bool,
     pub(super) origins: BTreeMap<String, Origin>,
 }
 
 impl Settings {
-    /// Runs a further check, such as of the files that settings name.
+    /// Runs an additional check, for example on the files that the settings refer to.
     ///
     /// # Errors
-    /// The check has added invalid settings. The error lists all of them with their origins.
+    /// `check` found invalid settings. The error lists them all with their origins.
     pub fn check_with(
         &self,
         check: impl FnOnce(&Config, &mut InvalidSettings),
@@ -135,8 +136,8 @@ impl Settings {
         self.origins.get(key).cloned().unwrap_or_default()
     }
 
-    /// Returns the settings as the text of an equivalent configuration file, without secrets. With
-    /// `origins`, a comment behind each value names its origin.
+    /// Renders the settings as an equivalent configuration file, without secrets. With `origins`, each value gets a
+    /// comment that says where it came from.
     ///
     /// # Errors
     /// A setting cannot be written as TOML, which is a bug.
@@ -144,7 +145,7 @@ impl Settings {
         let values = Table::try_from(&self.config)?;
         let mut text = String::new();
         let mut last_section = String::new();
-        // TOML requires keys without a section before the first section.
+        // TOML requires top-level keys to come before the first section.
         let (plain, in_sections): (Vec<_>, Vec<_>) = schema::settings::<Config>()
             .into_iter()
             .partition(|setting| !setting.key.contains('.'));
@@ -185,7 +186,7 @@ impl Layers {
         }
     }
 
-    /// Sets the defaults that the environment selects.
+    /// Applies the defaults that the environment selects.
     fn set_defaults(&mut self, variables: &[(OsString, OsString)]) -> Defaults {
         let defaults = Defaults::of_environment(variables).unwrap_or_else(|text| {
             let origin = Origin::Variable(DEFAULTS_VARIABLE.to_owned());
@@ -198,7 +199,7 @@ impl Layers {
         defaults
     }
 
-    /// Sets the settings of RabbitMQ's files in a container.
+    /// Applies RabbitMQ's configuration files, in a container only.
     fn set_rabbitmq_settings(
         &mut self,
         defaults: Defaults,
@@ -214,7 +215,8 @@ impl Layers {
         converted
     }
 
-    /// Sets the default of `listeners.amqps` in a container, which depends on the section `[tls]`.
+    /// Applies a container's default for `listeners.amqps`. Runs last, because it depends on whether any layer
+    /// configured `[tls]`.
     fn set_tls_defaults(&mut self, defaults: Defaults) {
         let needs_default = defaults != Defaults::Host
             && self.values.contains_key("tls")
@@ -259,7 +261,7 @@ impl Layers {
             }
             match (described.get_ref(), value) {
                 (DeValue::Table(document), Value::Table(values)) if self.is_section(&key) => {
-                    // An empty section is set too, because it may lack a required key.
+                    // Keep empty sections too, so that missing required keys are reported.
                     self.set_section(&key);
                     self.origins.insert(key.clone(), origin);
                     self.read_table(document, values, &format!("{key}."), file);
@@ -268,7 +270,7 @@ impl Layers {
                     self.invalid.add_at(
                         origin,
                         &key,
-                        "is a section; write its keys below a line with its name in brackets",
+                        "is a section; write its keys under a [section] header",
                     );
                 }
                 _ => self.unknown(&key, origin),
@@ -276,7 +278,7 @@ impl Layers {
         }
     }
 
-    /// Reads the variables of settings, and returns the unknown variables.
+    /// Applies the `WARREN_` variables, and returns the names of those that were ignored.
     fn read_variables(&mut self, variables: &[(OsString, OsString)]) -> Vec<String> {
         let keys: BTreeMap<_, _> = self
             .known
@@ -302,22 +304,22 @@ impl Layers {
         ignored
     }
 
-    /// Returns the setting's variable that resembles an unknown one most. `None`: the unknown variable
-    /// neither resembles a setting nor begins with the name of a section.
+    /// Suggests the variable that an unknown one was probably meant to be. Returns `None` if it neither resembles a
+    /// setting nor starts with a section name.
     fn meant_variable<'v>(
         &self,
         name: &str,
         variables: impl Iterator<Item = &'v String>,
     ) -> Option<&'v str> {
         let variables = variables.map(String::as_str).chain(DEFAULT_VARIABLES);
-        // With their common prefix, all short names would resemble a setting.
+        // Strip the common prefix, or every short name would resemble some setting.
         let without_prefix = |name: &str| name.trim_start_matches(VARIABLE_PREFIX).to_lowercase();
         let rest = without_prefix(name);
         let nearest = nearest(&rest, variables, without_prefix)?;
         (nearest.1 >= NEAR || self.begins_with_section(&rest)).then_some(nearest.0)
     }
 
-    /// Sets a value from its text.
+    /// Parses `text` according to the setting's type, and sets it.
     fn set_text(&mut self, key: &str, text: &str, origin: Origin) {
         let Some(setting) = self.known.iter().find(|setting| setting.key == key) else {
             return self.unknown(key, origin);
@@ -338,7 +340,7 @@ impl Layers {
         }
     }
 
-    /// Returns the table of a section, which is created if it is missing.
+    /// Returns a section's table, creating it if necessary.
     fn set_section(&mut self, section: &str) -> Option<&mut Table> {
         let mut table = &mut self.values;
         for name in section.split('.').filter(|name| !name.is_empty()) {
@@ -367,8 +369,8 @@ impl Layers {
         self.invalid.add_at(origin, key, text);
     }
 
-    /// Returns the key that resembles an unknown one most. A key of the same name in another section is
-    /// the best match, then the keys of the same section.
+    /// Suggests the key that an unknown one was probably meant to be. Prefers the same name in another section, then
+    /// similar keys in the same section.
     fn meant(&self, key: &str) -> Option<&str> {
         let (section, name) = key.rsplit_once('.').unwrap_or(("", key));
         if let Some(elsewhere) = self.keys().find(|key| last_segment(key) == name) {
@@ -391,7 +393,7 @@ impl Layers {
         self.known.iter().map(|setting| setting.key.as_str())
     }
 
-    /// Returns whether the lower-case name of a variable, without its prefix, begins with a section.
+    /// Returns whether a variable name, lowercased and without its prefix, starts with a section name.
     fn begins_with_section(&self, name: &str) -> bool {
         self.keys()
             .filter_map(|key| key.split_once('.'))
@@ -408,8 +410,8 @@ impl Layers {
         first.map(|(_, origin)| origin)
     }
 
-    /// Deserializes the settings. It reports each invalid value, removes it and tries again, to find all
-    /// of them.
+    /// Deserializes the settings. Serde stops at the first error, so to report them all, this removes each invalid
+    /// value and tries again.
     fn config(&mut self) -> Config {
         loop {
             let error = match serde_path_to_error::deserialize::<_, Config>(Value::Table(
@@ -464,7 +466,7 @@ impl File<'_> {
     }
 }
 
-/// The Jaro similarity (0 to 1) from which on an unknown name is taken for a typing error.
+/// Minimum Jaro similarity (0 to 1) for an unknown name to count as a typo.
 const NEAR: f64 = 0.8;
 
 /// Returns the element of `others` whose `part` is most similar to `name`, with the similarity.
@@ -477,7 +479,7 @@ fn nearest<'n>(
     with_nearness.max_by(|one, other| one.1.total_cmp(&other.1))
 }
 
-/// Returns whether Kubernetes set the variable for a Service named `warren` or `warren-…`.
+/// Returns whether Kubernetes injected the variable for a Service named `warren` or `warren-…`.
 fn is_service_link(name: &str) -> bool {
     name.ends_with("_SERVICE_HOST")
         || name.ends_with("_PORT")
@@ -485,7 +487,7 @@ fn is_service_link(name: &str) -> bool {
         || name.contains("_PORT_")
 }
 
-/// Parses the text of a value, or returns a description of valid values.
+/// Parses a value from text. The error describes the valid values.
 fn parse(text: &str, kind: &Kind) -> Result<Value, String> {
     match kind {
         Kind::Text => Ok(Value::String(text.to_owned())),
@@ -520,7 +522,7 @@ fn parse(text: &str, kind: &Kind) -> Result<Value, String> {
     }
 }
 
-/// Returns the value of a key with its section.
+/// Looks up a dotted key.
 pub(super) fn find<'t>(table: &'t Table, key: &str) -> Option<&'t Value> {
     match key.split_once('.') {
         Some((section, rest)) => find(table.get(section)?.as_table()?, rest),
@@ -528,7 +530,7 @@ pub(super) fn find<'t>(table: &'t Table, key: &str) -> Option<&'t Value> {
     }
 }
 
-/// Removes a key with its section, and returns whether it existed.
+/// Removes a dotted key, and returns whether it existed.
 fn remove(table: &mut Table, key: &str) -> bool {
     match key.split_once('.') {
         Some((section, rest)) => table
@@ -546,7 +548,7 @@ fn syntax_error(path: &Path, error: toml::de::Error) -> ConfigError {
     }
 }
 
-/// Returns a variable if it has the prefix of settings and no special meaning.
+/// Returns the variable if it could be a setting: it has the `WARREN_` prefix and no special meaning.
 fn own_variable(variable: &(OsString, OsString)) -> Option<(String, OsString)> {
     let (name, value) = variable;
     let name = name.to_str()?;

@@ -1,4 +1,4 @@
-//! The list of all settings in the help of `warren serve`.
+//! The list of settings in `warren serve --help`.
 
 use super::{find, schema};
 use crate::sections::Config;

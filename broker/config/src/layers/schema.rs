@@ -1,4 +1,4 @@
-//! The keys and types of all settings, derived from the `Deserialize` implementations of the structs.
+//! Discovers the keys and types of all settings by probing the config structs' `Deserialize` implementations.
 
 use std::fmt;
 
@@ -28,14 +28,14 @@ impl Setting {
 /// The prefix of the environment variables.
 pub(crate) const VARIABLE_PREFIX: &str = "WARREN_";
 
-/// The type of a value, as far as the text of a variable or flag depends on it.
+/// A setting's type, in just enough detail to parse it from a variable or flag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// A text, an address or a path.
+    /// A string, address or path.
     Text,
-    /// A whole number.
+    /// An integer.
     Integer,
-    /// A number.
+    /// A floating-point number.
     Float,
     /// `true` or `false`.
     Boolean,
@@ -43,7 +43,7 @@ pub(crate) enum Kind {
     Words(&'static [&'static str]),
     /// A list of values of one type.
     List(Box<Self>),
-    /// A number or a text, or a value that only a file can contain.
+    /// A number or string, or a structured value that only a file can express.
     Any,
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn settings<'de, T: Deserialize<'de>>() -> Vec<Setting> {
 
 fn collect<'de, T: Deserialize<'de>>(path: &mut Vec<&'static str>, all: &mut Vec<Setting>) {
     let mut found = None;
-    // Deserialization always ends with an error: `found` contains the result.
+    // Probing always ends in an error. The actual result is in `found`.
     let _ = T::deserialize(Probe {
         path,
         found: &mut found,
@@ -85,8 +85,8 @@ enum Found {
     Setting(Kind),
 }
 
-/// A deserializer without values. It follows a path of fields, records the type that the `Deserialize`
-/// implementation requests at its end, and returns an error.
+/// A deserializer with no data. It follows a path of fields, records which type the `Deserialize` implementation asks
+/// for at the end, and bails out with an error.
 struct Probe<'p> {
     path: &'p [&'static str],
     found: &'p mut Option<Found>,

@@ -1,15 +1,15 @@
-//! The settings with which RabbitMQ forms a cluster.
+//! Rejects RabbitMQ's cluster formation settings.
 //!
-//! Without their effect, each container would be a broker of its own. Behind one address, publishers and consumers would
-//! then reach different queues.
+//! If they were just ignored, each container would run as an independent broker, and publishers and consumers behind
+//! one address would reach different queues.
 
 use super::Entry;
 use super::convert::Converter;
 
-const REFUSAL: &str = "describes a RabbitMQ cluster, but each container would serve its own queues; remove it, and see \
-                       docs/cluster.md for a cluster of Warren";
+const REFUSAL: &str = "describes a RabbitMQ cluster, but each container would serve its own queues; remove it, and \
+    see docs/cluster.md to set up a Warren cluster";
 
-/// Refuses a configuration with other nodes.
+/// Rejects a configuration that lists or discovers other nodes.
 pub(super) fn check(converter: &mut Converter<'_>) {
     let mut listed = converter.section("cluster_formation.classic_config.nodes");
     listed.extend(converter.section("cluster_nodes"));
@@ -18,7 +18,7 @@ pub(super) fn check(converter: &mut Converter<'_>) {
         converter.refuse(first, REFUSAL);
         return;
     }
-    // Many Helm charts configure peer discovery also for one replica.
+    // Many Helm charts configure peer discovery even for a single replica.
     if converter.value("cluster_formation.target_cluster_size_hint") == Some("1") {
         return;
     }

@@ -1,4 +1,4 @@
-//! The format of `rabbitmq.conf`: lines with `key = value`, and comments behind `#`.
+//! Parses `rabbitmq.conf`: `key = value` lines, with comments starting at `#`.
 
 use std::ffi::OsString;
 
@@ -13,7 +13,8 @@ pub(super) fn parse(
 ) -> Vec<Entry> {
     let mut entries = Vec::new();
     if has_escaped_line_ends(&file.text) {
-        let text = "stands between the settings of this file instead of a line end; write the file with printf instead of echo";
+        let text = "separates the settings in this file instead of a real line break; write the file with printf \
+            instead of echo";
         invalid.add_at(file.origin(1), r"\n", text);
         return entries;
     }
@@ -36,7 +37,7 @@ pub(super) fn parse(
         match expand(unquote(value), variables) {
             Ok(value) if value.is_empty() => invalid.add_at(origin, key, "has no value"),
             Ok(value) => entries.push(Entry {
-                // A backslash keeps a dot inside a name, as in `loopback_users.first\.last`.
+                // A backslash escapes a dot inside a name, as in `loopback_users.first\.last`.
                 key: key.replace(r"\.", "."),
                 value,
                 origin,
@@ -47,8 +48,9 @@ pub(super) fn parse(
     entries
 }
 
-/// Returns whether a script has written all settings into one line. In RabbitMQ's image on Debian, `echo` expands `\n`, and in
-/// BusyBox it does not. Behind a comment, no setting would apply.
+/// Returns whether a script wrote all settings on one line, separated by a literal `\n`. `echo` expands `\n` in
+/// RabbitMQ's Debian image but not in BusyBox, and if that line starts with a comment, every setting would be silently
+/// lost.
 fn has_escaped_line_ends(text: &str) -> bool {
     let is_setting = |part: &str| {
         part.split_once('=')
@@ -57,13 +59,14 @@ fn has_escaped_line_ends(text: &str) -> bool {
     text.lines().count() == 1 && text.split(r"\n").skip(1).any(is_setting)
 }
 
-/// An invisible character must not turn a key that restricts access into an unknown one.
+/// Returns whether `text` looks like a key. Strict, so that an invisible character can't turn an access restriction
+/// into an ignored unknown key.
 fn is_key(text: &str) -> bool {
     text.starts_with(|first: char| first.is_ascii_alphanumeric())
         && !text.contains(char::is_whitespace)
 }
 
-/// Removes a comment, or the quotes around a value that can contain `#`.
+/// Strips a trailing comment, or the quotes around a value, which may then contain `#`.
 fn unquote(value: &str) -> &str {
     let value = value.trim();
     let quoted = value
@@ -75,7 +78,7 @@ fn unquote(value: &str) -> &str {
     )
 }
 
-/// Replaces `$(NAME)` by the value of an environment variable.
+/// Expands `$(NAME)` references to environment variables.
 fn expand(value: &str, variables: &[(OsString, OsString)]) -> Result<String, String> {
     let mut expanded = String::new();
     let mut rest = value;

@@ -1,7 +1,7 @@
-//! Converts RabbitMQ's settings to settings of Warren.
+//! Converts RabbitMQ settings to Warren settings.
 //!
-//! The meanings of the keys for access depend on each other, so a module converts each subject as a whole. It takes the keys
-//! whose effect it provides. [`unsupported`] decides about the keys that remain.
+//! Access-related keys depend on each other, so each topic is converted as a whole by its own module, which *takes* the
+//! keys that it implements. [`unsupported`] then decides what to do with the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use super::{
 use crate::defaults::is_rabbitmq_volume;
 use crate::limits::{CHANNEL_MAX, FRAME_MAX, MESSAGE_BYTES_MAX};
 
-/// Settings that describe what Warren always does.
+/// Key-value pairs that match what Warren always does, and so need no conversion.
 const FIXED_VALUES: [(&str, &str); 15] = [
     (
         "credential_validator.validation_backend",
@@ -41,7 +41,7 @@ const FIXED_VALUES: [(&str, &str); 15] = [
 /// The highest fraction of the memory limit for `memory.high_watermark`.
 const WATERMARK_MAX: f64 = 0.8;
 
-/// Converts all settings. A key occurs once.
+/// Converts all settings. Each key must occur only once.
 pub(super) fn convert(entries: &[Entry], invalid: &mut InvalidSettings) -> Converted {
     let mut converter = Converter {
         entries,
@@ -72,7 +72,7 @@ pub(super) fn convert(entries: &[Entry], invalid: &mut InvalidSettings) -> Conve
 /// RabbitMQ's settings, and the result so far.
 pub(super) struct Converter<'e> {
     entries: &'e [Entry],
-    /// The keys that are converted or refused.
+    /// Keys that have been converted or rejected.
     taken: BTreeSet<&'e str>,
     values: BTreeMap<&'static str, (Value, Origin)>,
     pub(super) converted: Converted,
@@ -93,14 +93,14 @@ impl<'e> Converter<'e> {
         entries.filter(|entry| entry.is_in(section)).collect()
     }
 
-    /// Returns an entry whose effect the caller provides.
+    /// Returns an entry and marks it as handled.
     pub(super) fn take(&mut self, key: &str) -> Option<&'e Entry> {
         let entry = self.get(key)?;
         self.taken.insert(&entry.key);
         Some(entry)
     }
 
-    /// Returns the entries of a section, whose effect the caller provides.
+    /// Returns a section's entries and marks them as handled.
     pub(super) fn take_section(&mut self, section: &str) -> Vec<&'e Entry> {
         let entries = self.section(section);
         self.taken
@@ -108,7 +108,7 @@ impl<'e> Converter<'e> {
         entries
     }
 
-    /// Returns the list of enabled plugins if there is one, and if it has no plugin that matches.
+    /// Returns the list of enabled plugins, if there is one and no plugin in it satisfies `matches`.
     pub(super) fn list_without_plugin(&self, matches: impl Fn(&str) -> bool) -> Option<&'e Entry> {
         let entries = self.entries.iter();
         let mut plugins = entries.filter_map(|entry| entry.key.strip_prefix("plugins."));
@@ -134,7 +134,7 @@ impl<'e> Converter<'e> {
         self.set(setting, value, entry);
     }
 
-    /// Parses a value, or refuses it with the parser's description of valid values.
+    /// Parses a value, or rejects it with the parser's description of the valid values.
     pub(super) fn parse<T>(
         &mut self,
         entry: &Entry,
@@ -149,7 +149,7 @@ impl<'e> Converter<'e> {
         }
     }
 
-    /// Prevents the start of the broker. `text` has the reason and the remedy.
+    /// Reports an error that prevents startup. `text` gives the reason and the fix.
     pub(super) fn refuse(&mut self, entry: &Entry, text: impl Into<String>) {
         self.invalid
             .add_at(entry.origin.clone(), entry.name(), text);
@@ -159,12 +159,13 @@ impl<'e> Converter<'e> {
         self.refuse(entry, format!("is {:?}; must be {expected}", entry.value));
     }
 
-    /// Adds a warning to the log.
+    /// Adds a warning to log at startup.
     pub(super) fn note(&mut self, line: String) {
         self.converted.unsupported.push(line);
     }
 
-    /// RabbitMQ starts with such a port, and fails each handshake on it.
+    /// Drops TLS listeners that have no certificate. RabbitMQ starts with such a listener and fails every handshake, so
+    /// it must not be an error.
     fn close_tls_ports_without_certificate(&mut self) {
         if self.values.contains_key("tls.certificate") {
             return;
@@ -194,7 +195,7 @@ impl<'e> Converter<'e> {
         }
     }
 
-    /// Converts, reports or refuses a setting that does not depend on others.
+    /// Converts, warns about or rejects a setting that doesn't depend on any other.
     fn add_remaining(&mut self, entry: &Entry) {
         match self.add(entry) {
             Ok(true) => {}
@@ -207,7 +208,7 @@ impl<'e> Converter<'e> {
         }
     }
 
-    /// Adds a setting. Returns false if Warren does not have it, or a description of valid values.
+    /// Converts one setting. Returns false if Warren doesn't support it. The error describes the valid values.
     fn add(&mut self, entry: &Entry) -> Result<bool, String> {
         let key = entry.key.as_str();
         let value = entry.value.as_str();
@@ -226,7 +227,7 @@ impl<'e> Converter<'e> {
             "definitions.skip_if_unchanged" => {
                 self.set("skip_unchanged_definitions", boolean(value)?, entry);
             }
-            // The default data directory is in the volume at one of these paths.
+            // The default data directory is already inside a volume at this path.
             "mnesia_base" | "mnesia.dir" if is_rabbitmq_volume(value) => {}
             "mnesia_base" | "mnesia.dir" => self.set("data_dir", format!("{value}/warren"), entry),
             _ => return Ok(self.add_limit(entry)? || self.add_log(entry)?),
@@ -319,13 +320,13 @@ fn timeout_millis(text: &str) -> Result<i64, String> {
         return Ok(0);
     }
     match text.parse::<u128>() {
-        // Erlang's integers have no limit, and some files use a huge one for "never".
+        // Erlang integers are unbounded, and some files use a huge one to mean "never".
         Ok(millis) => Ok(i64::try_from(millis).unwrap_or(i64::MAX)),
         Err(_) => Err("milliseconds such as 1800000, or undefined".to_owned()),
     }
 }
 
-/// Parses a queue type. RabbitMQ also accepts the name of its module.
+/// Parses a queue type. Like RabbitMQ, also accepts the Erlang module name.
 fn queue_type(text: &str) -> Result<&'static str, String> {
     match text {
         "classic" | "rabbit_classic_queue" => Ok("classic"),

@@ -1,12 +1,12 @@
-//! Erlang terms: `rabbitmq.config`, `advanced.config`, `enabled_plugins` and the arguments of the Erlang runtime.
+//! Parses Erlang terms in `rabbitmq.config`, `advanced.config`, `enabled_plugins` and Erlang runtime arguments.
 //!
-//! The settings get the keys that they have in `rabbitmq.conf`. A parameter such as `ssl_options` replaces all earlier keys of
-//! its section, as in RabbitMQ.
+//! Settings are flattened to their `rabbitmq.conf` keys. As in RabbitMQ, a parameter such as `ssl_options` replaces all
+//! earlier keys in its section.
 
 use super::files::File;
 use super::{Entry, InvalidSettings, Origin};
 
-/// An Erlang term with its first line.
+/// An Erlang term. Tuples remember the line that they start on.
 #[derive(Debug, Clone, PartialEq)]
 enum Term {
     /// An atom, a number, a string or a binary.
@@ -31,7 +31,7 @@ impl Term {
 const NOT_A_PAIR: &str =
     "an element is not a pair; write the file as `[{rabbit, [{heartbeat, 60}]}].`";
 
-/// Deepest nesting of lists and tuples. RabbitMQ's settings need six levels.
+/// Maximum nesting depth of lists and tuples. RabbitMQ's settings need six levels.
 const DEPTH: usize = 32;
 
 /// Reads `[{rabbit, [{tcp_listeners, [5672]}]}].` as `listeners.tcp.1 = 5672`.
@@ -74,16 +74,16 @@ pub(super) fn parse_arguments(arguments: &str, variable: &str, entries: &mut Vec
         origin: &|_| Origin::Variable(variable.to_owned()),
         entries,
     };
-    // The variable of a Compose file can contain the escaped quotes of a shell.
+    // Values from a Compose file may still contain shell-escaped quotes.
     let arguments = arguments.replace("\\\"", "\"");
-    // Flags of the runtime, such as `+S 2:2`, also end the settings of an application.
+    // Runtime flags such as `+S 2:2` also end an application's settings.
     let arguments = format!(" {arguments}").replace(char::is_whitespace, " ");
     for argument in arguments.replace(" +", " -").split(" -").skip(1) {
         let argument = argument.trim();
         let (application, mut rest) = argument.split_once(' ').unwrap_or((argument, ""));
         let has_settings = application.starts_with("rabbit") || application == "mnesia";
         if !has_settings || !rest.contains(' ') {
-            // The value may be a secret, as in `-setcookie`.
+            // Drop the value, which may be a secret, as with `-setcookie`.
             settings.push(format!("erlang.{application}"), "", 1);
             continue;
         }
@@ -95,8 +95,7 @@ pub(super) fn parse_arguments(arguments: &str, variable: &str, entries: &mut Vec
     }
 }
 
-/// Returns the first value of a command line, and the text behind it. If the value is not an Erlang term, its first
-/// word is returned as text.
+/// Splits the first value off a command line. If it isn't a valid Erlang term, its first word is returned as text.
 fn first_term(text: &str) -> (Term, &str) {
     let mut parser = Parser::new(text);
     if let Some(term) = parser.term(0) {
@@ -129,7 +128,7 @@ fn terms(file: &File, invalid: &mut InvalidSettings) -> Vec<Term> {
     }
 }
 
-/// Returns the beginning of the keys that an application has in `rabbitmq.conf`.
+/// Returns the prefix of an application's keys in `rabbitmq.conf`.
 fn prefix(application: &str) -> String {
     match application {
         "rabbit" => String::new(),
@@ -155,7 +154,7 @@ fn join(key: &str, name: &str) -> String {
     format!("{key}.{name}")
 }
 
-/// Collects the settings in terms.
+/// Flattens terms into entries.
 struct Settings<'f> {
     origin: &'f dyn Fn(usize) -> Origin,
     entries: &'f mut Vec<Entry>,
@@ -170,7 +169,7 @@ impl Settings<'_> {
         });
     }
 
-    /// Adds a parameter of an application.
+    /// Sets an application parameter, replacing earlier keys in its section.
     fn replace(&mut self, key: &str, term: &Term, line: usize) {
         self.entries.retain(|entry| !entry.is_in(key));
         self.add(key, term, line);
@@ -238,7 +237,7 @@ impl<'t> Parser<'t> {
         }
     }
 
-    /// Skips a text and the following comments. Returns false if another text follows.
+    /// Consumes `text` and any comments after it. Returns false if the input doesn't start with `text`.
     fn take(&mut self, text: &str) -> bool {
         let rest = self.rest.strip_prefix(text);
         self.rest = rest.unwrap_or(self.rest);
@@ -282,7 +281,7 @@ impl<'t> Parser<'t> {
     /// Reads an atom or a number.
     fn word(&mut self) -> Option<Term> {
         let is_part = |(index, character): (usize, char)| match character {
-            // A dot also ends the file.
+            // A dot is part of a word only inside a number, since it also terminates the file.
             '.' => self.rest[index + 1..].starts_with(|next: char| next.is_ascii_digit()),
             character => character.is_alphanumeric() || "_@-+".contains(character),
         };
@@ -314,7 +313,7 @@ impl<'t> Parser<'t> {
         Some(pairs)
     }
 
-    /// Reads terms that commas separate, up to `end`.
+    /// Reads comma-separated terms up to `end`.
     fn terms(&mut self, end: &str, depth: usize) -> Option<Vec<Term>> {
         let mut terms = Vec::new();
         while !self.take(end) {

@@ -1,4 +1,4 @@
-//! The files of RabbitMQ's container image, in the order in which RabbitMQ reads them.
+//! Reads the configuration files of RabbitMQ's container image, in the same order as RabbitMQ.
 
 use std::ffi::OsString;
 use std::fs;
@@ -33,20 +33,20 @@ const VARIABLES_OF_PATHS: [&str; 3] = [
     "RABBITMQ_ENABLED_PLUGINS_FILE",
 ];
 
-/// Variables with the name of a file that contains one setting, such as a secret of Docker.
+/// Variables that name a file holding a single value, such as a Docker secret.
 const VARIABLES_OF_SECRETS: [(&str, &str); 2] = [
     ("RABBITMQ_DEFAULT_USER_FILE", "default_user"),
     ("RABBITMQ_DEFAULT_PASS_FILE", "default_pass"),
 ];
 
-/// Variables with arguments of the Erlang runtime, which can contain settings.
+/// Variables with Erlang runtime arguments, which can contain settings.
 pub(super) const ARGUMENTS: [&str; 3] = [
     "RABBITMQ_SERVER_ERL_ARGS",
     "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS",
     "RABBITMQ_SERVER_START_ARGS",
 ];
 
-/// Returns all settings. A later one replaces an earlier one with the same key.
+/// Returns all entries in order. For a repeated key, the last one wins.
 pub(super) fn entries(
     environment: &[(OsString, OsString)],
     mounts: &str,
@@ -93,7 +93,7 @@ impl Files<'_> {
     }
 
     fn add_missing_files(&mut self) {
-        // Docker mounts a new directory if the file on the host does not exist.
+        // If a bind-mounted file doesn't exist on the host, Docker mounts an empty directory in its place.
         let names = ["rabbitmq.conf", "rabbitmq.config", "advanced.config"];
         let mut paths = names.map(|name| Path::new(DIRECTORY).join(name)).to_vec();
         let fragments = fs::read_dir(FRAGMENTS).into_iter().flatten().flatten();
@@ -122,7 +122,7 @@ impl Files<'_> {
         }
     }
 
-    /// Adds the files with `key = value`, and then one file with Erlang terms.
+    /// Reads the `key = value` files, followed by one file of Erlang terms.
     fn add_configuration(&mut self) {
         let main = existing_file(&self.path("RABBITMQ_CONFIG_FILE", "/etc/rabbitmq/rabbitmq"));
         let advanced = self.path(
@@ -147,7 +147,7 @@ impl Files<'_> {
         }
     }
 
-    /// Returns the files of `conf.d` in the order of their names.
+    /// Returns the files in `conf.d`, sorted by name.
     fn fragments(&mut self) -> Vec<PathBuf> {
         let pattern = self.path("RABBITMQ_CONFIG_FILES", "/etc/rabbitmq/conf.d/*.conf");
         matching_files(&pattern).unwrap_or_else(|error| {
@@ -160,7 +160,8 @@ impl Files<'_> {
         })
     }
 
-    /// Adds `plugins.NAME` for each enabled plugin, and `plugins` if the configuration replaces the list of the image.
+    /// Adds `plugins.NAME` for each enabled plugin, and `plugins` if the configuration overrides the image's plugin
+    /// list.
     fn add_plugins(&mut self) {
         const LIST: &str = "RABBITMQ_ENABLED_PLUGINS";
         const FILE: &str = "RABBITMQ_ENABLED_PLUGINS_FILE";
@@ -204,7 +205,7 @@ impl Files<'_> {
         }
     }
 
-    /// Restricts `guest` to this host, which is RabbitMQ's default outside its image.
+    /// Restricts `guest` to localhost, which is RabbitMQ's default outside its container image.
     fn add_default_loopback_users(&mut self) {
         let mut entries = self.entries.iter();
         if !entries.any(|entry| entry.is_in("loopback_users")) && !self.has_image_defaults() {
@@ -213,13 +214,13 @@ impl Files<'_> {
         }
     }
 
-    /// Returns whether `guest` may log in from other hosts in the image without `conf.d`. In RabbitMQ's image and in the one on
-    /// Alpine, a file in that directory permits it.
+    /// Returns whether to allow remote `guest` logins in the image that has no `conf.d`. RabbitMQ's image and Warren's
+    /// Alpine image allow them through a file in that directory.
     fn has_image_defaults(&self) -> bool {
-        // A main file in another directory may come from an installation without the image.
+        // A main file elsewhere may come from an installation that didn't use the image.
         let main = self.path("RABBITMQ_CONFIG_FILE", DIRECTORY);
         let fragments = self.path("RABBITMQ_CONFIG_FILES", FRAGMENTS);
-        // Only the image on Alpine sets this variable.
+        // Only the Alpine image sets this variable.
         self.variables.get("RABBITMQ_HOME").is_none()
             && main.starts_with(DIRECTORY)
             && fragments == Path::new(FRAGMENTS)
@@ -238,7 +239,8 @@ impl Files<'_> {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => {
                 let text = format!(
-                    "cannot be read: {error}; give the file to the broker's user, which is 999 in the image on Alpine and 65532 in the other"
+                    "cannot be read: {error}; make it readable by the broker's user, which is 999 in the Alpine image \
+                     and 65532 in the default image"
                 );
                 let name = path.display().to_string();
                 self.invalid.add_at(Origin::Default, name, text);
@@ -248,7 +250,7 @@ impl Files<'_> {
     }
 }
 
-/// Decodes a file as UTF-8, or else as Latin-1. A byte order mark would hide the key in the first line.
+/// Decodes a file as UTF-8, falling back to Latin-1. Strips a byte order mark, which would hide the first key.
 fn decode(bytes: &[u8]) -> String {
     let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
     match std::str::from_utf8(bytes) {
@@ -257,7 +259,7 @@ fn decode(bytes: &[u8]) -> String {
     }
 }
 
-/// Returns the file that a path means, whose name can lack its ending. RabbitMQ prefers the old format.
+/// Resolves a path that may omit its extension. Like RabbitMQ, prefers the old `.config` format.
 fn existing_file(path: &Path) -> Option<PathBuf> {
     let candidates = ["", ".config", ".conf"].map(|ending| {
         let mut path = path.as_os_str().to_owned();
@@ -267,7 +269,7 @@ fn existing_file(path: &Path) -> Option<PathBuf> {
     candidates.into_iter().find(|path| may_be_file(path))
 }
 
-/// Returns true also for a file in a directory that the broker cannot enter, so that reading it reports the error.
+/// Like `is_file`, but also true if permission is denied, so that reading the file reports the error.
 fn may_be_file(path: &Path) -> bool {
     match fs::metadata(path) {
         Ok(metadata) => metadata.is_file(),
@@ -275,7 +277,7 @@ fn may_be_file(path: &Path) -> bool {
     }
 }
 
-/// Returns the sorted files of a directory, or those that match a path with at most one `*` in its last part.
+/// Returns the sorted files in a directory, or those matching a path with at most one `*` in its last component.
 fn matching_files(pattern: &Path) -> io::Result<Vec<PathBuf>> {
     let pattern = if pattern.is_dir() {
         pattern.join("*")

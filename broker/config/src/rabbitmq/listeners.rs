@@ -1,4 +1,4 @@
-//! The ports of AMQP, the management API and the metrics.
+//! Converts the AMQP, management and metrics listeners.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -6,7 +6,7 @@ use super::Entry;
 use super::convert::{Converter, boolean};
 use crate::sections::CLOSED;
 
-/// The TLS options of the HTTPS listeners that RabbitMQ would open, as sections such as `management.ssl`.
+/// The sections, such as `management.ssl`, that hold TLS options for the HTTPS listeners that RabbitMQ would open.
 pub(super) type HttpsSections = Vec<&'static str>;
 
 /// Converts the addresses of all listeners.
@@ -31,7 +31,7 @@ fn amqp(converter: &mut Converter<'_>, section: &str, setting: &'static str) {
         return;
     };
     let mut addresses = Vec::new();
-    // `none` also closes the ports of other lines.
+    // A single `none` disables the listeners on the other lines too.
     if !entries.iter().any(|entry| entry.value == "none") {
         for entry in &entries {
             addresses.extend(converter.parse(entry, address).map(|it| it.to_string()));
@@ -72,7 +72,7 @@ fn management(converter: &mut Converter<'_>) -> HttpsSections {
     }
     let old = socket(converter, "management.listener", 15672);
     let old_has_tls = converter.take("management.listener.ssl");
-    // RabbitMQ ignores the old listener beside both others.
+    // RabbitMQ ignores the legacy listener if both newer ones are configured.
     let has_both = plain.is_some() && !secure.is_empty();
     if old_has_tls.is_some_and(|entry| entry.value != "false") && !has_both {
         secure.extend(old);
@@ -84,7 +84,7 @@ fn management(converter: &mut Converter<'_>) -> HttpsSections {
     if let Some((_, entry)) = secure.first() {
         let addresses: Vec<_> = secure.iter().map(|(address, _)| address.as_str()).collect();
         converter.set("listeners.management_https", addresses, entry);
-        // Beside HTTPS, RabbitMQ opens the HTTP port only if a key configures it.
+        // With HTTPS enabled, RabbitMQ opens the HTTP port only if it is configured explicitly.
         converter.set("listeners.management", CLOSED, entry);
     }
     if let Some((address, entry)) = plain {
@@ -110,7 +110,7 @@ fn prometheus(converter: &mut Converter<'_>) -> Option<&'static str> {
     let closes_http = ["prometheus.tcp.listener", "prometheus.tcp"].map(|key| converter.take(key));
     let (address, entry) = socket(converter, "prometheus.ssl", 15691)?;
     converter.set("listeners.metrics_https", vec![address], entry);
-    // Unlike the management API, the metrics keep their HTTP port beside HTTPS by default.
+    // Unlike the management API, metrics keep their HTTP port by default when HTTPS is enabled.
     if let Some(entry) = closes_http.into_iter().flatten().next() {
         converter.set("listeners.metrics", CLOSED, entry);
     }
@@ -126,18 +126,20 @@ fn close_port(converter: &mut Converter<'_>, setting: &'static str, plugin: &str
     ));
 }
 
-/// Returns the address from `ip` and `port` in a section, and the section's first entry. `None`: the section is empty.
+/// Returns the address from a section's `ip` and `port`, with the section's first entry, or `None` if the section is
+/// empty.
 fn socket<'e>(
     converter: &mut Converter<'e>,
     section: &str,
     default_port: u16,
 ) -> Option<(String, &'e Entry)> {
-    // An empty list of Erlang has the key of its section.
+    // Skip an empty Erlang list, which appears under the section's own key.
     let mut entries = converter.section(section).into_iter();
     let first = entries.find(|entry| entry.key != section)?;
     let ip_entry = converter.take(&format!("{section}.ip"));
     let port_entry = converter.take(&format!("{section}.port"));
-    // An invalid value prevents the start. The default in its place lets the other keys of the listener be checked.
+    // An invalid value already prevents startup. Substitute the default so that the listener's other keys still get
+    // checked.
     let ip = ip_entry.and_then(|entry| converter.parse(entry, ip));
     let port = port_entry.and_then(|entry| converter.parse(entry, port));
     let ip = ip.unwrap_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED));

@@ -1,14 +1,15 @@
-//! Authentication backends, SASL mechanisms and users that can only log in from this host.
+//! Converts authentication backends, SASL mechanisms and localhost-only users.
 
 use super::convert::{Converter, boolean};
 use super::{Entry, tls};
 
-/// The valid values of `auth_mechanisms` if no client could log in.
+/// Describes the valid `auth_mechanisms`, for the error when no client could log in.
 const USABLE_MECHANISMS: &str = "PLAIN or AMQPLAIN; EXTERNAL alone needs the plugin rabbitmq_auth_mechanism_ssl, \
                                  `ssl_options.verify = verify_peer`, and the subject or the first alternative name \
                                  of type dns, email or uri";
 
-/// The lists of backends. The last two are those of the management API, in `rabbitmq.conf` and in Erlang terms.
+/// The sections that list backends. The last two are for the management API, in `rabbitmq.conf` and in Erlang terms
+/// respectively.
 pub(super) const BACKEND_SECTIONS: [&str; 3] = [
     "auth_backends",
     "http_dispatch.auth_backends",
@@ -64,7 +65,7 @@ fn mechanisms(converter: &mut Converter<'_>) {
     }
 }
 
-/// Converts the mechanism EXTERNAL. Returns false if no certificate can log in.
+/// Converts the EXTERNAL mechanism. Returns false if certificate authentication can't work.
 fn certificate_login(converter: &mut Converter<'_>, entry: &Entry) -> bool {
     let is_plugin = |plugin: &str| plugin == "rabbitmq_auth_mechanism_ssl";
     if !tls::verifies_amqp_clients(converter) || converter.list_without_plugin(is_plugin).is_some()
@@ -80,10 +81,10 @@ fn certificate_login(converter: &mut Converter<'_>, entry: &Entry) -> bool {
     true
 }
 
-/// Returns the value of `tls.login_from`. `None`: Warren cannot read the name.
+/// Returns the value for `tls.login_from`, or `None` if Warren doesn't support that certificate field.
 fn certificate_name(converter: &Converter<'_>) -> Option<&'static str> {
     let kind = converter.value("ssl_cert_login_san_type").unwrap_or("dns");
-    // Another index would select another user than in RabbitMQ.
+    // Warren always uses the first SAN, so any other index would select a different user than in RabbitMQ.
     let is_first = matches!(
         converter.value("ssl_cert_login_san_index"),
         None | Some("0")
@@ -99,7 +100,8 @@ fn certificate_name(converter: &Converter<'_>) -> Option<&'static str> {
     }
 }
 
-/// Refuses a list of backends that does not accept each stored user with its stored permissions. Warren always does.
+/// Rejects a backend list that wouldn't accept every stored user with their stored permissions, because Warren always
+/// does.
 fn backends(converter: &mut Converter<'_>, section: &str) {
     let entries = converter.section(section);
     let Some(first) = entries.first() else {
@@ -135,7 +137,7 @@ fn backends(converter: &mut Converter<'_>, section: &str) {
 /// Returns whether `internal` checks the password at the entry's position in the list.
 fn authenticates_stored_users(section: &str, entry: &Entry) -> bool {
     let position = position_of(section, entry);
-    // An Erlang pair `{Authentication, Authorization}` has its first backend in place of the position.
+    // For an Erlang `{Authentication, Authorization}` pair, the key has the first backend in place of a position.
     is_internal(position) || position.parse::<u32>().is_ok() && is_internal(&entry.value)
 }
 

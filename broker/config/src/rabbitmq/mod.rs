@@ -1,7 +1,8 @@
-//! The configuration of RabbitMQ's container image, as a layer above the defaults.
+//! Reads the configuration of RabbitMQ's container image, as a layer above the defaults.
 //!
-//! Settings that Warren has apply. Any other setting that restricts access is an error, so that the broker is never more open
-//! than RabbitMQ. The log names the rest. On a host these files may belong to another program, so only a container reads them.
+//! Settings that Warren supports are applied. An unsupported setting that restricts access is an error, so that the
+//! broker is never more open than RabbitMQ would be; the rest are logged as warnings. The files are only read in a
+//! container, since on a host they may belong to a real RabbitMQ.
 
 mod cluster;
 mod conf;
@@ -27,7 +28,7 @@ use crate::error::InvalidSettings;
 use crate::origin::Origin;
 use crate::sections::FirstUser;
 
-/// A setting of RabbitMQ.
+/// A RabbitMQ setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Entry {
     /// The key as in `rabbitmq.conf`, such as `listeners.tcp.default`.
@@ -49,7 +50,7 @@ impl Entry {
         Self::new(key, value, Origin::Variable(name.to_owned()))
     }
 
-    /// Returns the name that the user wrote: the variable if it has only this setting, otherwise the key.
+    /// Returns the name as the user wrote it: the variable if it holds just this setting, otherwise the key.
     fn name(&self) -> &str {
         match &self.origin {
             Origin::Variable(name) if !files::ARGUMENTS.contains(&name.as_str()) => name,
@@ -57,13 +58,13 @@ impl Entry {
         }
     }
 
-    /// Returns whether the key is `section`, or begins with it and a dot.
+    /// Returns whether the key is `section` or nested under it.
     fn is_in(&self, section: &str) -> bool {
         let rest = self.key.strip_prefix(section);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
     }
 
-    /// Returns false for the values that switch a feature or a limit off.
+    /// Returns false for values that turn a feature or limit off.
     fn is_enabled(&self) -> bool {
         !matches!(
             self.value.as_str(),
@@ -72,16 +73,16 @@ impl Entry {
     }
 }
 
-/// RabbitMQ's configuration as settings of Warren.
+/// RabbitMQ's configuration, converted to Warren settings.
 #[derive(Debug, Default)]
 pub(super) struct Converted {
     /// Keys with their section, such as `listeners.amqp`.
     pub(super) settings: Vec<(&'static str, Value, Origin)>,
     pub(super) first_user: FirstUser,
     pub(super) default_vhost: Option<String>,
-    /// A line for each setting without effect, with the reason or the replacement.
+    /// One warning per ignored setting, with the reason or an alternative.
     pub(super) unsupported: Vec<String>,
-    /// The settings that are invalid if another layer adds a token issuer.
+    /// Errors to report only if a later layer adds a token issuer.
     pub(super) token_restrictions: InvalidSettings,
 }
 

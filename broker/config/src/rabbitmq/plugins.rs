@@ -1,6 +1,6 @@
-//! RabbitMQ's plugins, whose features Warren contains or does not have.
+//! Which RabbitMQ plugins are built into Warren, and what to use instead of the others.
 
-/// The plugins whose features every node has.
+/// Plugins whose features are built in.
 pub const CONTAINED: [&str; 11] = [
     "rabbitmq_auth_backend_oauth2",
     "rabbitmq_auth_mechanism_ssl",
@@ -15,7 +15,7 @@ pub const CONTAINED: [&str; 11] = [
     "rabbitmq_web_dispatch",
 ];
 
-/// Plugins whose features Warren does not have, with a replacement.
+/// Unsupported plugins, each with an alternative.
 const MISSING: &[(&str, &str)] = &[
     ("rabbitmq_amqp1_0", AMQP),
     ("rabbitmq_mqtt", AMQP),
@@ -46,7 +46,7 @@ const MISSING: &[(&str, &str)] = &[
     ),
     (
         "rabbitmq_top",
-        "`warren doctor` names the queues that need attention",
+        "`warren doctor` lists the queues that need attention",
     ),
     ("rabbitmq_auth_backend_ldap", LOGIN),
     ("rabbitmq_auth_backend_http", LOGIN),
@@ -60,14 +60,14 @@ const MISSING: &[(&str, &str)] = &[
 const AMQP: &str = "connect with AMQP 0-9-1";
 const MOVE: &str = "a shovel moves messages between brokers; see docs/shovels.md";
 const LOGIN: &str = "use passwords, tokens or certificates; see docs/authentication.md";
-const CLUSTER: &str = "the settings of the cluster name its nodes; see docs/cluster.md";
+const CLUSTER: &str = "list the nodes in the [cluster] section; see docs/cluster.md";
 
-/// Returns whether Warren has the features of a plugin.
+/// Returns whether a plugin's features are built in.
 pub fn is_contained(plugin: &str) -> bool {
     CONTAINED.contains(&plugin)
 }
 
-/// Returns the replacement for a plugin that Warren does not have.
+/// Returns the suggested alternative to an unsupported plugin.
 pub fn replacement(plugin: &str) -> Option<&'static str> {
     let missing = MISSING.iter().find(|(name, _)| *name == plugin);
     missing.map(|(_, replacement)| *replacement)

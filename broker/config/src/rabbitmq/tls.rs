@@ -1,6 +1,6 @@
-//! The TLS options of all listeners.
+//! Converts the TLS options of all listeners.
 //!
-//! RabbitMQ has options for each listener, and Warren has one section `[tls]`. The strictest options apply.
+//! RabbitMQ configures TLS per listener, while Warren has a single `[tls]` section, so the strictest options win.
 
 use toml::Value;
 
@@ -8,10 +8,10 @@ use super::Entry;
 use super::convert::Converter;
 use crate::sections::{CipherSuite, ClientCertificates, TlsVersion};
 
-/// The options of AMQP over TLS.
+/// The section with the TLS options for AMQP.
 const AMQP: &str = "ssl_options";
 
-/// The most intermediate certificates that the broker accepts from a client. The crate `webpki` sets this limit.
+/// Maximum number of intermediate certificates in a client's chain, as fixed by `webpki`.
 const INTERMEDIATES_MAX: u32 = 6;
 
 /// Converts `ssl_options`, and the options in the sections of the HTTPS listeners.
@@ -77,8 +77,8 @@ fn cipher_suites(converter: &mut Converter<'_>, sections: &[&str]) {
             let before = suites.len();
             suites.retain(|suite| entries.iter().any(|entry| allows(&entry.value, *suite)));
             if suites.is_empty() && before > 0 {
-                let text = "leaves no cipher suite that the broker has and all listeners allow; \
-                            allow tlsv1.2 with ECDHE-RSA-AES256-GCM-SHA384, or tlsv1.3 with TLS_AES_256_GCM_SHA384";
+                let text = "leaves no cipher suite that the broker supports and all listeners allow; allow tlsv1.2 \
+                    with ECDHE-RSA-AES256-GCM-SHA384, or tlsv1.3 with TLS_AES_256_GCM_SHA384";
                 converter.refuse(first, text);
             } else if suites.len() < before {
                 converter.set_serialized("tls.cipher_suites", &suites, first);
@@ -87,7 +87,7 @@ fn cipher_suites(converter: &mut Converter<'_>, sections: &[&str]) {
     }
 }
 
-/// Returns whether a value is the name of the suite or of its version.
+/// Returns whether `value` names `suite` or its TLS version.
 fn allows(value: &str, suite: CipherSuite) -> bool {
     match value {
         "tlsv1.2" => suite.version() == TlsVersion::Tls12,
@@ -96,7 +96,7 @@ fn allows(value: &str, suite: CipherSuite) -> bool {
     }
 }
 
-/// Returns the requirement of a listener for client certificates. `None`: it requests none.
+/// Returns a listener's client certificate requirement, or `None` if it doesn't request certificates.
 fn client_certificates<'e>(
     converter: &mut Converter<'e>,
     section: &str,
@@ -115,7 +115,7 @@ fn client_certificates<'e>(
         if verify.value != "verify_none" {
             converter.refuse_value(verify, "verify_peer or verify_none");
         }
-        // This is the default. A setting would create the section `[tls]`, which needs a certificate.
+        // Leave the default unset. Setting it would create a `[tls]` section, which requires a certificate.
         return None;
     }
     if let Some(entry) = depth
@@ -132,7 +132,8 @@ fn client_certificates<'e>(
         converter.refuse(entry, text);
     }
     if let Some(entry) = revocation.filter(|entry| entry.value != "false") {
-        let text = "the broker does not download revocation lists; remove the key, and name a file with the lists in WARREN_TLS_CRL";
+        let text = "the broker does not download revocation lists; remove the key, and point WARREN_TLS_CRL at a file \
+            with the lists";
         converter.refuse(entry, text);
     }
     // Since Erlang 26, `verify_peer` alone requires a certificate.
@@ -143,7 +144,8 @@ fn client_certificates<'e>(
     Some((mode, verify?))
 }
 
-/// Converts the CAs. With one list for all listeners, a client of one listener's CA could connect to another listener.
+/// Converts the trusted CAs. Differing files are rejected, because merging them would let one listener's clients
+/// connect to another.
 fn authorities(converter: &mut Converter<'_>, sections: &[&str]) {
     let mut trusted: Option<&Entry> = None;
     for section in sections {
@@ -159,7 +161,7 @@ fn authorities(converter: &mut Converter<'_>, sections: &[&str]) {
             }
             (Some(file), Some(first)) if file.value != first.value => {
                 let text = format!(
-                    "differs from {}, but the broker has one list of CAs for all listeners; name the same file",
+                    "differs from {}, but the broker has one list of CAs for all listeners; use the same file",
                     first.key
                 );
                 converter.refuse(file, text);
@@ -172,7 +174,8 @@ fn authorities(converter: &mut Converter<'_>, sections: &[&str]) {
         .find_map(|section| converter.get(&format!("{section}.cacertfile")));
     if let Some(file) = trusted.or(first) {
         converter.set("tls.ca", file.value.as_str(), file);
-        // RabbitMQ also completes its own chain from this file, so it can have intermediate CAs that sign for anybody.
+        // RabbitMQ also builds its own chain from this file, so it may contain public intermediate CAs that must not
+        // become trust anchors.
         converter.set("tls.require_root_ca", true, file);
     }
 }

@@ -1,7 +1,7 @@
-//! RabbitMQ's settings that restrict OAuth 2 tokens.
+//! Checks RabbitMQ's settings that restrict OAuth 2 tokens.
 //!
-//! Warren does not convert them. Without an issuer it refuses all tokens, so they cause only a warning. Beside an issuer in
-//! Warren's own settings, the broker could accept more tokens than RabbitMQ.
+//! Warren doesn't convert them. Without an issuer it rejects all tokens, so a warning is enough. If Warren's own
+//! settings add an issuer, they become errors, because the broker might accept tokens that RabbitMQ would reject.
 
 use super::convert::Converter;
 use super::logins::BACKEND_SECTIONS;
@@ -10,11 +10,11 @@ use super::{Entry, InvalidSettings};
 /// Returns the settings that are invalid if the broker has an issuer.
 pub(super) fn restrictions(converter: &Converter<'_>) -> InvalidSettings {
     let mut invalid = InvalidSettings::default();
-    // The second section is that of Erlang terms.
+    // The second section name is the one used in Erlang terms.
     for section in ["auth_oauth2", "auth_backend_oauth2"] {
         for entry in converter.section(section) {
-            let text = "does not apply to [[authentication.issuers]], which could accept more tokens; move the setting there, \
-                        and remove this key. docs/authentication.md has the names";
+            let text = "does not apply to [[authentication.issuers]], which could accept more tokens; move the \
+                setting there and remove this key. See docs/authentication.md for the equivalents";
             invalid.add_at(entry.origin.clone(), entry.name(), text);
         }
     }
@@ -34,12 +34,12 @@ pub(super) fn restrictions(converter: &Converter<'_>) -> InvalidSettings {
     invalid
 }
 
-/// Returns whether the list has the backend `oauth2`, and never in a pair with another one.
+/// Returns whether the list includes the `oauth2` backend, and never pairs it with another one.
 fn accepts_scopes(section: &str, entries: &[&Entry]) -> bool {
     let mut is_listed = false;
     for entry in entries {
         let position = entry.key[section.len()..].trim_start_matches('.');
-        // An Erlang pair `{Authentication, Authorization}` has its first backend in place of the position.
+        // For an Erlang `{Authentication, Authorization}` pair, the key has the first backend in place of a position.
         if is_oauth2(position) || is_oauth2(&entry.value) {
             let authorization = format!("{}.authz", entry.key);
             if position.parse::<u32>().is_err() || entries.iter().any(|it| it.key == authorization)

@@ -1,17 +1,18 @@
-//! RabbitMQ's settings that Warren does not have: which of them prevent the start, and the reason or a replacement.
+//! Decides whether an unsupported RabbitMQ setting is an error or a warning, and explains why.
 //!
-//! A key is an error if it is in [`RESTRICTIONS`], or if it is in one of the [`ACCESS_SECTIONS`] and not in [`HARMLESS`].
-//! Each pattern is the beginning of a key, and a `*` in it stands for any text. The first match applies.
+//! A key is an error if it is in [`RESTRICTIONS`], or in one of the [`ACCESS_SECTIONS`] but not in [`HARMLESS`].
+//! Patterns match key prefixes, `*` matches any text, and the first match wins.
 
 use super::{Entry, plugins};
 
-/// The effect of a setting that Warren does not have.
+/// What to do about an unsupported setting.
 pub(super) enum Verdict {
-    /// The broker starts, and logs this line.
+    /// Start anyway, and log this line.
     Warning(String),
-    /// The broker would be more open than RabbitMQ, or drop more messages. The text has the reason and the remedy.
+    /// Refuse to start, because the broker would be more open than RabbitMQ or drop more messages. The text gives the
+    /// reason and the fix.
     Error(String),
-    /// The value switches a restriction off.
+    /// Ignore it, because the value turns a restriction off.
     Off,
 }
 
@@ -33,7 +34,7 @@ const ACCESS_SECTIONS: [&str; 14] = [
     "web_dispatch",
 ];
 
-/// Keys that restrict access, with the remedy.
+/// Keys that restrict access, each with the fix.
 const RESTRICTIONS: &[(&str, &str)] = &[
     ("connection_max", CONNECTIONS),
     ("max_connections", CONNECTIONS),
@@ -53,7 +54,7 @@ const RESTRICTIONS: &[(&str, &str)] = &[
     ),
     (
         "management.restrictions.operator_policy_changes",
-        "remove it; each administrator can change operator policies",
+        "remove it; any administrator can change operator policies",
     ),
     (
         "prometheus.authentication",
@@ -64,13 +65,13 @@ const RESTRICTIONS: &[(&str, &str)] = &[
     ("tcp_listen_options.bind_to_device", ADDRESS),
     (
         "plugins.rabbitmq_trust_store",
-        "disable the plugin, and issue client certificates from a CA of their own in ssl_options.cacertfile",
+        "disable the plugin, and issue client certificates from a dedicated CA in ssl_options.cacertfile",
     ),
     ("erlang.config", ERLANG_FILE),
     ("erlang.args_file", ERLANG_FILE),
     (
         "other_image.ldap",
-        "remove it; see docs/authentication.md for other logins",
+        "remove it; see docs/authentication.md for other ways to authenticate",
     ),
     (
         "other_image.tls",
@@ -78,7 +79,7 @@ const RESTRICTIONS: &[(&str, &str)] = &[
     ),
 ];
 
-/// Sections with the options of a listener. The tables name such an option `listener_option.NAME`.
+/// Sections that hold listener options. The tables refer to such an option as `listener_option.NAME`.
 const LISTENERS: [&str; 8] = [
     "ssl_options.",
     "management.tcp.",
@@ -90,12 +91,12 @@ const LISTENERS: [&str; 8] = [
     "prometheus.ssl.",
 ];
 
-/// Keys without which no further client can log in or has further permissions, with the reason or a replacement.
+/// Keys that can be ignored without granting anyone more access, each with the reason or an alternative.
 const HARMLESS: &[(&str, &str)] = &[
     ("missing_file", "the file does not exist"),
     (
         "queue_directory",
-        "all queues are in the data directory; if only this path is a volume, name it in WARREN_DATA_DIR",
+        "all queues are in the data directory; if this path is the only volume, set WARREN_DATA_DIR to it",
     ),
     ("channel_max", "a connection has at most 2047 channels"),
     ("frame_max", "a frame has at most 131072 bytes"),
@@ -110,15 +111,15 @@ const HARMLESS: &[(&str, &str)] = &[
     ),
     (
         "vm_memory",
-        "the broker always counts the memory of its process",
+        "the broker always measures the memory of its own process",
     ),
     (
         "total_memory_available_override_value",
-        "set the memory limit of the container",
+        "set the container's memory limit instead",
     ),
     (
         "disk_free_limit",
-        "publishers wait when less than an eighth of the volume is free, at most 512 MiB",
+        "publishers are blocked when free space falls below an eighth of the volume or 512 MiB, whichever is less",
     ),
     (
         "default_users.",
@@ -130,9 +131,10 @@ const HARMLESS: &[(&str, &str)] = &[
     ),
     (
         "auth_mechanisms.",
-        "the broker has PLAIN, AMQPLAIN and EXTERNAL, which needs `ssl_options.verify = verify_peer` and the plugin rabbitmq_auth_mechanism_ssl",
+        "the broker supports PLAIN, AMQPLAIN and EXTERNAL, which needs `ssl_options.verify = verify_peer` and the \
+         plugin rabbitmq_auth_mechanism_ssl",
     ),
-    // `logins` has checked that the backend `internal` accepts the stored users. Further backends only add users.
+    // `logins` has already checked that the `internal` backend accepts the stored users. Other backends only add users.
     ("auth_backends.", LOGINS),
     ("http_dispatch.auth_backends.", LOGINS),
     ("web_dispatch.auth_backends.", LOGINS),
@@ -165,7 +167,7 @@ const HARMLESS: &[(&str, &str)] = &[
     ("management.http.hide_allow_header", HEADERS),
     (
         "management.*body_size",
-        "docs/overload.md has the limits of the management API",
+        "see docs/overload.md for the limits of the management API",
     ),
     ("management.login_session_timeout", MISSING),
     ("management.credential_encryption_secret", MISSING),
@@ -227,10 +229,13 @@ const HARMLESS: &[(&str, &str)] = &[
     ("log.", LOG),
     ("cluster_formation", CLUSTER),
     ("cluster_", CLUSTER),
-    ("nodename", "the node's name is the name of the host"),
+    (
+        "the node is named after its host",
+        "the node's name is the name of the host",
+    ),
     (
         "deprecated_features",
-        "docs/differences.md lists the features of RabbitMQ that the broker has",
+        "docs/differences.md lists the RabbitMQ features that the broker supports",
     ),
     (
         "erlang_cookie",
@@ -254,7 +259,7 @@ const HARMLESS: &[(&str, &str)] = &[
     ("handshake_timeout", "a client has 10 seconds to log in"),
     (
         "default_limits",
-        "see the section [limits] in docs/configuration.md",
+        "see the [limits] section in docs/configuration.md",
     ),
     (
         "default_policies",
@@ -262,37 +267,38 @@ const HARMLESS: &[(&str, &str)] = &[
     ),
 ];
 
-/// Settings that apply with the highest value that the broker allows.
+/// Settings that are capped at the highest value that the broker allows, rather than ignored.
 const LOWERED: [&str; 3] = [
     "max_message_size",
     "vm_memory_high_watermark",
     "vm_memory_high_watermark.relative",
 ];
 
-const TOKENS: &str = "add a section [[authentication.issuers]]; see docs/authentication.md";
+const TOKENS: &str = "add an [[authentication.issuers]] section; see docs/authentication.md";
 const CLUSTER: &str =
-    "add a section [cluster], or use a MessageQueue with replicas; see docs/cluster.md";
+    "add a [cluster] section, or use a MessageQueue with replicas; see docs/cluster.md";
 const PROTOCOL: &str = "the broker supports AMQP 0-9-1 only";
 const COPY: &str = "a dynamic shovel moves messages between brokers; see docs/shovels.md";
-const MISSING: &str = "Warren does not have it; see docs/configuration.md";
-const LOGINS: &str = "passwords, tokens and certificates log in; see docs/authentication.md";
-const NO_VALIDATOR: &str = "the broker has no rules for passwords";
+const MISSING: &str = "Warren does not support it; see docs/configuration.md";
+const LOGINS: &str =
+    "clients authenticate with passwords, tokens or certificates; see docs/authentication.md";
+const NO_VALIDATOR: &str = "the broker does not enforce password rules";
 const DEFINITIONS: &str = "the broker loads definitions from a local path; see docs/definitions.md";
 const LOG: &str = "the broker logs to standard error; `docker logs` prints it";
-const HEADERS: &str = "the broker sets the headers of its responses itself";
-const STATISTICS: &str = "the management API always has all statistics";
+const HEADERS: &str = "the broker sets its own response headers";
+const STATISTICS: &str = "the management API always reports all statistics";
 const METRICS: &str = "see docs/metrics.md for the metrics and their paths";
 const ONE_CERTIFICATE: &str = "the broker has one certificate for all ports";
-const REVOCATION: &str = "name a file with revocation lists in WARREN_TLS_CRL";
-const TLS: &str = "the broker accepts only ciphers with forward secrecy, and sets the other options of TLS itself";
-const SOCKETS: &str = "the broker sets the options of its sockets itself";
+const REVOCATION: &str = "point WARREN_TLS_CRL at a file with the revocation lists";
+const TLS: &str = "the broker accepts only ciphers with forward secrecy, and manages the other TLS options itself";
+const SOCKETS: &str = "the broker manages socket options itself";
 const CONNECTIONS: &str =
     "remove it, and set WARREN_LIMITS_VHOST_CONNECTIONS or WARREN_LIMITS_USER_CONNECTIONS";
 const ADDRESS: &str = "remove it, and write the address in listeners.tcp and listeners.ssl";
 const ERLANG_FILE: &str =
-    "remove it, and name the file with the settings in RABBITMQ_ADVANCED_CONFIG_FILE";
+    "remove it, and point RABBITMQ_ADVANCED_CONFIG_FILE at the file with the settings";
 
-/// Decides about a setting that Warren does not have. No text contains the value, which may be a secret.
+/// Classifies an unsupported setting. The messages never include its value, which may be a secret.
 pub(super) fn judge(entry: &Entry) -> Verdict {
     let option = LISTENERS
         .iter()
@@ -309,7 +315,7 @@ pub(super) fn judge(entry: &Entry) -> Verdict {
             "restricts access, and the broker cannot enforce it; {remedy}"
         ));
     }
-    // The other keys of such a policy only make RabbitMQ drop more messages.
+    // Ignoring the other keys of a default policy is safe: they only make RabbitMQ drop more messages.
     if entry.is_in("default_policies") && key.replace('-', "_").ends_with(".delivery_limit") {
         let text = "does not apply, so quorum queues would drop a message after 20 failed deliveries; remove it, and load an \
                     operator policy with delivery-limit from a definitions file";
@@ -346,7 +352,7 @@ fn find(table: &[(&str, &'static str)], key: &str) -> Option<&'static str> {
     row.map(|(_, text)| *text)
 }
 
-/// Describes a setting that has no effect.
+/// Formats the warning for a setting that is ignored or capped.
 pub(super) fn ignored(entry: &Entry, reason: &str) -> String {
     let Entry { key, origin, .. } = entry;
     let setting = if entry.name() == key {

@@ -1,4 +1,4 @@
-//! The definitions, and the default user that RabbitMQ creates only without them.
+//! Converts the definitions path, and the default user that RabbitMQ creates only if there are no definitions.
 
 use super::Entry;
 use super::convert::{Converter, boolean};
@@ -6,7 +6,7 @@ use super::unsupported::ignored;
 use crate::sections::default_variables::GUEST;
 use crate::sections::{DefaultCredentials, FirstUser, StoredUser};
 
-/// The keys with the path of definitions.
+/// Keys that hold the path to the definitions.
 const DEFINITIONS: [&str; 3] = [
     "load_definitions",
     "management.load_definitions",
@@ -50,8 +50,8 @@ pub(super) fn convert(converter: &mut Converter<'_>) -> FirstUser {
             .value("default_user")
             .is_none_or(|name| name == GUEST)
     {
-        let reason = "it belongs to Bitnami's image, which then has no password `guest`, so the broker creates no \
-                      default user; set RABBITMQ_DEFAULT_USER and RABBITMQ_DEFAULT_PASS, or load_definitions";
+        let reason = "it belongs to Bitnami's image, where it disables the `guest` password, so the broker creates no \
+            default user; set RABBITMQ_DEFAULT_USER and RABBITMQ_DEFAULT_PASS, or load_definitions";
         converter.note(ignored(entry, reason));
         for key in USER {
             converter.take_section(key);
@@ -70,28 +70,29 @@ pub(super) fn convert(converter: &mut Converter<'_>) -> FirstUser {
     })
 }
 
-/// Converts the path of the definitions. Returns a key that makes RabbitMQ load definitions.
+/// Converts the definitions path. Returns an entry that makes RabbitMQ load definitions, if any.
 fn definitions<'e>(converter: &mut Converter<'e>) -> Option<&'e Entry> {
     let mut paths = Vec::new();
     for key in DEFINITIONS {
         paths.extend(converter.take(key).filter(|entry| entry.value != "none"));
     }
     let Some(first) = paths.first().copied() else {
-        // The document could change a password or withdraw a permission.
+        // Ignoring the URL isn't safe: its definitions could change a password or revoke a permission.
         if let Some(url) = converter.take("definitions.https.url") {
-            converter.refuse(url, "the broker downloads no definitions; mount the file, and name it in load_definitions");
+            converter.refuse(url, "the broker does not download definitions; mount the file and set load_definitions to it");
         }
-        // Each key of the section counts.
+        // Any key in this section makes RabbitMQ skip the default user.
         let mut others = converter.section("definitions").into_iter();
         return others.find(|entry| entry.value != "none");
     };
     converter.set("definitions", first.value.as_str(), first);
-    // The other file could change a password or withdraw a permission.
+    // Ignoring a second source isn't safe: it could change a password or revoke a permission.
     let url = converter.take("definitions.https.url");
     for other in paths.into_iter().chain(url) {
         if other.value != first.value {
             let text = format!(
-                "names other definitions than {}, but the broker loads one path; put all files into one directory, and keep one key",
+                "points to different definitions than {}, but the broker loads one path; put all files in one \
+                 directory and keep one key",
                 first.key
             );
             converter.refuse(other, text);
@@ -104,7 +105,7 @@ fn credentials(converter: &mut Converter<'_>) -> DefaultCredentials {
     let name = converter.take("default_user");
     let password = converter.take("default_pass");
     for entry in name.into_iter().chain(password) {
-        // The value is from a file, because an empty variable counts as not set.
+        // An empty value must have come from a file, since empty variables count as unset.
         if entry.value.is_empty() {
             converter.refuse(
                 entry,
@@ -148,7 +149,7 @@ fn tags(converter: &mut Converter<'_>) -> Vec<String> {
 fn permissions(converter: &mut Converter<'_>) -> [String; 3] {
     let [configure, write, read] = ["configure", "write", "read"]
         .map(|name| converter.take(&format!("default_permissions.{name}")));
-    // Erlang terms have a list of the three patterns.
+    // In Erlang terms, the three patterns are a list.
     let listed = [1, 2, 3].map(|index| converter.take(&format!("default_permissions.{index}")));
     let entries = match listed {
         [None, None, None] => [configure, write, read],
@@ -163,8 +164,8 @@ fn permissions(converter: &mut Converter<'_>) -> [String; 3] {
     } else if let Some(entry) = read
         && write_pattern != read_pattern
     {
-        let text = "differs from default_permissions.write, and RabbitMQ 4 exchanges these two patterns; \
-                    use one pattern for both, or create the user with definitions";
+        let text = "differs from default_permissions.write, and RabbitMQ 4 swaps these two patterns; use one pattern \
+            for both, or create the user with definitions";
         converter.refuse(entry, text);
     }
     entries.map(|entry| entry.map_or(".*", |entry| &entry.value).to_owned())

@@ -1,4 +1,4 @@
-//! RabbitMQ's environment variables, also those in `rabbitmq-env.conf`.
+//! Reads RabbitMQ's environment variables, including those in `rabbitmq-env.conf`.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -8,7 +8,7 @@ use super::{Entry, InvalidSettings, Origin};
 
 const PREFIX: &str = "RABBITMQ_";
 
-/// Variables whose setting a file can replace.
+/// Variables that a configuration file can override.
 const DEFAULTS: [(&str, &str); 9] = [
     ("RABBITMQ_LOGS", "log.file"),
     ("RABBITMQ_MNESIA_BASE", "mnesia_base"),
@@ -24,8 +24,8 @@ const DEFAULTS: [(&str, &str); 9] = [
     ("RABBITMQ_USE_LONGNAME", "nodename.long"),
 ];
 
-/// Variables that replace the setting of a file, or that no file has. The keys `other_image.*` belong to Bitnami's image
-/// and to old versions of RabbitMQ's.
+/// Variables that override the files, or have no equivalent there. The `other_image.*` keys come from Bitnami's image
+/// and old versions of RabbitMQ's.
 const OVERRIDES: [(&str, &str); 15] = [
     ("RABBITMQ_NODE_PORT", "node.port"),
     ("RABBITMQ_NODE_IP_ADDRESS", "node.ip"),
@@ -73,7 +73,7 @@ const WITHOUT_PREFIX: [&str; 16] = [
     "SERVER_START_ARGS",
 ];
 
-/// The variables of the shell that would start RabbitMQ.
+/// The environment that RabbitMQ's start script would see.
 pub(super) struct Variables(BTreeMap<String, String>);
 
 impl Variables {
@@ -97,7 +97,7 @@ impl Variables {
         Self(variables)
     }
 
-    /// Adds the variables of `rabbitmq-env.conf`. As in a shell, each replaces the variable with the same name.
+    /// Adds the variables in `rabbitmq-env.conf`. As in a shell, they override variables of the same name.
     pub(super) fn add_file(&mut self, file: &File, invalid: &mut InvalidSettings) {
         for (index, line) in file.text.lines().enumerate() {
             let line = line.trim();
@@ -109,14 +109,15 @@ impl Variables {
                     self.0.insert(name.to_owned(), value.to_owned());
                 }
                 None => {
-                    let text = "the broker runs no shell for this file; write `NAME=value`, without `$`, `~` and commands";
+                    let text = "the broker does not run this file in a shell; write plain `NAME=value` lines, without \
+                        `$`, `~` or commands";
                     invalid.add_at(file.origin(index + 1), "unsupported line", text);
                 }
             }
         }
     }
 
-    /// Returns the value of a variable such as `RABBITMQ_NODE_PORT`, or else that of `NODE_PORT`.
+    /// Returns a variable such as `RABBITMQ_NODE_PORT`, falling back to `NODE_PORT`.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         [name, name.trim_start_matches(PREFIX)]
             .into_iter()
@@ -125,12 +126,12 @@ impl Variables {
             .find(|value| is_set(name, value))
     }
 
-    /// Returns the settings that files can replace.
+    /// Returns the settings that files can override.
     pub(super) fn defaults(&self) -> Vec<Entry> {
         self.entries(&DEFAULTS)
     }
 
-    /// Returns the settings that replace those of files.
+    /// Returns the settings that override files.
     pub(super) fn overrides(&self) -> Vec<Entry> {
         self.entries(&OVERRIDES)
     }
@@ -142,17 +143,17 @@ impl Variables {
     }
 }
 
-/// Returns false for a value that counts as a missing variable.
+/// Returns false for values that count as unset.
 fn is_set(name: &str, value: &str) -> bool {
-    // Kubernetes sets `RABBITMQ_NODE_PORT` to such a URL for a Service named `rabbitmq-node`.
+    // Kubernetes injects such a URL as `RABBITMQ_NODE_PORT` if there is a Service named `rabbitmq-node`.
     if name.ends_with("_PORT") && value.starts_with("tcp://") {
         return false;
     }
-    // Compose passes an empty value for a variable that its `.env` lacks. Only an empty list of plugins has a meaning.
+    // Compose passes an empty value for variables missing from `.env`. Only an empty plugin list is meaningful.
     !value.is_empty() || name == "RABBITMQ_ENABLED_PLUGINS"
 }
 
-/// Parses a shell's `NAME=value`. `None`: only a shell knows the effect of the line.
+/// Parses a shell `NAME=value` line. Returns `None` if evaluating it would take a real shell.
 fn assignment(line: &str) -> Option<(&str, &str)> {
     let (name, value) = line.trim_start_matches("export ").split_once('=')?;
     if !name
@@ -163,13 +164,13 @@ fn assignment(line: &str) -> Option<(&str, &str)> {
     }
     let (value, rest) = match value.chars().next() {
         Some(quote @ ('"' | '\'')) => value[1..].split_once(quote)?,
-        // A shell replaces it by a home directory.
+        // A shell would expand this to a home directory.
         Some('~') => return None,
         _ if value.contains([';', '&', '"', '\'']) => return None,
         _ => value.split_once(char::is_whitespace).unwrap_or((value, "")),
     };
     let rest = rest.trim_start();
-    // The broker does not use the node's name, which often contains `$HOSTNAME`.
+    // The node name often contains `$HOSTNAME`. That's fine, because the broker doesn't use it.
     let is_literal = name.ends_with("NODENAME") || !value.contains(['$', '`', '\\']);
     (is_literal && (rest.is_empty() || rest.starts_with('#'))).then_some((name, value))
 }

@@ -9,22 +9,22 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::error::InvalidSettings;
 
-/// Limits for new connections, for each port except `listeners.metrics`, which serves the probes of
-/// Kubernetes.
+/// Rate limits for new connections. They apply to each port except `listeners.metrics`, so that Kubernetes probes
+/// always get through.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct AcceptConfig {
-    /// New connections per second on a port, after a burst of 2,000. Further connections wait. 1 to
-    /// 1000000. Default: 500.
+    /// Maximum new connections per second on each port, after an initial burst of 2,000. Excess connections wait.
+    /// Range: 1 to 1000000. Default: 500.
     pub per_second: u32,
-    /// New connections per second from one IPv4 address or one IPv6 /64 network, after a burst of 1,000.
-    /// The broker closes further connections. 1 to 1000000. Default: 150.
+    /// Maximum new connections per second from one IPv4 address or IPv6 /64 network, after an initial burst of 1,000.
+    /// Excess connections are closed. Range: 1 to 1000000. Default: 150.
     pub per_second_and_source: u32,
-    /// Networks without the limit per source, for example those of proxies. Default: the loopback
-    /// networks.
+    /// Networks exempt from the per-source limit. List your proxies and NAT gateways here, since many clients share
+    /// their addresses. Default: the loopback networks.
     pub unlimited_sources: Vec<Network>,
-    /// Networks of load balancers that begin each AMQP connection with a header of the PROXY protocol,
-    /// version 1 or 2. The broker then uses the client's address from the header. Default: none.
+    /// Networks of load balancers that send a PROXY protocol header (version 1 or 2) on each AMQP connection. The
+    /// broker takes the client address from that header. Default: none.
     pub proxy_sources: Vec<Network>,
 }
 
@@ -39,7 +39,8 @@ impl Default for AcceptConfig {
         ];
         Self {
             per_second: 500,
-            // After its burst, one source fills at most 1,750 of the 2,000 places for connections without a login.
+            // At this rate, a single source can occupy at most 1,750 of the 2,000 slots for unauthenticated
+            // connections.
             per_second_and_source: 150,
             unlimited_sources: this_host.to_vec(),
             proxy_sources: Vec::new(),
@@ -66,7 +67,7 @@ impl AcceptConfig {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Network {
     address: IpAddr,
-    /// Length of the prefix, at most 32 for IPv4 and 128 for IPv6.
+    /// Prefix length: at most 32 for IPv4 and 128 for IPv6.
     bits: u8,
 }
 

@@ -1,4 +1,4 @@
-//! `[authentication]`: token issuers, and users that can only log in from this host.
+//! `[authentication]`: token issuers and localhost-only users.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -8,17 +8,17 @@ use warren_platform::https_client::{PlainHttp, check_url};
 
 use crate::error::InvalidSettings;
 
-/// Token issuers, and users that can only log in from this host.
+/// Token authentication and localhost-only users.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct AuthenticationConfig {
-    /// Users that can only log in from this host, as in RabbitMQ. The list does not apply to a user that
-    /// `[default_user]` or `WARREN_DEFAULT_USER` names. Default: `guest`.
+    /// Users that may only connect from localhost, as in RabbitMQ. This doesn't apply to the user set by
+    /// `[default_user]` or `WARREN_DEFAULT_USER`. Default: `guest`.
     pub loopback_users: Vec<String>,
-    /// Issuers of OAuth 2 or OpenID Connect tokens. Clients send the token as the password, and the broker
-    /// ignores the user name. Default: none.
+    /// OAuth 2 or OpenID Connect issuers to trust. Clients send their token as the password; the user name is ignored.
+    /// Default: none.
     pub issuers: Vec<IssuerConfig>,
-    /// Logins with tokens of Kubernetes ServiceAccounts. Default: none.
+    /// Lets pods authenticate with their Kubernetes ServiceAccount token. Default: disabled.
     pub kubernetes: Option<KubernetesConfig>,
 }
 
@@ -38,24 +38,24 @@ impl Default for AuthenticationConfig {
 pub enum PasswordMechanism {
     /// RFC 4616.
     Plain,
-    /// RabbitMQ's mechanism with a field table.
+    /// RabbitMQ's variant of PLAIN, encoded as a field table.
     Amqplain,
 }
 
-/// Settings for tokens of Kubernetes ServiceAccounts, which the API server reviews.
+/// Authentication with Kubernetes ServiceAccount tokens, which the broker validates through the TokenReview API.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct KubernetesConfig {
-    /// The audience of the tokens. Pods request it in a projected volume (`serviceAccountToken`).
+    /// The audience that tokens must have. Request it in the pod's projected `serviceAccountToken` volume.
     pub audience: String,
     /// URL of the API server. Default: `https://kubernetes.default.svc`.
     #[serde(default = "in_cluster_api_server")]
     pub api_server: String,
-    /// PEM file with the CA of the API server. Default: the file that Kubernetes mounts.
+    /// PEM file with the API server's CA. Default: the one that Kubernetes mounts into the pod.
     #[serde(default = "in_cluster_ca")]
     pub ca: PathBuf,
-    /// File with the broker's own token, whose account needs permission to create `tokenreviews`. The
-    /// broker reads it for each request. Default: the file that Kubernetes mounts.
+    /// File with the broker's own token, re-read for every request. Its ServiceAccount needs permission to create
+    /// `tokenreviews`. Default: the one that Kubernetes mounts into the pod.
     #[serde(default = "in_cluster_token")]
     pub token_file: PathBuf,
 }
@@ -64,48 +64,48 @@ pub struct KubernetesConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct IssuerConfig {
-    /// The tokens' claim `iss`. Without `jwks_uri`, the document `/.well-known/openid-configuration` of this
-    /// URL contains the address of the keys.
+    /// The expected `iss` claim. Unless you set `jwks_uri`, the signing keys are discovered from
+    /// `/.well-known/openid-configuration` under this URL.
     pub issuer: String,
-    /// The audience in the tokens' claim `aud`. RabbitMQ calls it `resource_server_id`.
+    /// The expected `aud` claim. RabbitMQ calls this `resource_server_id`.
     pub audience: String,
-    /// URL of the signing keys. Default: from the document of the issuer.
+    /// URL of the signing keys (JWKS). Default: discovered from the issuer.
     pub jwks_uri: Option<String>,
-    /// PEM file with the CAs for the issuer's server. Default: those of the system.
+    /// PEM file with the CAs to trust when connecting to the issuer. Default: the system's CAs.
     pub ca: Option<PathBuf>,
     /// Accepted signature algorithms. Default: RS256 to RS512, PS256 to PS512, ES256, ES384 and EdDSA.
     #[serde(default = "all_algorithms")]
     pub algorithms: Vec<SignatureAlgorithm>,
-    /// Claims with the user's name. The broker uses the first one that the token has. Default: `sub`,
-    /// `client_id`.
+    /// Claims to take the user name from. The first one present in the token wins. Default: `sub`, `client_id`.
     #[serde(default = "default_username_claims")]
     pub username_claims: Vec<String>,
-    /// The source of permissions. Default: `scopes`.
+    /// Where permissions come from: the token's `scopes`, or the stored `user` with the same name. Default: `scopes`.
     #[serde(default)]
     pub rights: RightsFrom,
-    /// More claims with scopes, beside `scope`. A dot separates nested claims. Default: none.
+    /// Claims to read scopes from in addition to `scope`. Use dots for nested claims. Default: none.
     #[serde(default)]
     pub additional_scopes_keys: Vec<String>,
-    /// Prefix of scopes for this broker. Default: the audience and a dot.
+    /// Prefix that marks a scope as meant for this broker. Default: the audience followed by a dot.
     pub scope_prefix: Option<String>,
-    /// Scopes that stand for other scopes, with their prefix. Default: none.
+    /// Maps an alias, such as a role name, to the scopes that it grants. Include the prefix in those scopes. Default:
+    /// none.
     #[serde(default)]
     pub scope_aliases: BTreeMap<String, Vec<String>>,
-    /// The `type` of the entries for this broker in the claim `authorization_details` (RFC 9396).
-    /// Default: none, and the broker ignores that claim.
+    /// The `type` that marks `authorization_details` entries (RFC 9396) as meant for this broker. Default: none, which
+    /// ignores that claim.
     pub resource_server_type: Option<String>,
-    /// Client of the issuer for the management UI, which then offers a login with this issuer. It needs no secret.
-    /// Default: none.
+    /// OAuth client id for the management UI. Set it to offer single sign-on through this issuer; no client secret is
+    /// needed. Default: none.
     pub client_id: Option<String>,
     /// Scopes that the management UI requests, separated by spaces. Default: `openid`.
     #[serde(default = "default_client_scope")]
     pub client_scope: String,
-    /// Read keys over plain HTTP from loopback addresses, for tests. Default: false.
+    /// Allows fetching keys over plain HTTP from loopback addresses. Intended for testing. Default: false.
     #[serde(default)]
     pub allow_http_on_loopback: bool,
 }
 
-/// A signature algorithm of RFC 7518 or RFC 8037. The broker does not support shared secrets.
+/// A signature algorithm from RFC 7518 or RFC 8037. Shared-secret (HMAC) algorithms are not supported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 pub enum SignatureAlgorithm {
     /// RSASSA-PKCS1-v1_5 with SHA-256.
@@ -150,12 +150,12 @@ pub enum RightsFrom {
     /// The token's scopes.
     #[default]
     Scopes,
-    /// The user with the token's name. The token replaces the user's password.
+    /// The stored user with the token's user name. The token only stands in for the password.
     User,
 }
 
 impl AuthenticationConfig {
-    /// Returns whether an issuer has this name.
+    /// Returns whether `name` is a configured issuer.
     pub fn has_issuer(&self, name: &str) -> bool {
         self.issuers.iter().any(|issuer| issuer.issuer == name)
     }
@@ -181,7 +181,7 @@ impl AuthenticationConfig {
         }
         if let Some(kubernetes) = &self.kubernetes {
             if kubernetes.audience.is_empty() {
-                let text = "must not be empty; name the audience of the tokens, such as \"warren\"";
+                let text = "must not be empty; set it to the tokens' audience, such as \"warren\"";
                 invalid.add("authentication.kubernetes.audience", text);
             }
             if let Err(error) = check_url(&kubernetes.api_server, PlainHttp::Forbidden) {
@@ -192,7 +192,7 @@ impl AuthenticationConfig {
 }
 
 impl IssuerConfig {
-    /// Returns whether both issuers have the same keys.
+    /// Returns whether both issuers get their signing keys from the same place.
     pub fn has_keys_of(&self, other: &Self) -> bool {
         (&self.issuer, &self.jwks_uri, &self.ca) == (&other.issuer, &other.jwks_uri, &other.ca)
     }
@@ -215,7 +215,7 @@ impl IssuerConfig {
 
     fn check(&self) -> Result<(), String> {
         let plain_http = self.plain_http();
-        // Otherwise it is only a name, which the broker compares with the claim `iss`.
+        // If nothing is fetched from the issuer, it needn't be a URL: it is only compared with the `iss` claim.
         let is_fetched = self.jwks_uri.is_none() || self.client_id.is_some();
         let addresses = [
             ("issuer", is_fetched.then_some(&self.issuer)),

@@ -1,4 +1,4 @@
-//! `[backup]` and `[restore]`: a copy of the log in an object store.
+//! `[backup]` and `[restore]`: continuous backup to an object store, and restoring from it.
 
 use std::path::PathBuf;
 
@@ -9,62 +9,70 @@ use time::format_description::well_known::Rfc3339;
 use super::BackupUrl;
 use crate::error::InvalidSettings;
 
-/// Maximum of the periods in seconds: ten years.
+/// Upper limit for the durations, in seconds (ten years).
 const PERIOD_MAX: u64 = 3_650 * 86_400;
 
-/// A continuous backup of messages and definitions.
+/// Continuous backup of messages and definitions, with point-in-time recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct BackupConfig {
-    /// `s3://bucket/path`, `gs://bucket/path`, `az://container/path` or `file:///path`. Only one cluster can write there.
+    /// Where to store the backup: `s3://bucket/path`, `gs://bucket/path`, `az://container/path` or `file:///path`. Each
+    /// cluster needs its own destination.
     pub destination: String,
-    /// Directory with a file for each setting of the store, such as `AWS_ACCESS_KEY_ID`. Default: environment variables
-    /// with these names, or the identity of the machine.
+    /// Directory with one file per object store setting, such as `AWS_ACCESS_KEY_ID`. Default: environment variables of
+    /// the same names, or the machine's cloud identity.
     pub credentials: Option<PathBuf>,
-    /// Seconds within which a confirmed message is in the backup, 1 to 3600. Default: 10.
+    /// How soon a confirmed message reaches the backup, in seconds. This is your recovery point objective (RPO). Range:
+    /// 1 to 3600. Default: 10.
     #[serde(default = "default_interval")]
     pub interval_seconds: u64,
-    /// Each moment of this number of seconds can be restored. Default: 1209600 (14 days).
+    /// How far back you can restore, in seconds. Default: 1209600 (14 days).
     #[serde(default = "default_retention")]
     pub retention_seconds: u64,
-    /// Seconds between two verifications, which download all objects. Default: no verification.
+    /// How often to verify the backup, in seconds. Each verification downloads every object. Default: never.
     pub verify_seconds: Option<u64>,
-    /// Seconds between two full backups, which upload the whole log again. Default: 604800 (7 days).
+    /// How often to take a full backup, in seconds. A full backup re-uploads the whole message log, so that later
+    /// recovery points don't depend on older objects. Default: 604800 (7 days).
     #[serde(default = "default_full_backup")]
     pub full_backup_seconds: u64,
-    /// The action of a new broker that finds a backup at the destination: `wait` or `restore`. Default: `wait`.
+    /// What a broker with an empty data directory does if the destination already holds a backup: `wait` for you to
+    /// decide, or `restore` it automatically. Default: `wait`.
     #[serde(default)]
     pub if_exists: IfExists,
 }
 
-/// The action of a broker with an empty data directory that finds a backup at its destination. It serves no clients before.
+/// What a broker with an empty data directory does if its destination already holds a backup. It serves no clients in
+/// the meantime.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum IfExists {
-    /// Waits until an administrator decides.
+    /// Wait for an administrator to decide.
     #[default]
     Wait,
-    /// Restores the latest moment once the writer of the backup is silent, and then continues this backup.
+    /// Restore the latest recovery point once the backup's writer is unresponsive, then continue the same backup.
     Restore,
 }
 
-/// A backup that fills an empty data directory. It has no effect on a directory with a log.
+/// Restores a backup into an empty data directory. Has no effect if the directory already contains a message log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreConfig {
-    /// The destination of another broker's backup.
+    /// URL of the backup to restore, which is the other broker's `backup.destination`.
     pub source: String,
-    /// As for [`BackupConfig::credentials`].
+    /// Credentials for the source, in the same form as [`BackupConfig::credentials`].
     pub credentials: Option<PathBuf>,
-    /// The moment to restore, in RFC 3339. Default: the latest one.
+    /// The point in time to restore, in RFC 3339. Default: the latest recovery point.
     pub time: Option<String>,
-    /// True to follow the backup without serving clients, until `promotion_token` or `accept_loss` is set. Default: false.
+    /// Runs the broker as a standby, which keeps following the backup and serves no clients until you promote it with
+    /// `promotion_token` or `accept_loss`. Default: false.
     #[serde(default)]
     pub standby: bool,
-    /// The token of the demoted broker. The standby takes over when it has all messages. Default: empty.
+    /// For a switchover, the token from demoting the source broker. The standby takes over once it has every message.
+    /// Default: empty.
     #[serde(default)]
     pub promotion_token: String,
-    /// True to let a standby take over without a token, and a restore continue without damaged objects. Default: false.
+    /// For a standby, fails over without a token, which can lose the most recent messages. For a restore, skips corrupt
+    /// objects. Default: false.
     #[serde(default)]
     pub accept_loss: bool,
 }
@@ -113,7 +121,7 @@ impl BackupConfig {
 }
 
 impl RestoreConfig {
-    /// Returns [`Self::time`] in milliseconds since 1970.
+    /// Returns [`Self::time`] in Unix milliseconds.
     pub fn time_ms(&self) -> Option<u64> {
         parse_time(self.time.as_ref()?).ok()
     }
@@ -123,7 +131,7 @@ impl RestoreConfig {
         Some(self.promotion_token.as_str()).filter(|token| !token.is_empty())
     }
 
-    /// Returns whether this is a standby without a promotion.
+    /// Returns whether this is a standby that hasn't been promoted.
     pub fn is_waiting(&self) -> bool {
         self.standby && self.token().is_none() && !self.accept_loss
     }
@@ -134,33 +142,38 @@ impl RestoreConfig {
         }
         let source = self.source.trim_end_matches('/');
         if backup.is_some_and(|backup| backup.destination.trim_end_matches('/') == source) {
-            let text = "is restore.source, too; a restored broker needs an empty destination";
+            let text =
+                "is the same as restore.source; a restored broker needs an empty destination";
             invalid.add("backup.destination", text);
         }
         if let Some(time) = &self.time {
             if let Err(reason) = parse_time(time) {
                 invalid.add("restore.time", format!("is {time:?}; {reason}"));
             } else if self.standby {
-                let text = "must not be set, because a standby follows the latest moment";
+                let text =
+                    "must not be set, because a standby always follows the latest recovery point";
                 invalid.add("restore.time", text);
             }
         }
         match (self.standby, self.token(), self.accept_loss) {
             (false, Some(_), _) => invalid.add("restore.promotion_token", "needs restore.standby"),
             (true, Some(_), true) => {
-                invalid.add("restore.accept_loss", "excludes restore.promotion_token");
+                invalid.add(
+                    "cannot be combined with restore.promotion_token",
+                    "excludes restore.promotion_token",
+                );
             }
             _ => {}
         }
     }
 }
 
-/// Parses a time in RFC 3339, and returns it in milliseconds since 1970.
+/// Parses an RFC 3339 time into Unix milliseconds.
 ///
 /// # Errors
-/// The text is no such time. The error describes the format.
+/// `text` is not a valid time. The error describes the expected format.
 pub fn parse_time(text: &str) -> Result<u64, String> {
     let time = OffsetDateTime::parse(text, &Rfc3339).ok();
     time.and_then(|time| u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok())
-        .ok_or_else(|| "must be a time with its zone, such as 2026-12-23T09:00:00Z".to_owned())
+        .ok_or_else(|| "must be a time with a time zone, such as 2026-12-23T09:00:00Z".to_owned())
 }

@@ -1,19 +1,19 @@
-//! The URL of a backup.
+//! Parses backup URLs.
 
 use std::path::Path;
 
-/// The parts of the URL of a backup.
+/// A parsed backup URL.
 #[derive(Debug, PartialEq, Eq)]
 pub enum BackupUrl<'a> {
-    /// A directory of this host.
+    /// A local directory.
     Directory(&'a Path),
-    /// A place in an object store.
+    /// A location in an object store.
     Bucket {
         /// The protocol of the store.
         provider: Provider,
         /// The name of the bucket or container.
         name: &'a str,
-        /// The path in it, which may be empty.
+        /// The path within the bucket, possibly empty.
         prefix: &'a str,
     },
 }
@@ -30,10 +30,10 @@ pub enum Provider {
 }
 
 impl<'a> BackupUrl<'a> {
-    /// Splits a URL.
+    /// Parses a backup URL.
     ///
     /// # Errors
-    /// The text is not the URL of a backup. The error describes the format.
+    /// `url` is not a valid backup URL. The error lists the accepted forms.
     pub fn parse(url: &'a str) -> Result<Self, &'static str> {
         const EXPECTED: &str =
             "must be s3://bucket/path, gs://bucket/path, az://container/path or file:///path";
@@ -58,7 +58,7 @@ impl<'a> BackupUrl<'a> {
     }
 }
 
-/// Returns whether object stores accept a path. It may begin and end with a slash.
+/// Returns whether `path` is valid in an object store. Leading and trailing slashes are allowed.
 fn is_object_path(path: &str) -> bool {
     let path = path.strip_prefix('/').unwrap_or(path);
     if path.is_empty() {

@@ -8,35 +8,36 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::InvalidSettings;
 
-/// The nodes of a cluster. All of them have the same log, and one of them serves clients.
+/// Clustering. Every node holds a replica of the message log, and the leader serves all clients.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ClusterConfig {
-    /// Address for the connections of other nodes. Default: 127.0.0.1:5680.
+    /// Address to listen on for connections from other nodes. Default: 127.0.0.1:5680.
     pub listen: SocketAddr,
-    /// Names and ports of all nodes, such as `orders-0.orders-nodes:5680`. The list may contain this node.
+    /// Host names and ports of all nodes, such as `orders-0.orders-nodes:5680`. The list may include this node.
     pub nodes: Vec<String>,
-    /// True to bootstrap a new cluster if the data directory is empty. Set it on one node, and only at its first start.
-    /// Other nodes join the cluster. Default: false.
+    /// Creates a new cluster if the data directory is empty. Set this on exactly one node, for its first start only;
+    /// the other nodes join it. Default: false.
     pub bootstrap: bool,
-    /// True to receive the leader's records compressed with LZ4. This saves traffic between zones, and needs CPU
-    /// time on both nodes. Default: false.
+    /// Asks the leader to compress replication traffic to this node with LZ4. Saves cross-zone traffic at the cost of
+    /// CPU on both nodes. Default: false.
     pub compression: bool,
-    /// Seconds for which nodes wait for a silent leader, and a leader for a silent majority, 1 to 30. Clients keep their
-    /// connections during a shorter stall. Default: 5.
+    /// How long followers wait for an unresponsive leader, and a leader for an unresponsive majority, in seconds.
+    /// Clients stay connected through shorter stalls. Range: 1 to 30. Default: 5.
     pub election_timeout_seconds: u64,
     /// If a restarted node can't prove that its volume is current, elect no leader until all nodes answer or an administrator
     /// recovers the cluster. Default: false, which continues with a majority after 15 seconds.
     pub wait_for_all_nodes: bool,
-    /// Certificate of this node for connections between nodes, followed by its intermediate certificates. Required
-    /// unless all nodes run on this host.
+    /// This node's certificate for connections between nodes, followed by any intermediates. Required unless all nodes
+    /// run on the same host.
     pub certificate: Option<PathBuf>,
-    /// The private key of the certificate.
+    /// The certificate's private key.
     pub key: Option<PathBuf>,
-    /// The CA of all nodes' certificates. Use a CA that signs no other certificates.
+    /// The CA that signs the node certificates. Use a dedicated CA, because any certificate that it signs is trusted as
+    /// a node.
     pub ca: Option<PathBuf>,
-    /// A file with the secret by which nodes without certificates authenticate each other. A node creates a missing
-    /// file. Default: `.warren/cluster-secret` in the home directory.
+    /// File with the shared secret that nodes without certificates use to authenticate each other. Created if missing.
+    /// Default: `.warren/cluster-secret` in the home directory.
     pub secret_file: Option<PathBuf>,
 }
 
@@ -87,7 +88,7 @@ impl ClusterConfig {
         if count > 0 && count < files.len() {
             invalid.add(
                 "cluster.certificate",
-                "needs cluster.key and cluster.ca, too",
+                "needs both cluster.key and cluster.ca",
             );
         }
         if count > 0 && secret_file.is_some() {
@@ -103,7 +104,7 @@ impl ClusterConfig {
     fn check_election_timeout(&self, invalid: &mut InvalidSettings) {
         let seconds = self.election_timeout_seconds;
         let reason = match seconds {
-            0 => "a silent leader can still serve clients for one second",
+            0 => "an unresponsive leader may keep serving clients for one second",
             1..=30 => return,
             _ => "clients and probes do not wait longer for a leader",
         };

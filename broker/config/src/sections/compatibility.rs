@@ -3,7 +3,7 @@
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// The RabbitMQ release that Warren announces to clients, and follows for `basic.nack`.
+/// The RabbitMQ version that Warren reports to clients, and whose `basic.nack` behaviour it follows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub enum RabbitMqCompatibility {
     /// `basic.nack` counts towards an explicit delivery limit.
@@ -17,7 +17,7 @@ pub enum RabbitMqCompatibility {
 
 impl<'de> Deserialize<'de> for RabbitMqCompatibility {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        // TOML reads a version without quotes as a number.
+        // TOML parses an unquoted version as a number.
         let version = match toml::Value::deserialize(deserializer)? {
             toml::Value::String(text) => text,
             other => other.to_string(),

@@ -1,4 +1,4 @@
-//! The default user and virtual host from environment variables, as for RabbitMQ's container image.
+//! Reads the default user and virtual host from environment variables, like RabbitMQ's container image.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -11,51 +11,51 @@ use crate::origin::Origin;
 
 const WARREN_PREFIX: &str = "WARREN_DEFAULT_";
 
-/// The variables of the default user and virtual host.
+/// The variables that set the default user and virtual host.
 pub(crate) const DEFAULT_VARIABLES: [&str; 3] = [
     "WARREN_DEFAULT_USER",
     "WARREN_DEFAULT_PASS",
     "WARREN_DEFAULT_VHOST",
 ];
 
-/// The name of the default user if only a password is set, and the password of `guest`, as in RabbitMQ.
+/// RabbitMQ's default user name and password.
 pub(crate) const GUEST: &str = "guest";
 
 /// The default user and virtual host from variables such as `WARREN_DEFAULT_USER`.
 ///
-/// They are not settings, because the password must not appear in the output of `config show`.
+/// These aren't regular settings, because the password must not appear in `config show`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DefaultVariables {
-    /// The node's own user.
+    /// The built-in administrator.
     pub user: Option<DefaultCredentials>,
-    /// A virtual host that the broker creates at each start if it is missing.
+    /// A virtual host to create at startup if it is missing.
     pub vhost: Option<String>,
-    /// The user of a broker that has never had a user, unless the configuration names the node's own user.
+    /// The initial user of a new broker, unless a built-in administrator is configured.
     pub first_user: FirstUser,
 }
 
-/// The user of a broker that has never had a user.
+/// The initial user of a broker that has never had one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum FirstUser {
-    /// `guest` with the password `guest` is the node's own user, until another user is created.
+    /// `guest` with password `guest` acts as the built-in administrator until another user is created.
     #[default]
     BuiltIn,
-    /// No user, as in a RabbitMQ that loads definitions.
+    /// No user, as in RabbitMQ when it loads definitions.
     Absent,
     /// RabbitMQ's default user.
     Stored(StoredUser),
 }
 
-/// RabbitMQ's default user. The broker creates it once, and it is an ordinary user from then on.
+/// RabbitMQ's default user, which is created once and is an ordinary user from then on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredUser {
     /// The name and the password.
     pub credentials: DefaultCredentials,
     /// Tags, such as `administrator`.
     pub tags: Vec<String>,
-    /// The patterns for configure, write and read in the default virtual host.
+    /// The configure, write and read patterns for the default virtual host.
     pub permissions: [String; 3],
-    /// A key or variable that describes the user. `None`: only the virtual host is set.
+    /// A key or variable that configures this user, for error messages. `None` if only the virtual host is set.
     pub(crate) named_by: Option<String>,
 }
 
@@ -64,7 +64,7 @@ pub struct StoredUser {
 pub struct DefaultCredentials {
     /// The user's name.
     pub name: String,
-    /// Overwritten when it is dropped.
+    /// Zeroed on drop.
     password: Zeroizing<String>,
     /// The variable that is set, for error messages.
     variable: String,
@@ -90,7 +90,7 @@ impl PartialEq for DefaultCredentials {
 impl Eq for DefaultCredentials {}
 
 impl DefaultCredentials {
-    /// Returns credentials that an error message attributes to `variable`.
+    /// Creates credentials. Error messages name `variable` as their source.
     pub fn new(name: &str, password: &str, variable: &str) -> Self {
         Self {
             name: name.to_owned(),
@@ -112,7 +112,7 @@ struct Variable {
 }
 
 impl DefaultVariables {
-    /// Returns whether a variable belongs to the default user or virtual host.
+    /// Returns whether `name` is one of the default user or virtual host variables.
     pub(crate) fn contain(name: &str) -> bool {
         DEFAULT_VARIABLES.contains(&name)
     }
@@ -153,7 +153,7 @@ impl DefaultVariables {
         }
     }
 
-    /// Reports a section `[default_user]` beside a user from variables.
+    /// Reports a conflict if both `[default_user]` and the variables define a user.
     pub(crate) fn check(&self, has_default_user: bool, invalid: &mut InvalidSettings) {
         let variable = match (&self.user, &self.first_user) {
             (Some(user), _) => Some(&user.variable),
@@ -169,8 +169,8 @@ impl DefaultVariables {
     }
 }
 
-/// Finds the variable with this suffix. An empty value is an error: a script that lost its password
-/// must not get a broker with a well-known one.
+/// Looks up the variable with this suffix. An empty value is an error, so that a script that lost its password doesn't
+/// get a broker with a well-known one.
 fn find(
     variables: &[(OsString, OsString)],
     suffix: &str,
@@ -179,7 +179,7 @@ fn find(
     let name = format!("{WARREN_PREFIX}{suffix}");
     let (_, value) = variables.iter().find(|(other, _)| *other == *name)?;
     match value.to_str() {
-        // Compose files contain `WARREN_DEFAULT_VHOST=${VHOST:-}`.
+        // Treat this as unset, because Compose files use `WARREN_DEFAULT_VHOST=${VHOST:-}`.
         Some("") if suffix == "VHOST" => None,
         Some(value) if !value.is_empty() => Some(Variable {
             name,

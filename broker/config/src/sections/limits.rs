@@ -1,44 +1,44 @@
-//! `[limits]`: numbers of objects, and limits for users and virtual hosts.
+//! `[limits]`: object counts, and default limits for users and virtual hosts.
 
 use serde::{Deserialize, Serialize};
 
 use crate::error::InvalidSettings;
 use crate::limits::PUBLISH_RATE_MIN;
 
-/// Numbers of objects, and limits for users and virtual hosts without a limit of their own.
+/// Limits on object counts, and defaults for users and virtual hosts that have no limits of their own.
 ///
-/// The broker refuses a further object with 406. After a restart with a lower number, existing objects stay.
-/// Of the limits for users, only `user_bytes_per_second` applies to the node's own user.
+/// Creating an object beyond a limit fails with 406. Lowering a limit doesn't remove existing objects. The built-in
+/// administrator is exempt from all per-user limits except `user_bytes_per_second`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LimitsConfig {
-    /// Connections of one user. A further connection is refused with 530. Default: 10000.
+    /// Maximum connections per user. Excess connections are refused with 530. Default: 10000.
     pub user_connections: u32,
-    /// Channels of one user. A further channel closes its connection with 530. Default: 100000.
+    /// Maximum channels per user. Opening one more closes its connection with 530. Default: 100000.
     pub user_channels: u32,
-    /// Connections to one virtual host. A further connection is refused with 530. Default: 50000.
+    /// Maximum connections per virtual host. Excess connections are refused with 530. Default: 50000.
     pub vhost_connections: u32,
-    /// Bytes per second that all connections of one user may send, at least 65536. Default: no limit.
+    /// Maximum bytes per second that a user may send across all connections. Minimum: 65536. Default: unlimited.
     pub user_bytes_per_second: Option<u64>,
-    /// Users. Default: 100000.
+    /// Maximum number of users. Default: 100000.
     pub users: usize,
-    /// Permissions and topic permissions of all users. Default: 200000.
+    /// Maximum number of permissions and topic permissions across all users. Default: 200000.
     pub permissions: usize,
-    /// Bytes of memory for all exchanges, queues and bindings, as estimated by the broker. Default: a quarter of
-    /// the broker's memory limit.
+    /// Memory budget in bytes for all exchanges, queues and bindings, as estimated by the broker. Default: a quarter of
+    /// the memory limit.
     pub topology_bytes: Option<u64>,
-    /// Virtual hosts. Default: 10000.
+    /// Maximum number of virtual hosts. Default: 10000.
     pub vhosts: usize,
-    /// Queues of one virtual host. Default: 200000.
+    /// Maximum queues per virtual host. Default: 200000.
     pub vhost_queues: usize,
-    /// Exchanges of one virtual host, including the predeclared ones. Default: 50000.
+    /// Maximum exchanges per virtual host, including the predeclared ones. Default: 50000.
     pub vhost_exchanges: usize,
-    /// Bindings of one virtual host. Default: 1000000.
+    /// Maximum bindings per virtual host. Default: 1000000.
     pub vhost_bindings: usize,
-    /// Policies and operator policies of one virtual host. Default: 1000.
+    /// Maximum policies and operator policies per virtual host. Default: 1000.
     pub vhost_policies: usize,
-    /// Bindings of one exchange, and so the subscribers of a topic. At a direct exchange, the number applies
-    /// to each binding key. Default: 50000.
+    /// Maximum bindings per exchange, which also caps the subscribers of a topic. For a direct exchange, the limit
+    /// applies per binding key. Default: 50000.
     pub exchange_bindings: usize,
 }
 

@@ -9,31 +9,31 @@ use warren_platform::socket::socket_address;
 use super::Config;
 use crate::error::InvalidSettings;
 
-/// The address of a closed HTTP port.
+/// The value that disables an HTTP listener.
 pub(crate) const CLOSED: &str = "none";
 
-/// Addresses to listen on. Port 0 selects a free port, which the broker logs.
+/// Addresses to listen on. Use port 0 to pick a free port, which the broker logs.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ListenersConfig {
-    /// AMQP 0-9-1. Default: port 5672 on both loopback addresses.
+    /// Addresses for AMQP 0-9-1. Default: port 5672 on the IPv4 and IPv6 loopback addresses.
     #[serde(deserialize_with = "addresses")]
     pub amqp: Vec<SocketAddr>,
-    /// AMQP 0-9-1 over TLS. Default: port 5671 on both loopback addresses with a section `[tls]`,
+    /// Addresses for AMQP 0-9-1 over TLS. Default: port 5671 on the loopback addresses if `[tls]` is configured,
     /// otherwise none.
     #[serde(deserialize_with = "some_addresses")]
     pub amqps: Option<Vec<SocketAddr>>,
-    /// HTTP with `/livez`, `/readyz` and `/metrics`. `"none"` closes the port. Default: 127.0.0.1:15692.
+    /// HTTP address for `/livez`, `/readyz` and `/metrics`, or `"none"` to disable it. Default: 127.0.0.1:15692.
     #[serde(deserialize_with = "address_or_none", serialize_with = "write_address")]
     pub metrics: Option<SocketAddr>,
-    /// Probes and metrics over HTTPS. Default: none.
+    /// HTTPS addresses for probes and metrics. Default: none.
     #[serde(deserialize_with = "addresses")]
     pub metrics_https: Vec<SocketAddr>,
-    /// HTTP with the management API under `/api`. With `"none"`, it serves only commands that can read the data directory.
-    /// Default: 127.0.0.1:15672.
+    /// HTTP address for the management API. With `"none"`, the API is only available to local commands that can read
+    /// the data directory. Default: 127.0.0.1:15672.
     #[serde(deserialize_with = "address_or_none", serialize_with = "write_address")]
     pub management: Option<SocketAddr>,
-    /// The management API over HTTPS. Default: none.
+    /// HTTPS addresses for the management API. Default: none.
     #[serde(deserialize_with = "addresses")]
     pub management_https: Vec<SocketAddr>,
 }
@@ -52,7 +52,8 @@ impl Default for ListenersConfig {
 }
 
 impl ListenersConfig {
-    /// Returns the address of the management API over HTTP. If its port is closed, commands on this host get a free one.
+    /// Returns the HTTP address for the management API. If that listener is disabled, this is a free loopback port for
+    /// local commands.
     pub fn management_address(&self) -> SocketAddr {
         self.management
             .unwrap_or_else(|| (Ipv4Addr::LOCALHOST, 0).into())
@@ -91,7 +92,7 @@ impl Config {
             .into_iter()
             .filter(|(_, listens)| *listens && self.tls.is_none())
         {
-            invalid.add(setting, "needs a section [tls] with certificate and key");
+            invalid.add(setting, "needs a [tls] section with certificate and key");
         }
     }
 }

@@ -5,18 +5,18 @@ use serde::{Deserialize, Serialize};
 use crate::error::InvalidSettings;
 use crate::limits::is_segment_len;
 
-/// The layout of the message log. The defaults depend on the size of the volume.
+/// Storage tuning for the message log. The defaults scale with the volume size. For log lines, see `[logging]`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LogConfig {
-    /// Bytes of a segment, a multiple of 4096 from 12 KiB to 1 GiB. A larger record has its own segment.
-    /// Existing segments keep their size. Default: 1/64 of the volume, 1 to 64 MiB.
+    /// Segment size in bytes: a multiple of 4096 from 12 KiB to 1 GiB. A larger record gets a segment of its own.
+    /// Changes apply to new segments only. Default: 1/64 of the volume, between 1 and 64 MiB.
     pub segment_bytes: Option<u32>,
-    /// Bytes written between two checkpoints, at least 4096. The broker writes at least four times the size
-    /// of the last checkpoint. Default: 1/16 of the volume, at most 64 MiB.
+    /// Bytes to write between checkpoints. The broker always waits for at least four times the size of the last
+    /// checkpoint. Minimum: 4096. Default: 1/16 of the volume, up to 64 MiB.
     pub checkpoint_bytes: Option<u64>,
-    /// Bytes of the log that the broker reads each second to find damaged messages, before they are needed.
-    /// 0: no check. Default: 1 MiB.
+    /// Rate of the background scrub, which finds corrupt messages before consumers need them, in bytes per second. 0
+    /// disables it. Default: 1 MiB.
     pub check_bytes_per_second: u64,
 }
 

@@ -5,14 +5,14 @@ use warren_platform::logging::{self, LogFormat};
 
 use crate::error::InvalidSettings;
 
-/// Settings of the log on standard error. `[log]` configures the message log on disk.
+/// Log output on standard error. For the message log on disk, see `[log]`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LoggingConfig {
-    /// A level (off, error, warn, info, debug or trace), or directives such as
-    /// `warn,warren=debug`. Default: `info`.
+    /// A log level (off, error, warn, info, debug or trace), or per-module directives such as `warn,warren=debug`.
+    /// Default: `info`.
     pub filter: String,
-    /// The format of a line. Default: `text`.
+    /// Output format: `text` or `json`. Default: `text`.
     pub format: LogFormat,
 }
 

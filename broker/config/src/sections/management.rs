@@ -4,16 +4,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::InvalidSettings;
 
-/// Settings of the management API. Its address is `listeners.management`.
+/// Management API settings. To change its address, see `listeners.management`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ManagementConfig {
-    /// Requests per second of one user. Further requests get 429. 0 removes the limit. Default: 1000, which
-    /// is more than tools such as Terraform need.
+    /// Maximum requests per second per user. Excess requests get HTTP 429. 0 disables the limit. Default: 1000, which
+    /// is plenty for tools such as Terraform.
     pub requests_per_second: u32,
-    /// Path prefix of the API and the management UI behind a reverse proxy, such as `/rabbitmq`. Default: empty.
+    /// Path prefix for the API and management UI, such as `/rabbitmq`, for use behind a reverse proxy. Default: empty.
     pub path_prefix: String,
-    /// Websites whose scripts may call the API (CORS), such as `https://admin.example.com`, or `*` for all. Default: none.
+    /// Origins allowed to call the API from a browser (CORS), such as `https://admin.example.com`, or `*` for any.
+    /// Default: none.
     pub cors_origins: Vec<String>,
 }
 
@@ -28,7 +29,7 @@ impl Default for ManagementConfig {
 }
 
 impl ManagementConfig {
-    /// Returns the prefix with one slash before it and none after it. Empty without a prefix.
+    /// Returns the prefix with a leading slash and no trailing one, or an empty string if there is no prefix.
     pub fn normalized_prefix(&self) -> String {
         match self.path_prefix.trim_matches('/') {
             "" => String::new(),

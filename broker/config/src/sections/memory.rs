@@ -7,17 +7,19 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::error::InvalidSettings;
 
-/// Maximum watermark in thousandths of the memory limit. It leaves a distance to the hard stop.
+/// Maximum watermark in thousandths of the memory limit, leaving headroom below the hard stop.
 pub const WATERMARK_MAX: u64 = 800;
 
 /// The memory limit, and the threshold of the memory alarm.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct MemoryConfig {
-    /// Memory in use at which publishers wait until messages have been consumed. Default: 0.6.
+    /// Memory use at which publishers are blocked until consumers catch up: a fraction of the memory limit, or a number
+    /// of bytes. Default: 0.6.
     pub high_watermark: MemoryWatermark,
-    /// The memory limit in bytes, at least 67108864. A lower limit of the container takes precedence. Default: the limit of
-    /// the container; without one, 1 GiB or the memory request in a pod, and half of the machine's memory elsewhere.
+    /// Memory limit in bytes. A lower container limit takes precedence. Minimum: 67108864 (64 MiB). Default: the
+    /// container's limit. Without one, 1 GiB or the memory request in a pod, and half of the machine's memory
+    /// elsewhere.
     pub limit_bytes: Option<u64>,
 }
 
@@ -38,7 +40,7 @@ impl MemoryConfig {
 /// A fraction of the memory limit, or a number of bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemoryWatermark {
-    /// Thousandths, 1 to 800. The maximum is below the hard stop at 850.
+    /// Thousandths of the limit, from 1 to 800. The hard stop is at 850.
     Thousandths(u16),
     /// Bytes, at least 16 MiB.
     Bytes(u64),
@@ -48,7 +50,7 @@ pub enum MemoryWatermark {
 const MIN_BYTES: u64 = 16 << 20;
 
 impl MemoryWatermark {
-    /// Returns the watermark in bytes for a process with this memory limit, at most [`WATERMARK_MAX`] of it.
+    /// Returns the watermark in bytes for a memory limit, capped at [`WATERMARK_MAX`] thousandths of it.
     pub fn bytes(self, limit: u64) -> u64 {
         match self {
             Self::Thousandths(parts) => limit / 1_000 * u64::from(parts),

@@ -1,7 +1,8 @@
 //! [`Config`], and a struct for each of its sections.
 //!
-//! The struct derives `Deserialize` with `deny_unknown_fields`; `layers::schema` derives keys, variables and flags from it. Its
-//! method `check` reports invalid combinations. No setting is a secret: settings name files with secrets.
+//! Each struct derives `Deserialize` with `deny_unknown_fields`, from which `layers::schema` derives its keys,
+//! environment variables and flags. Its `check` method validates the values. Settings never hold secrets, only paths to
+//! files that do.
 
 mod accept;
 mod authentication;
@@ -57,75 +58,76 @@ pub use shutdown::ShutdownConfig;
 pub use tls::{CertificateLogin, CipherSuite, ClientCertificates, TlsConfig, TlsVersion};
 pub use traces::{TelemetryConfig, TracesConfig};
 
-/// The settings of a broker.
+/// The broker's configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// Data directory. The broker creates it. Default: `warren-data` in the working directory.
+    /// Where the broker stores its data. Created if missing. Default: `warren-data` in the working directory.
     pub data_dir: PathBuf,
-    /// Maximum size of a message body in bytes, 1 to 134217728 (128 MiB). A larger message closes its
-    /// channel with 406. Default: 16777216 (16 MiB), as in RabbitMQ.
+    /// Maximum message body size in bytes. Publishing a larger message closes the channel with 406. Range: 1 to
+    /// 134217728 (128 MiB). Default: 16777216 (16 MiB), as in RabbitMQ.
     pub max_message_bytes: u64,
-    /// Maximum size of a message's headers in bytes, 4096 to 131072, which is the largest frame. A larger
-    /// table closes its channel with 406. Default: 131072.
+    /// Maximum size of a message's headers in bytes. Larger headers close the channel with 406. Range: 4096 to 131072
+    /// (the largest frame). Default: 131072.
     pub max_header_bytes: usize,
-    /// Heartbeat interval that the broker proposes, in seconds. Clients may choose another one. 0 proposes no
+    /// Heartbeat interval to propose to clients, in seconds. Clients may choose a different one. 0 proposes no
     /// heartbeats. Default: 60, as in RabbitMQ.
     pub heartbeat_seconds: u16,
-    /// The RabbitMQ release that AMQP clients see, `3.13` or `4.3`. With 3.13, `basic.nack` counts towards an explicit delivery
-    /// limit. Default: `3.13`.
+    /// The RabbitMQ version to emulate for AMQP clients: `3.13` or `4.3`. With 3.13, `basic.nack` counts towards an
+    /// explicit delivery limit; with 4.3 it never does. Default: `3.13`.
     pub rabbitmq_compatibility: RabbitMqCompatibility,
-    /// SASL mechanisms with which AMQP clients can send a password or token. Default: `PLAIN` and `AMQPLAIN`.
+    /// SASL mechanisms that AMQP clients may use to send a password or token. Default: `PLAIN` and `AMQPLAIN`.
     pub password_mechanisms: Vec<PasswordMechanism>,
-    /// Milliseconds in which a consumer of a quorum queue must acknowledge a message, unless an argument or a policy sets
-    /// another time. 0 disables the timeout. Default: 1800000 (30 minutes), as in RabbitMQ.
+    /// How long a quorum queue consumer has to acknowledge a message, in milliseconds, unless an argument or policy
+    /// overrides it. 0 disables the timeout. Default: 1800000 (30 minutes), as in RabbitMQ.
     pub consumer_timeout_ms: u64,
-    /// Milliseconds for which queues keep the unacknowledged messages of a sidecar after its connection has failed, or after a
-    /// new leader has begun. Then other consumers get them. Default: 10000.
+    /// How long a sidecar has to resume after a lost connection or a leader change, in milliseconds. After that, its
+    /// unacknowledged messages are redelivered to other consumers. Default: 10000.
     pub claim_timeout_ms: u64,
-    /// Type of durable queues that clients declare without one, unless their virtual host has a default type. Default: `classic`.
+    /// Queue type for durable queues declared without one. A virtual host's own default takes precedence. Default:
+    /// `classic`.
     pub default_queue_type: DefaultQueueType,
-    /// File with definitions in RabbitMQ's export format, or a directory with such files. At each start, the
-    /// broker creates the objects that are missing. Other objects stay. Default: none.
+    /// A definitions file in RabbitMQ's export format, or a directory of them. On every start, the broker creates any
+    /// missing objects and leaves other objects in place. Default: none.
     pub definitions: Option<PathBuf>,
-    /// Loads the definitions only if their files have changed since the last load. A restart then keeps the changes
-    /// that administrators have made to these objects. Default: false, as in RabbitMQ. A cluster always skips unchanged files.
+    /// Skips loading the definitions if the files haven't changed since the last load, so that a restart doesn't undo
+    /// manual changes to those objects. A cluster always does this. Default: false, as in RabbitMQ.
     pub skip_unchanged_definitions: bool,
     /// Addresses to listen on.
     pub listeners: ListenersConfig,
-    /// Limits for new connections.
+    /// Rate limits for new connections.
     pub accept: AcceptConfig,
-    /// Certificates of the TLS listeners. Default: no TLS.
+    /// Certificates for the TLS listeners. Default: no TLS.
     pub tls: Option<TlsConfig>,
-    /// Layout of the message log.
+    /// Storage tuning for the message log.
     pub log: LogConfig,
-    /// Settings of the management API.
+    /// Management API settings.
     pub management: ManagementConfig,
     /// Access to the metrics.
     pub metrics: MetricsConfig,
-    /// Log lines on standard error.
+    /// Log output on standard error.
     pub logging: LoggingConfig,
-    /// Memory limit for publishers.
+    /// The memory limit, and when to block publishers.
     pub memory: MemoryConfig,
     /// Graceful shutdown.
     pub shutdown: ShutdownConfig,
-    /// Files of the node's own user, which has all permissions. Default: the user is `guest` with the
-    /// password `guest`, until the first user is created.
+    /// Credentials of the built-in administrator, which has all permissions. Default: `guest` with password `guest`,
+    /// until you create the first user.
     pub default_user: Option<DefaultUserConfig>,
-    /// The user and virtual host of variables such as `WARREN_DEFAULT_USER`.
+    /// The user and virtual host from variables such as `WARREN_DEFAULT_USER`.
     #[serde(skip)]
     pub default_variables: DefaultVariables,
-    /// Token issuers, and users that can only log in from this host.
+    /// Token authentication and localhost-only users.
     pub authentication: AuthenticationConfig,
-    /// Numbers of objects, and limits for users and virtual hosts.
+    /// Limits on object counts, users and virtual hosts.
     pub limits: LimitsConfig,
-    /// Telemetry that the broker sends to other servers.
+    /// Telemetry export.
     pub telemetry: TelemetryConfig,
-    /// The other nodes of the cluster. Default: none.
+    /// Clustering. Default: a single node.
     pub cluster: Option<ClusterConfig>,
-    /// The continuous backup. Default: none.
+    /// Continuous backup. Default: disabled.
     pub backup: Option<BackupConfig>,
-    /// The backup that fills an empty data directory. Default: none.
+    /// A backup to restore into an empty data directory, or to follow as a standby. Default: none.
     pub restore: Option<RestoreConfig>,
 }
 

@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::InvalidSettings;
 
-/// Settings of a graceful shutdown.
+/// Graceful shutdown settings.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ShutdownConfig {
-    /// Seconds to close connections and write data after SIGTERM or SIGINT, 1 to 3600. Default: 20, which is
-    /// below the 30 seconds that Kubernetes grants a pod.
+    /// Time allowed for closing connections and flushing data after SIGTERM or SIGINT, in seconds. Range: 1 to 3600.
+    /// Default: 20, which fits within Kubernetes' default grace period of 30.
     pub grace_seconds: u64,
 }
 

@@ -1,4 +1,4 @@
-//! `[tls]`: certificates of the TLS listeners and of their clients.
+//! `[tls]`: server and client certificates.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -7,44 +7,45 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::InvalidSettings;
 
-/// Certificates for all TLS listeners, as PEM files. The broker reads the files every ten seconds. It uses
-/// new certificates for new connections, and logs unusable files.
+/// Certificates for all TLS listeners, as PEM files. The files are reloaded every ten seconds, so renewed certificates
+/// apply to new connections without a restart. Unusable files are logged.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsConfig {
-    /// The server's certificate, followed by its intermediate certificates.
+    /// The server certificate, followed by any intermediates.
     pub certificate: PathBuf,
-    /// The private key of the certificate.
+    /// The certificate's private key.
     pub key: PathBuf,
-    /// CAs of client certificates. Required unless `client_certificates` is `none`.
+    /// CAs to trust for client certificates. Required unless `client_certificates` is `none`.
     pub ca: Option<PathBuf>,
-    /// Revocation lists. With it, each CA of a client certificate needs a valid list. Default: none, and the
-    /// broker does not check revocation.
+    /// Certificate revocation lists. If set, every CA in a client's chain needs a valid list. Default: none, so
+    /// revocation isn't checked.
     pub crl: Option<PathBuf>,
-    /// Client certificates on `listeners.amqps`. Default: `none`.
+    /// Whether clients on `listeners.amqps` present a certificate: `none`, `optional` or `required`. Default: `none`.
     #[serde(default)]
     pub client_certificates: ClientCertificates,
-    /// Client certificates on the HTTPS listeners. Clients still log in with a password or token. Default:
-    /// `none`.
+    /// Whether clients on the HTTPS listeners present a certificate. They still need a password or token to log in.
+    /// Default: `none`.
     #[serde(default)]
     pub https_client_certificates: ClientCertificates,
-    /// The oldest TLS version that the broker accepts. Default: `1.2`.
+    /// Minimum TLS version: `1.2` or `1.3`. Default: `1.2`.
     #[serde(default)]
     pub min_version: TlsVersion,
-    /// The cipher suites that the broker accepts. A TLS version without a listed suite is off. Default: all.
+    /// Cipher suites to accept. A TLS version is disabled if none of its suites are listed. Default: all supported
+    /// suites.
     #[serde(default = "all_cipher_suites")]
     pub cipher_suites: Vec<CipherSuite>,
-    /// The name in a client certificate that is the user's name (SASL EXTERNAL). Default: none, and
-    /// certificates do not log in.
+    /// Enables certificate authentication (SASL EXTERNAL), and selects the certificate field that holds the user name.
+    /// Default: disabled.
     pub login_from: Option<CertificateLogin>,
-    /// True if AMQP clients can log in only with their certificate, on all ports. Default: false.
+    /// Requires AMQP clients on all ports to authenticate with a certificate. Default: false.
     #[serde(default)]
     pub login_required: bool,
-    /// True if the chain of a client must end at a root CA in `ca`, as in RabbitMQ. Default: false, so an intermediate CA
+    /// Requires a client's chain to end at a root CA in `ca`, as RabbitMQ does. Default: false, so an intermediate CA
     /// or the client's own self-signed certificate in `ca` is enough.
     #[serde(default)]
     pub require_root_ca: bool,
-    /// True to accept certificates of X.509 version 1, in `certificate` and from clients. Default: false.
+    /// Accepts legacy X.509 version 1 certificates, both in `certificate` and from clients. Default: false.
     #[serde(default)]
     pub allow_x509_version_1: bool,
 }
@@ -120,20 +121,20 @@ fn all_cipher_suites() -> Vec<CipherSuite> {
     CipherSuite::ALL.to_vec()
 }
 
-/// A name in a certificate, as in RabbitMQ's `ssl_cert_login_from`. The broker uses the first of several
-/// alternative names of one kind.
+/// The certificate field that holds the user name, like RabbitMQ's `ssl_cert_login_from`. If there are several subject
+/// alternative names (SANs) of one type, the first is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CertificateLogin {
-    /// The alternative name of type URI, such as a SPIFFE ID.
+    /// The URI SAN, such as a SPIFFE ID.
     SanUri,
-    /// The alternative name of type DNS.
+    /// The DNS SAN.
     SanDns,
-    /// The alternative name of type e-mail.
+    /// The email SAN.
     SanEmail,
-    /// The subject's only common name.
+    /// The subject's common name, of which there must be exactly one.
     CommonName,
-    /// The subject in the format of RFC 4514: `CN=alice,O=example`.
+    /// The subject in RFC 4514 format, such as `CN=alice,O=example`.
     DistinguishedName,
 }
 
@@ -149,7 +150,7 @@ impl fmt::Display for CertificateLogin {
     }
 }
 
-/// Requirement for client certificates, from the weakest to the strictest.
+/// Whether clients must present a certificate, ordered from least to most strict.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ClientCertificates {

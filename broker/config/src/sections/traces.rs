@@ -1,4 +1,4 @@
-//! `[telemetry.traces]`: the collector of traces.
+//! `[telemetry.traces]`: OpenTelemetry trace export.
 
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -8,27 +8,26 @@ use warren_platform::https_client::{PlainHttp, check_url};
 
 use crate::error::InvalidSettings;
 
-/// Telemetry that the broker sends to other servers.
+/// Telemetry export.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TelemetryConfig {
-    /// Spans of messages that belong to traces. Default: none.
+    /// Exports spans for messages that carry a trace context. Default: disabled.
     pub traces: Option<TracesConfig>,
 }
 
-/// The collector of traces.
+/// Where and how to export traces.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct TracesConfig {
-    /// URL for OTLP over HTTP, such as `https://collector:4318/v1/traces`.
+    /// The collector's OTLP/HTTP URL, such as `https://collector:4318/v1/traces`.
     pub endpoint: String,
-    /// PEM file with the CAs for the collector. Default: those of the system.
+    /// PEM file with the CAs to trust when connecting to the collector. Default: the system's CAs.
     pub ca: Option<PathBuf>,
-    /// Allow an endpoint with `http://`. Names of queues and exchanges then cross the network in plain
-    /// text. Default: false.
+    /// Allows an `http://` endpoint. Queue and exchange names then cross the network unencrypted. Default: false.
     #[serde(default)]
     pub allow_http: bool,
-    /// Follow one of this number of sampled traces. All nodes select the same traces. Default: 1.
+    /// Exports only one in this many sampled traces. All nodes pick the same ones. Default: 1.
     #[serde(default = "one")]
     pub one_in: NonZeroU32,
 }
