@@ -203,7 +203,7 @@ function fullBackup() {
   ask({
     title: 'Upload the whole log again?',
     consequence:
-      'The broker continues to serve its clients. It is complete when “Last full backup” reaches the time of your request.',
+      'The broker continues to serve its clients. The upload is complete when “Last full backup” reaches the time of your request.',
     action: 'Upload',
     run: () => send('POST', 'warren/backup/full-backup', {}).then(() => 'The full backup is requested.'),
   });
