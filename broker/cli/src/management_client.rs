@@ -15,7 +15,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use warren_config::Config;
 use warren_contract::local_access::{LOCAL_TOKEN_HEADER, LocalAccess};
-use warren_platform::https_client::{Authorities, HttpsClient, HttpsError, PlainHttp};
+use warren_platform::https_client::{Authorities, HttpsClient, HttpsError, PlainHttp, UrlError};
 
 use crate::data_directory::DataDirectory;
 use crate::error::{self, CommandError};
@@ -432,10 +432,17 @@ impl ManagementClient {
                 let hint = "pass a PEM file containing the CA that signed the server's certificate";
                 return call.error(2, error, hint);
             }
+            HttpsError::Url(UrlError::DotSegment) => {
+                return call.error(
+                    2,
+                    error,
+                    "use an AMQP client or `curl --path-as-is` for this name",
+                );
+            }
             HttpsError::Handshake(_) => {
                 "check --ca and the host in --url, and use http:// if the port has no TLS"
             }
-            HttpsError::Http(ref cause) if !cause.is_parse() => {
+            HttpsError::Disconnected(_) => {
                 let reason = error::with_causes(&error.into());
                 let why = format!("lost the connection to {}: {reason}", server.url);
                 let hint = "check the node's logs: it may have stopped or lost its leader. If the port uses TLS, use https://";

@@ -1,7 +1,10 @@
-//! An HTTPS client for rare requests, such as fetching the keys of a token issuer.
+//! HTTP requests to other servers, such as a token issuer or a management API.
 //!
-//! Each request has a connection of its own. The client follows no redirects, so it only contacts configured servers.
+//! [`HttpsClient`] wraps reqwest for infrequent requests. It limits their duration and response size, and rereads the CA
+//! file each time so that a rotated CA takes effect without a restart. Callers that need a connection pool start from
+//! [`client_builder`].
 
+use std::error::Error;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -9,11 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::uri::Scheme;
 use http::{Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use reqwest::{Body, ClientBuilder, Url, redirect};
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -25,7 +26,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use crate::blocking;
-use crate::limits::{ANSWER_BYTES, ANSWER_HEAD_BYTES, ANSWER_TIMEOUT};
+use crate::limits::{ANSWER_BYTES, ANSWER_TIMEOUT};
 
 /// The files in which operating systems keep their trusted CA certificates.
 const SYSTEM_AUTHORITIES: [&str; 3] = [
@@ -83,6 +84,9 @@ pub enum UrlError {
     /// The URL has another scheme, or plain HTTP is not allowed there.
     #[error("it does not begin with https://")]
     NotHttps,
+    /// The path has a `.` or `..` segment. reqwest would resolve it, even if percent-encoded, and so address another object.
+    #[error("the names '.' and '..' cannot be used in a URL")]
+    DotSegment,
 }
 
 /// The reason why a request has failed. No variant contains text from the server.
@@ -111,9 +115,12 @@ pub enum HttpsError {
     /// The TLS handshake has failed.
     #[error("cannot connect: {0}")]
     Handshake(io::Error),
-    /// The server does not speak HTTP, or closed the connection.
+    /// The connection broke before the response arrived. The server may have carried out the request.
     #[error("no HTTP response: {0}")]
-    Http(#[from] hyper::Error),
+    Disconnected(String),
+    /// The server does not speak HTTP.
+    #[error("no HTTP response: {0}")]
+    NotHttp(String),
     /// The status is not 2xx.
     #[error("the server responded with status {0}")]
     Status(StatusCode),
@@ -125,57 +132,66 @@ pub enum HttpsError {
     Timeout(Duration),
 }
 
-/// The parts of a URL that is allowed.
-struct Target {
-    uri: Uri,
-    host: String,
-    port: u16,
-    has_tls: bool,
+impl From<reqwest::Error> for HttpsError {
+    /// Keeps only the root cause, because reqwest's own message is just "error sending request" and the URL.
+    fn from(error: reqwest::Error) -> Self {
+        let mut cause: &(dyn Error + 'static) = &error;
+        while let Some(source) = cause.source() {
+            cause = source;
+        }
+        let reason = cause.to_string();
+        if error.is_connect() {
+            // reqwest counts the TLS handshake as connecting, but only TCP failures are bare OS errors.
+            let os_error = cause.downcast_ref().and_then(io::Error::raw_os_error);
+            if error.is_dns() || os_error.is_some() {
+                Self::Connect(io::Error::other(reason))
+            } else {
+                Self::Handshake(io::Error::other(reason))
+            }
+        } else if cause.downcast_ref().is_some_and(hyper::Error::is_parse) {
+            Self::NotHttp(reason)
+        } else {
+            Self::Disconnected(reason)
+        }
+    }
 }
 
-impl Target {
-    fn parse(url: &str, plain_http: PlainHttp) -> Result<Self, UrlError> {
-        let uri: Uri = url.parse().map_err(|_| UrlError::Malformed)?;
-        let authority = uri.authority().ok_or(UrlError::Malformed)?;
-        if authority.as_str().contains('@') {
-            return Err(UrlError::Malformed);
-        }
-        let host = authority
-            .host()
-            .trim_start_matches('[')
-            .trim_end_matches(']')
-            .to_owned();
-        let is_loopback =
-            host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-        let has_tls = uri.scheme() == Some(&Scheme::HTTPS);
-        let is_allowed_http = uri.scheme() == Some(&Scheme::HTTP)
-            && match plain_http {
-                PlainHttp::Forbidden => false,
-                PlainHttp::LoopbackOnly => is_loopback,
-                PlainHttp::Allowed => true,
-            };
-        if !has_tls && !is_allowed_http {
-            return Err(UrlError::NotHttps);
-        }
-        let port = match authority.port_u16() {
-            Some(port) => port,
-            // An invalid port must not become the default one.
-            None if authority.as_str() != authority.host() => return Err(UrlError::Malformed),
-            None if has_tls => 443,
-            None => 80,
-        };
-        Ok(Self {
-            host,
-            port,
-            has_tls,
-            uri,
-        })
+fn parse_url(text: &str, plain_http: PlainHttp) -> Result<Url, UrlError> {
+    // `Url` silently repairs typos and resolves dot segments, so check the text as it was written first.
+    let written: Uri = text.parse().map_err(|_| UrlError::Malformed)?;
+    let authority = written.authority().ok_or(UrlError::Malformed)?;
+    if authority.as_str().contains('@') {
+        return Err(UrlError::Malformed);
     }
+    let host = authority.host().trim_matches(['[', ']']);
+    let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    match (written.scheme_str(), plain_http) {
+        (Some("https"), _) | (Some("http"), PlainHttp::Allowed) => {}
+        (Some("http"), PlainHttp::LoopbackOnly) if is_loopback => {}
+        _ => return Err(UrlError::NotHttps),
+    }
+    let path = written.path().to_ascii_lowercase().replace("%2e", ".");
+    if path
+        .split(['/', '\\'])
+        .any(|name| matches!(name, "." | ".."))
+    {
+        return Err(UrlError::DotSegment);
+    }
+    Url::parse(text).map_err(|_| UrlError::Malformed)
 }
 
 /// Returns an error if a client could not use the URL.
 pub fn check_url(url: &str, plain_http: PlainHttp) -> Result<(), UrlError> {
-    Target::parse(url, plain_http).map(drop)
+    parse_url(url, plain_http).map(drop)
+}
+
+/// Starts a reqwest client that follows no redirects and ignores proxy variables, so that credentials only reach the
+/// configured server.
+pub fn client_builder(tls: Arc<ClientConfig>) -> ClientBuilder {
+    reqwest::Client::builder()
+        .tls_backend_preconfigured(Arc::unwrap_or_clone(tls))
+        .redirect(redirect::Policy::none())
+        .no_proxy()
 }
 
 impl HttpsClient {
@@ -234,71 +250,37 @@ impl HttpsClient {
         url: &str,
         mut request: Request<Full<Bytes>>,
     ) -> Result<Response<Bytes>, HttpsError> {
-        let target = Target::parse(url, self.plain_http)?;
-        let path = target
-            .uri
-            .path_and_query()
-            .map_or("/", |path| path.as_str());
-        *request.uri_mut() = path.parse().unwrap_or_default();
-        let host = target
-            .uri
-            .authority()
-            .map_or("", |host| host.as_str())
-            .parse()
-            .map_err(|_| UrlError::Malformed)?;
-        request.headers_mut().insert(header::HOST, host);
+        let url = parse_url(url, self.plain_http)?;
         let json = header::HeaderValue::from_static("application/json");
         request.headers_mut().entry(header::ACCEPT).or_insert(json);
-        timeout(self.timeout, self.exchange(&target, request))
+        timeout(self.timeout, self.exchange(url, request))
             .await
             .map_err(|_| HttpsError::Timeout(self.timeout))?
     }
 
     async fn exchange(
         &self,
-        target: &Target,
+        url: Url,
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Bytes>, HttpsError> {
-        let stream = TcpStream::connect((target.host.as_str(), target.port))
-            .await
-            .map_err(HttpsError::Connect)?;
-        if !target.has_tls {
-            return self.exchange_over(stream, request).await;
-        }
-        let stream = start_tls(stream, &target.host, self.authorities.clone()).await?;
-        self.exchange_over(stream, request).await
-    }
-
-    async fn exchange_over<S>(
-        &self,
-        stream: S,
-        request: Request<Full<Bytes>>,
-    ) -> Result<Response<Bytes>, HttpsError>
-    where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    {
-        let (mut sender, connection) = http1::Builder::new()
-            .max_buf_size(ANSWER_HEAD_BYTES)
-            .handshake(TokioIo::new(stream))
-            .await?;
-        let response = async {
-            let (head, body) = sender.send_request(request).await?.into_parts();
-            let body = Limited::new(body, self.max_response_bytes)
-                .collect()
-                .await
-                .map_err(|_| HttpsError::Body(self.max_response_bytes))?;
-            Ok(Response::from_parts(head, body.to_bytes()))
+        let tls = if url.scheme() == "https" {
+            load_tls_config(self.authorities.clone()).await?
+        } else {
+            // Plain HTTP has to work in images without CA certificates.
+            tls_config_trusting(RootCertStore::empty())?
         };
-        tokio::pin!(response);
-        tokio::select! {
-            response = &mut response => response,
-            // The server may close the connection before the client has read the response.
-            // A complete response counts, even if the server has omitted the `close_notify` of TLS.
-            ended = connection => match (response.await, ended) {
-                (Err(_), Err(cause)) => Err(cause.into()),
-                (response, _) => response,
-            },
-        }
+        let client = client_builder(tls).build()?;
+        let (head, body) = request.into_parts();
+        let request = client
+            .request(head.method, url)
+            .headers(head.headers)
+            .body(Body::wrap(body));
+        let (head, body) = Response::from(request.send().await?).into_parts();
+        let body = Limited::new(body, self.max_response_bytes)
+            .collect()
+            .await
+            .map_err(|_| HttpsError::Body(self.max_response_bytes))?;
+        Ok(Response::from_parts(head, body.to_bytes()))
     }
 }
 
@@ -312,22 +294,29 @@ pub async fn start_tls(
     authorities: Authorities,
 ) -> Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>, HttpsError> {
     let name = ServerName::try_from(host.to_owned()).map_err(|_| UrlError::Malformed)?;
-    // The file may be large and its volume slow.
-    let permit = AUTHORITY_READS.acquire().await;
-    let config = blocking::run_with_permit(permit, move || tls_config(&authorities))
-        .await
-        .map_err(|error| HttpsError::Connect(io::Error::other(error)))??;
-    TlsConnector::from(config)
+    TlsConnector::from(load_tls_config(authorities).await?)
         .connect(name, stream)
         .await
         .map_err(HttpsError::Handshake)
 }
 
+/// Runs [`tls_config`] on a blocking thread, because the file may be large and its volume slow.
+async fn load_tls_config(authorities: Authorities) -> Result<Arc<ClientConfig>, HttpsError> {
+    let permit = AUTHORITY_READS.acquire().await;
+    blocking::run_with_permit(permit, move || tls_config(&authorities))
+        .await
+        .map_err(|error| HttpsError::Connect(io::Error::other(error)))?
+}
+
 /// Returns the settings of a TLS client that trusts these CAs.
 pub fn tls_config(authorities: &Authorities) -> Result<Arc<ClientConfig>, HttpsError> {
+    tls_config_trusting(trusted_roots(authorities)?)
+}
+
+fn tls_config_trusting(roots: RootCertStore) -> Result<Arc<ClientConfig>, HttpsError> {
     let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()?
-        .with_root_certificates(trusted_roots(authorities)?)
+        .with_root_certificates(roots)
         .with_no_client_auth();
     Ok(Arc::new(config))
 }
@@ -414,7 +403,90 @@ fn unusable_authorities(path: &Path, reason: impl ToString) -> HttpsError {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpSocket};
+
     use super::*;
+
+    fn client() -> HttpsClient {
+        let ca = rcgen::generate_simple_self_signed([]).unwrap().cert.pem();
+        HttpsClient {
+            authorities: Authorities::Text(ca.into()),
+            plain_http: PlainHttp::Allowed,
+            timeout: ANSWER_TIMEOUT,
+            max_response_bytes: 4,
+        }
+    }
+
+    /// Sends a request to a server that replies with `reply` and closes the connection.
+    async fn get(scheme: &str, reply: &'static str) -> Result<Bytes, HttpsError> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("{scheme}://{}/", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.read_u8().await.unwrap();
+            stream.write_all(reply.as_bytes()).await.unwrap();
+            stream.shutdown().await.unwrap();
+            stream.read_to_end(&mut Vec::new()).await.ok();
+        });
+        client().get(&url).await
+    }
+
+    #[tokio::test]
+    async fn response_size_is_limited() {
+        let body = get("http", "HTTP/1.1 200 OK\r\n\r\n1234").await;
+        assert_eq!(body.unwrap(), "1234");
+        let body = get("http", "HTTP/1.1 200 OK\r\n\r\n12345").await;
+        assert!(matches!(body, Err(HttpsError::Body(4))), "{body:?}");
+    }
+
+    #[tokio::test]
+    async fn redirects_are_not_followed() {
+        let reply = "HTTP/1.1 302 Found\r\nLocation: /other\r\n\r\n";
+        let error = get("http", reply).await.unwrap_err();
+        assert!(
+            matches!(error, HttpsError::Status(StatusCode::FOUND)),
+            "{error:?}"
+        );
+    }
+
+    #[tokio::test]
+    async fn errors_name_the_failed_step_and_the_root_cause() {
+        // A socket that is bound but not listening refuses connections.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let url = format!("https://{}/", socket.local_addr().unwrap());
+        let error = client().get(&url).await.unwrap_err();
+        assert!(matches!(error, HttpsError::Connect(_)), "{error:?}");
+        assert!(error.to_string().contains("Connection refused"), "{error}");
+
+        let error = get("https", "HTTP/1.1 400 Bad Request\r\n\r\n")
+            .await
+            .unwrap_err();
+        assert!(matches!(error, HttpsError::Handshake(_)), "{error:?}");
+        assert!(error.to_string().contains("corrupt message"), "{error}");
+
+        let error = get("http", "AMQP\0\0\x09\x01").await.unwrap_err();
+        assert!(matches!(error, HttpsError::NotHttp(_)), "{error:?}");
+        let error = get("http", "").await.unwrap_err();
+        assert!(matches!(error, HttpsError::Disconnected(_)), "{error:?}");
+    }
+
+    #[test]
+    fn dot_segments_are_refused_instead_of_resolved() {
+        let check = |name| {
+            check_url(
+                &format!("https://host/api/queues/%2F/{name}/contents"),
+                PlainHttp::Forbidden,
+            )
+        };
+        for name in [".", "..", "%2E", ".%2e"] {
+            assert!(matches!(check(name), Err(UrlError::DotSegment)), "{name}");
+        }
+        for name in ["...", "a.b", "%252E", "..%2F"] {
+            assert!(check(name).is_ok(), "{name}");
+        }
+    }
 
     #[test]
     fn plain_http_is_refused_except_to_allowed_loopback_addresses() {

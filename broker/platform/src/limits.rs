@@ -37,10 +37,8 @@ pub(crate) const LOG_SENTENCE_CHARS: usize = 1_024;
 /// Bytes of log lines that wait for standard error. Further lines are dropped and counted.
 pub(crate) const LOG_QUEUE_BYTES: usize = 1 << 20;
 
-/// Bytes of another server's response body, and of its head. A longer one is rejected.
+/// Maximum size of another server's response body, in bytes.
 pub(crate) const ANSWER_BYTES: usize = 256 << 10;
-
-pub(crate) const ANSWER_HEAD_BYTES: usize = 64 << 10;
 
 /// Time in which another server has to respond.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -131,7 +131,7 @@ export async function request(target, { method = 'GET', headers, ...options } = 
     throw new ApiError(
       0,
       'bad_name',
-      'A browser cannot address the names "." and "..". Use the command line for them.',
+      'A browser cannot address the names "." and "..". Use an AMQP client for them.',
     );
   }
   let response;
