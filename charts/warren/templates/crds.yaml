@@ -1829,7 +1829,7 @@ spec:
                             - name
                             type: object
                           endpoint:
-                            description: Collector URL. Traces are sent as OTLP/HTTP with JSON encoding.
+                            description: Collector URL. Traces are sent as OTLP/HTTP with protobuf.
                             maxLength: 1024
                             type: string
                             x-kubernetes-validations:

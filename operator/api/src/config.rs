@@ -325,7 +325,7 @@ pub struct TelemetryConfig {
     "config.telemetry.traces.endpoint must begin with https://, unless allowHttp is true"
 ))]
 pub struct TracesConfig {
-    /// Collector URL. Traces are sent as OTLP/HTTP with JSON encoding.
+    /// Collector URL. Traces are sent as OTLP/HTTP with protobuf.
     #[schemars(length(max = 1024))]
     #[x_kube(validation = Rule::new("self.matches('^https?://[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?(/[-A-Za-z0-9._~%!$&*+,;=:@/]*)?$')").message(
         "config.telemetry.traces.endpoint must be a URL, for example https://collector.example.com:4318/v1/traces"

@@ -6,7 +6,12 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
+use opentelemetry_proto::tonic::common::v1::KeyValue;
+use opentelemetry_proto::tonic::common::v1::any_value::Value;
+use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
+use opentelemetry_proto::tonic::trace::v1::{Span, Status};
+use prost::Message;
 use warren_testkit::applications::client::{Access, Client, Program};
 use warren_testkit::{Broker, DataDirectory, HANG, wait_until};
 
@@ -37,7 +42,7 @@ connection.close()
 /// A collector: an HTTP server that records requests and answers with a fixed status.
 struct Collector {
     address: SocketAddr,
-    documents: Receiver<Value>,
+    documents: Receiver<ExportTraceServiceRequest>,
 }
 
 impl Collector {
@@ -63,28 +68,26 @@ impl Collector {
     }
 
     /// Returns the next `count` spans.
-    fn spans(&self, count: usize) -> Result<Vec<Value>> {
+    fn spans(&self, count: usize) -> Result<Vec<Span>> {
         let mut spans = Vec::new();
         while spans.len() < count {
             let document = self.documents.recv_timeout(HANG).context("no spans come")?;
-            let resource = &document["resourceSpans"][0];
-            ensure!(
-                resource["resource"]["attributes"][0]["value"]["stringValue"] == "warren-broker",
-                "{document:#}"
-            );
-            spans.extend(
-                resource["scopeSpans"][0]["spans"]
-                    .as_array()
-                    .context("spans")?
-                    .iter()
-                    .cloned(),
-            );
+            for batch in document.resource_spans {
+                let resource = batch.resource.context("no resource")?;
+                let service = attribute(&resource.attributes, "service.name");
+                ensure!(service == "warren-broker", "{resource:#?}");
+                spans.extend(batch.scope_spans.into_iter().flat_map(|scope| scope.spans));
+            }
         }
         Ok(spans)
     }
 }
 
-fn serve(stream: TcpStream, status: u16, documents: &Sender<Value>) -> Result<()> {
+fn serve(
+    stream: TcpStream,
+    status: u16,
+    documents: &Sender<ExportTraceServiceRequest>,
+) -> Result<()> {
     stream.set_read_timeout(Some(HANG))?;
     let mut reader = BufReader::new(&stream);
     let mut head = String::new();
@@ -99,7 +102,7 @@ fn serve(stream: TcpStream, status: u16, documents: &Sender<Value>) -> Result<()
             length = value.parse()?;
         }
         ensure!(
-            !line.starts_with("content-type") || line == "content-type: application/json",
+            !line.starts_with("content-type") || line == "content-type: application/x-protobuf",
             "{line}"
         );
         if line.is_empty() {
@@ -108,26 +111,24 @@ fn serve(stream: TcpStream, status: u16, documents: &Sender<Value>) -> Result<()
     }
     let mut body = vec![0; length];
     reader.read_exact(&mut body)?;
-    documents.send(serde_json::from_slice(&body)?)?;
-    (&stream).write_all(
-        format!("HTTP/1.1 {status} answer\r\nContent-Length: 2\r\n\r\n{{}}").as_bytes(),
-    )?;
+    documents.send(ExportTraceServiceRequest::decode(&body[..])?)?;
+    (&stream)
+        .write_all(format!("HTTP/1.1 {status} answer\r\nContent-Length: 0\r\n\r\n").as_bytes())?;
     Ok(())
 }
 
-fn attribute<'a>(span: &'a Value, key: &str) -> &'a str {
-    let attributes = span["attributes"].as_array().into_iter().flatten();
-    let value = attributes
-        .filter(|attribute| attribute["key"] == key)
-        .map(|attribute| &attribute["value"])
-        .next();
-    value
-        .and_then(|value| {
-            value["stringValue"]
-                .as_str()
-                .or_else(|| value["intValue"].as_str())
-        })
-        .unwrap_or_default()
+/// Returns a string or integer attribute as text, or an empty string if it is missing.
+fn attribute(attributes: &[KeyValue], key: &str) -> String {
+    let attribute = attributes.iter().find(|attribute| attribute.key == key);
+    match attribute.and_then(|attribute| attribute.value.clone()?.value) {
+        Some(Value::StringValue(text)) => text,
+        Some(Value::IntValue(number)) => number.to_string(),
+        _ => String::new(),
+    }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn publish_and_consume(broker: &Broker) -> Result<Vec<String>> {
@@ -161,65 +162,56 @@ fn collector_gets_spans_of_publish_and_delivery() -> Result<()> {
         (
             &spans[0],
             "publish amq.default",
-            2,
+            SpanKind::Server,
             "confirmed",
             "amq.default:orders",
         ),
         (
             &spans[1],
             "deliver orders",
-            3,
+            SpanKind::Client,
             "acknowledged",
             "amq.default:orders",
         ),
     ] {
-        ensure!(span["name"] == name && span["kind"] == kind, "{span:#}");
+        ensure!(span.name == name && span.kind() == kind, "{span:#?}");
         ensure!(
-            span["traceId"] == TRACE && span["parentSpanId"] == PARENT,
-            "{span:#}"
+            hex(&span.trace_id) == TRACE && hex(&span.parent_span_id) == PARENT,
+            "{span:#?}"
+        );
+        ensure!(span.trace_state == "vendor=1", "{span:#?}");
+        ensure!(
+            span.status.clone().unwrap_or_default() == Status::default(),
+            "{span:#?}"
         );
         ensure!(
-            span["traceState"] == "vendor=1" && span["status"] == serde_json::json!({}),
-            "{span:#}"
+            span.span_id.len() == 8 && span.span_id != span.parent_span_id,
+            "{span:#?}"
         );
+        for (key, value) in [
+            ("messaging.system", "rabbitmq"),
+            ("messaging.destination.name", destination),
+            ("messaging.message.body.size", "11"),
+            ("warren.outcome", outcome),
+        ] {
+            ensure!(
+                attribute(&span.attributes, key) == value,
+                "{key}: {span:#?}"
+            );
+        }
         ensure!(
-            span["spanId"]
-                .as_str()
-                .is_some_and(|id| id.len() == 16 && id != PARENT),
-            "{span:#}"
-        );
-        ensure!(
-            attribute(span, "messaging.system") == "rabbitmq",
-            "{span:#}"
-        );
-        ensure!(
-            attribute(span, "messaging.destination.name") == destination,
-            "{span:#}"
-        );
-        ensure!(
-            attribute(span, "messaging.message.body.size") == "11",
-            "{span:#}"
-        );
-        ensure!(attribute(span, "warren.outcome") == outcome, "{span:#}");
-        ensure!(
-            !span.to_string().contains("canary"),
-            "the span contains a body: {span:#}"
+            !format!("{span:?}").contains("canary"),
+            "the span contains a body: {span:#?}"
         );
     }
-    ensure!(spans[0]["spanId"] != spans[1]["spanId"]);
-    let time =
-        |span: &Value, key: &str| span[key].as_str().and_then(|time| time.parse::<u64>().ok());
-    let [begun, ended] = ["startTimeUnixNano", "endTimeUnixNano"].map(|key| time(&spans[0], key));
+    ensure!(spans[0].span_id != spans[1].span_id);
+    let begun = spans[0].start_time_unix_nano;
     ensure!(
-        begun > Some(1_700_000_000_000_000_000) && begun < ended,
-        "the span has no duration: {:#}",
+        begun > 1_700_000_000_000_000_000 && begun < spans[0].end_time_unix_nano,
+        "the span has no duration: {:#?}",
         spans[0]
     );
-    ensure!(
-        time(&spans[1], "startTimeUnixNano") >= begun,
-        "{:#}",
-        spans[1]
-    );
+    ensure!(spans[1].start_time_unix_nano >= begun, "{:#?}", spans[1]);
     wait_until(HANG, || {
         Ok(broker.metric("warren_trace_spans_exported_total")? == 2.0)
     })

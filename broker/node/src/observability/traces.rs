@@ -1,26 +1,40 @@
-//! Sends spans of traced messages to an OpenTelemetry collector, as OTLP over HTTP in JSON.
+//! Sends spans of traced messages to an OpenTelemetry collector, as OTLP over HTTP with protobuf.
 //!
 //! A session selects the traced messages and reports their events
 //! (`warren_core::session::TraceEvent`). The [`Tracer`] of its connection adds the time and puts
 //! finished spans into a bounded queue without waiting. One task sends them to the collector, up to
 //! [`SPANS_AT_ONCE`] in a request. Spans that do not fit or that the collector refuses are dropped
 //! and counted, because traces must not delay messages.
+//!
+//! opentelemetry-otlp encodes the requests. The queue is our own, because the SDK's batch processor
+//! doesn't expose how many spans it drops.
 
 use std::collections::HashMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::SystemTime;
 
-use serde_json::{Value, json};
+use async_trait::async_trait;
+use http_body_util::Full;
+use opentelemetry::trace::{SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId};
+use opentelemetry::{InstrumentationScope, KeyValue};
+use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
+use opentelemetry_otlp::{
+    ExporterBuildError, RetryPolicy, SpanExporter, WithExportConfig, WithHttpConfig,
+};
+use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::resource::EnvResourceDetector;
+use opentelemetry_sdk::trace::{SpanData, SpanEvents, SpanExporter as _, SpanLinks};
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 use warren_config::TracesConfig;
 use warren_core::queue::Settlement;
 use warren_core::session::{TraceEvent, TraceOutcome, TracedMessage};
 use warren_core::topology::Topology;
-use warren_platform::https_client::HttpsClient;
+use warren_platform::https_client::{HttpsClient, HttpsError};
 use warren_platform::random::random;
 
 use crate::limits::{SPANS_AT_ONCE, SPANS_DELAY, SPANS_WAITING, TRACES_SHUTDOWN_TIMEOUT};
@@ -49,9 +63,8 @@ struct Span {
     message: TracedMessage,
     /// The source queue, for a delivery.
     queue: Option<Arc<str>>,
-    /// Start time in nanoseconds since the Unix epoch.
-    begun: u64,
-    ended: u64,
+    begun: SystemTime,
+    ended: SystemTime,
     outcome: TraceOutcome,
 }
 
@@ -67,15 +80,13 @@ impl Traces {
     pub(crate) fn start(config: TracesConfig, metrics: TraceMetrics) -> Self {
         let (jobs, queue) = mpsc::channel(SPANS_WAITING);
         let one_in = config.one_in;
-        let exporter = Exporter {
-            client: HttpsClient::new(config.ca.clone(), config.plain_http()),
-            config,
-            resource: resource(),
-            metrics: metrics.clone(),
-            fails: false,
-        };
-        // The task ends when all senders are dropped, with the last connection and the node.
-        tokio::spawn(exporter.run(queue));
+        match Exporter::new(config, metrics.clone()) {
+            Ok(exporter) => {
+                // The task ends when all senders are dropped, with the last connection and the node.
+                tokio::spawn(exporter.run(queue));
+            }
+            Err(error) => error!(%error, "cannot start the trace exporter; dropping all spans"),
+        }
         Self {
             jobs,
             metrics,
@@ -113,10 +124,7 @@ impl Tracer {
 
     /// Handles a session's events. Must be called right after them, because it adds the time.
     pub(crate) fn take(&mut self, events: &mut Vec<TraceEvent>, topology: &Topology) {
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default();
-        let now = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
+        let now = SystemTime::now();
         for event in events.drain(..) {
             match event {
                 TraceEvent::Begun { span, message } => {
@@ -154,16 +162,27 @@ impl Tracer {
 
 /// The task that sends spans.
 struct Exporter {
-    config: TracesConfig,
-    client: HttpsClient,
-    resource: Value,
+    otlp: SpanExporter,
     metrics: TraceMetrics,
-    /// True if the last request failed. The log reports each failure once.
-    fails: bool,
 }
 
 impl Exporter {
-    async fn run(mut self, mut queue: Receiver<Job>) {
+    fn new(config: TracesConfig, metrics: TraceMetrics) -> Result<Self, ExporterBuildError> {
+        let mut otlp = SpanExporter::builder()
+            .with_http()
+            .with_endpoint(&config.endpoint)
+            .with_http_client(CollectorClient {
+                client: HttpsClient::new(config.ca.clone(), config.plain_http()),
+                is_failing: AtomicBool::new(false),
+            })
+            // With a custom client, the library's backoff would block a runtime thread.
+            .with_retry_policy(RetryPolicy::disabled())
+            .build()?;
+        otlp.set_resource(&resource());
+        Ok(Self { otlp, metrics })
+    }
+
+    async fn run(self, mut queue: Receiver<Job>) {
         let mut jobs = Vec::new();
         while queue.recv_many(&mut jobs, 1).await > 0 {
             self.gather(&mut queue, &mut jobs).await;
@@ -171,12 +190,12 @@ impl Exporter {
             let mut waiting = Vec::new();
             for job in jobs.drain(..) {
                 match job {
-                    Job::Span(span) => spans.push(span),
+                    Job::Span(span) => spans.push(span.into_data()),
                     Job::Flush(done) => waiting.push(done),
                 }
             }
             if !spans.is_empty() {
-                self.send(&spans).await;
+                self.send(spans).await;
             }
             for done in waiting {
                 // The requester may have stopped waiting.
@@ -198,59 +217,66 @@ impl Exporter {
         let _ = timeout(SPANS_DELAY, more).await;
     }
 
-    async fn send(&mut self, spans: &[Box<Span>]) {
-        let endpoint = &self.config.endpoint;
-        let document = document(&self.resource, spans).to_string();
-        let sent = self
-            .client
-            .post_json(endpoint, None, document.into_bytes())
-            .await;
-        match &sent {
-            Ok(_) => self.metrics.exported.inc_by(spans.len() as u64),
-            Err(_) => self.metrics.dropped_refused.inc_by(spans.len() as u64),
+    async fn send(&self, spans: Vec<SpanData>) {
+        let count = spans.len() as u64;
+        match self.otlp.export(spans).await {
+            Ok(()) => self.metrics.exported.inc_by(count),
+            Err(_) => self.metrics.dropped_refused.inc_by(count),
         }
-        match &sent {
-            Err(error) if !self.fails => {
-                warn!(%error, endpoint, "cannot send trace spans to the collector; dropping them")
-            }
-            Ok(_) if self.fails => info!(endpoint, "the collector accepts trace spans again"),
-            _ => {}
-        }
-        self.fails = sent.is_err();
     }
 }
 
-/// Returns an `ExportTraceServiceRequest` in OTLP's JSON encoding, which has ids in hexadecimal
-/// digits.
-fn document(resource: &Value, spans: &[Box<Span>]) -> Value {
-    let spans: Vec<_> = spans.iter().map(|span| span.json()).collect();
-    let scope = json!({"name": "warren-broker", "version": env!("CARGO_PKG_VERSION")});
-    json!({"resourceSpans": [{"resource": resource, "scopeSpans": [{"scope": scope, "spans": spans}]}]})
+/// Sends the exporter's requests. It also logs failures, because the exporter reduces every cause to
+/// "network error".
+#[derive(Debug)]
+struct CollectorClient {
+    client: HttpsClient,
+    /// Whether the last request failed, so that an outage is logged only once.
+    is_failing: AtomicBool,
 }
 
-fn resource() -> Value {
-    let system = rustix::system::uname();
-    let host = system.nodename().to_string_lossy();
-    json!({"attributes": [
-        text("service.name", "warren-broker"),
-        text("service.version", env!("CARGO_PKG_VERSION")),
-        text("service.instance.id", &host),
-    ]})
+#[async_trait]
+impl HttpClient for CollectorClient {
+    async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+        let endpoint = request.uri().to_string();
+        let sent = match self.client.send(&endpoint, request.map(Full::new)).await {
+            Ok(response) if !response.status().is_success() => {
+                Err(HttpsError::Status(response.status()))
+            }
+            sent => sent,
+        };
+        let was_failing = self.is_failing.swap(sent.is_err(), Ordering::Relaxed);
+        match &sent {
+            Err(error) if !was_failing => {
+                warn!(%error, endpoint, "cannot send trace spans to the collector; dropping them")
+            }
+            Ok(_) if was_failing => info!(endpoint, "the collector accepts trace spans again"),
+            _ => {}
+        }
+        Ok(sent?)
+    }
 }
 
-fn text(key: &str, value: &str) -> Value {
-    json!({"key": key, "value": {"stringValue": value}})
-}
-
-/// Protobuf's JSON encoding has 64-bit numbers as strings.
-fn number(key: &str, value: usize) -> Value {
-    json!({"key": key, "value": {"intValue": value.to_string()}})
+/// Describes this broker. `OTEL_RESOURCE_ATTRIBUTES` adds attributes and overrides ours.
+fn resource() -> Resource {
+    let host = rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned();
+    Resource::builder_empty()
+        .with_attributes([
+            KeyValue::new("service.name", "warren-broker"),
+            KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
+            KeyValue::new("service.instance.id", host),
+        ])
+        .with_detector(Box::new(EnvResourceDetector::new()))
+        .build()
 }
 
 impl Span {
-    /// Returns the span in OTLP's JSON encoding. Names and attributes follow OpenTelemetry's
-    /// conventions for messaging and RabbitMQ.
-    fn json(&self) -> Value {
+    /// Converts the span for export. Names and attributes follow OpenTelemetry's conventions for
+    /// messaging and RabbitMQ.
+    fn into_data(self) -> SpanData {
         let TracedMessage {
             context,
             exchange,
@@ -263,12 +289,11 @@ impl Span {
         } else {
             exchange
         };
-        // The span kinds are CLIENT (3) and SERVER (2). The broker serves a publish, and acts as a
-        // client for a delivery.
+        // The broker serves a publish, and acts as a client for a delivery.
         let (operation, kind, of_type) = if self.message.queue.is_none() {
-            ("publish", 2, "send")
+            ("publish", SpanKind::Server, "send")
         } else {
-            ("deliver", 3, "receive")
+            ("deliver", SpanKind::Client, "receive")
         };
         let destination = match &self.queue {
             Some(queue) if **queue == **routing_key => format!("{exchange_name}:{queue}"),
@@ -277,28 +302,46 @@ impl Span {
         };
         let name = self.queue.as_deref().unwrap_or(exchange_name);
         let (outcome, failed) = outcome(self.outcome);
-        json!({
-            "traceId": hex(&context.trace_id),
-            "spanId": hex(&self.id),
-            "parentSpanId": hex(&context.span_id),
-            "traceState": context.state,
-            // The flags mean that the span is sampled and its parent is remote.
-            "flags": 0x301,
-            "name": format!("{operation} {name}"),
-            "kind": kind,
-            "startTimeUnixNano": self.begun.to_string(),
-            "endTimeUnixNano": self.ended.to_string(),
-            "attributes": [
-                text("messaging.system", "rabbitmq"),
-                text("messaging.operation.name", operation),
-                text("messaging.operation.type", of_type),
-                text("messaging.destination.name", &destination),
-                text("messaging.rabbitmq.destination.routing_key", routing_key),
-                number("messaging.message.body.size", *body_bytes),
-                text("warren.outcome", outcome),
+        let body_bytes = i64::try_from(*body_bytes).unwrap_or(i64::MAX);
+        SpanData {
+            span_context: SpanContext::new(
+                TraceId::from_bytes(context.trace_id),
+                SpanId::from_bytes(self.id),
+                TraceFlags::SAMPLED,
+                false,
+                // W3C Trace Context allows discarding a malformed `tracestate`.
+                context.state.parse().unwrap_or_default(),
+            ),
+            parent_span_id: SpanId::from_bytes(context.span_id),
+            parent_span_is_remote: true,
+            span_kind: kind,
+            name: format!("{operation} {name}").into(),
+            start_time: self.begun,
+            end_time: self.ended,
+            attributes: vec![
+                KeyValue::new("messaging.system", "rabbitmq"),
+                KeyValue::new("messaging.operation.name", operation),
+                KeyValue::new("messaging.operation.type", of_type),
+                KeyValue::new("messaging.destination.name", destination),
+                KeyValue::new(
+                    "messaging.rabbitmq.destination.routing_key",
+                    routing_key.clone(),
+                ),
+                KeyValue::new("messaging.message.body.size", body_bytes),
+                KeyValue::new("warren.outcome", outcome),
             ],
-            "status": if failed { json!({"code": 2, "message": outcome}) } else { json!({}) },
-        })
+            dropped_attributes_count: 0,
+            events: SpanEvents::default(),
+            links: SpanLinks::default(),
+            status: if failed {
+                Status::error(outcome)
+            } else {
+                Status::Unset
+            },
+            instrumentation_scope: InstrumentationScope::builder("warren-broker")
+                .with_version(env!("CARGO_PKG_VERSION"))
+                .build(),
+        }
     }
 }
 
@@ -317,14 +360,16 @@ fn outcome(outcome: TraceOutcome) -> (&'static str, bool) {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::{Duration, UNIX_EPOCH};
+
     use axum::Router;
     use axum::routing::post;
+    use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
+    use opentelemetry_proto::tonic::common::v1::any_value::Value;
+    use opentelemetry_proto::tonic::trace::v1 as otlp;
+    use prost::Message;
     use warren_core::QueueId;
     use warren_core::session::TraceContext;
 
@@ -339,7 +384,7 @@ mod tests {
         let context = TraceContext {
             trace_id: [0xab; 16],
             span_id: [0xcd; 8],
-            state: String::new(),
+            state: String::from("vendor=1"),
         };
         let queue = queue.map(Arc::from);
         let exchange = String::from("ex");
@@ -356,43 +401,76 @@ mod tests {
             id: [1; 8],
             message,
             queue,
-            begun: 10,
-            ended: u64::MAX,
+            begun: UNIX_EPOCH + Duration::from_nanos(10),
+            ended: UNIX_EPOCH + Duration::from_nanos(20),
             outcome,
         })
     }
 
-    #[test]
-    fn span_has_the_otlp_format() {
-        let json = span(Some("q"), TraceOutcome::Settled(Settlement::Reject)).json();
-        assert_eq!(json["traceId"], "abababababababababababababababab");
+    /// Starts an exporter and a collector, which passes on the decoded spans of each request.
+    async fn start() -> (Traces, Receiver<Vec<otlp::Span>>) {
+        let (sender, requests) = mpsc::channel(8);
+        let take = move |body: Bytes| async move {
+            let mut request = ExportTraceServiceRequest::decode(body).expect("protobuf");
+            let spans = request.resource_spans.remove(0).scope_spans.remove(0).spans;
+            sender.send(spans).await.expect("the test is running");
+        };
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
+            .await
+            .expect("a port");
+        let address = listener.local_addr().expect("an address");
+        tokio::spawn(async move {
+            axum::serve(listener, Router::new().route("/v1/traces", post(take))).await
+        });
+        let config = TracesConfig {
+            endpoint: format!("http://{address}/v1/traces"),
+            ca: None,
+            allow_http: true,
+            one_in: NonZeroU32::MIN,
+        };
+        (Traces::start(config, metrics()), requests)
+    }
+
+    fn attribute(span: &otlp::Span, key: &str) -> Option<Value> {
+        let attribute = span.attributes.iter().find(|it| it.key == key)?;
+        attribute.value.clone()?.value
+    }
+
+    #[tokio::test]
+    async fn collector_can_decode_the_spans() {
+        let (traces, mut requests) = start().await;
+        traces.finished(span(Some("q"), TraceOutcome::Settled(Settlement::Reject)));
+        traces.finished(span(None, TraceOutcome::Confirmed));
+        traces.flush(Instant::now() + TRACES_SHUTDOWN_TIMEOUT).await;
+        let spans = requests.recv().await.expect("a request");
+        let [delivery, publish] = &spans[..] else {
+            panic!("{spans:#?}");
+        };
+        assert_eq!(delivery.trace_id, [0xab; 16]);
+        assert_eq!(delivery.span_id, [1; 8]);
+        assert_eq!(delivery.parent_span_id, [0xcd; 8]);
+        assert_eq!(delivery.trace_state, "vendor=1");
+        assert_eq!(delivery.flags, 0x301, "sampled, with a remote parent");
+        assert_eq!(delivery.name, "deliver q");
+        assert_eq!(delivery.kind(), otlp::span::SpanKind::Client);
+        assert_eq!(delivery.start_time_unix_nano, 10);
+        assert_eq!(delivery.end_time_unix_nano, 20);
+        let status = delivery.status.clone().unwrap_or_default();
+        assert_eq!(status.code(), otlp::status::StatusCode::Error);
+        assert_eq!(status.message, "rejected");
         assert_eq!(
-            (&json["spanId"], &json["parentSpanId"]),
-            (&json!("0101010101010101"), &json!("cdcdcdcdcdcdcdcd"))
+            attribute(delivery, "messaging.destination.name"),
+            Some(Value::StringValue("ex:k\"\n:q".into()))
         );
         assert_eq!(
-            (&json["name"], &json["kind"], &json["flags"]),
-            (&json!("deliver q"), &json!(3), &json!(769))
+            attribute(delivery, "messaging.message.body.size"),
+            Some(Value::IntValue(5))
         );
+        assert_eq!(publish.name, "publish ex");
+        assert_eq!(publish.kind(), otlp::span::SpanKind::Server);
         assert_eq!(
-            (&json["startTimeUnixNano"], &json["endTimeUnixNano"]),
-            (&json!("10"), &json!("18446744073709551615"))
-        );
-        assert_eq!(json["status"], json!({"code": 2, "message": "rejected"}));
-        let attributes = json["attributes"].as_array().expect("attributes");
-        assert!(
-            attributes.contains(&text("messaging.destination.name", "ex:k\"\n:q")),
-            "{attributes:#?}"
-        );
-        assert!(
-            attributes.contains(
-                &json!({"key": "messaging.message.body.size", "value": {"intValue": "5"}})
-            )
-        );
-        let json = span(None, TraceOutcome::Refused).json();
-        assert_eq!(
-            (&json["name"], &json["kind"], &json["status"]["code"]),
-            (&json!("publish ex"), &json!(2), &json!(2))
+            publish.status.clone().unwrap_or_default(),
+            otlp::Status::default()
         );
     }
 
@@ -438,38 +516,16 @@ mod tests {
 
     #[tokio::test]
     async fn request_has_at_most_512_spans() {
-        let (sender, mut sizes) = mpsc::channel(8);
-        let take = move |document: axum::body::Bytes| async move {
-            let document: Value = serde_json::from_slice(&document).expect("JSON");
-            let spans = document["resourceSpans"][0]["scopeSpans"][0]["spans"]
-                .as_array()
-                .map_or(0, Vec::len);
-            sender.send(spans).await.expect("somebody counts");
-            "{}"
-        };
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
-            .await
-            .expect("a port");
-        let endpoint = format!(
-            "http://{}/v1/traces",
-            listener.local_addr().expect("an address")
-        );
-        tokio::spawn(async move {
-            axum::serve(listener, Router::new().route("/v1/traces", post(take))).await
-        });
-        let config = TracesConfig {
-            endpoint,
-            ca: None,
-            allow_http: true,
-            one_in: NonZeroU32::MIN,
-        };
-        let traces = Traces::start(config, metrics());
+        let (traces, mut requests) = start().await;
         for count in [SPANS_AT_ONCE, SPANS_AT_ONCE + 1] {
             (0..count).for_each(|_| traces.finished(span(None, TraceOutcome::Accepted)));
-            assert_eq!(sizes.recv().await, Some(SPANS_AT_ONCE));
+            assert_eq!(
+                requests.recv().await.map(|spans| spans.len()),
+                Some(SPANS_AT_ONCE)
+            );
         }
         traces.flush(Instant::now() + TRACES_SHUTDOWN_TIMEOUT).await;
-        assert_eq!(sizes.try_recv(), Ok(1));
+        assert_eq!(requests.try_recv().map(|spans| spans.len()), Ok(1));
         assert_eq!(traces.metrics.exported.get(), 2 * SPANS_AT_ONCE as u64 + 1);
     }
 
