@@ -67,10 +67,7 @@ fn main() -> Result<()> {
     chart::package(&images, &dist)?;
     krew::write(repository(&images), &dist)?;
     write_definitions(&dist)?;
-
-    for part in PARTS {
-        sbom::write(part, &dist)?;
-    }
+    sbom::write(&dist)?;
     write_checksums(&dist)
 }
 
