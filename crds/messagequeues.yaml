@@ -2229,86 +2229,6 @@ spec:
                     - hostname
                     type: object
                 type: object
-              migrateFrom:
-                description: "Migrates queues from a running RabbitMQ to this broker. Default: none."
-                nullable: true
-                properties:
-                  amqpUri:
-                    description: |-
-                      The source's AMQP endpoint, such as amqps://old-rabbitmq:5671. Default: the port reported by
-                      the management API.
-                    maxLength: 512
-                    nullable: true
-                    type: string
-                    x-kubernetes-validations:
-                    - message: >-
-                        migrateFrom.amqpUri must be a host and a port without a login, for example
-                        amqp://old-rabbitmq:5672
-                      rule: self.matches('^amqps?://[^/@]+$')
-                  managementSecretRef:
-                    description: |-
-                      Secret in the same namespace with credentials for the source: uri (the management API, such
-                      as http://old-rabbitmq:15672), an administrator's username and password, and optionally
-                      ca.crt. The uri must not use a Service listed in service.aliases.
-                    nullable: true
-                    properties:
-                      name:
-                        description: Name of the Secret.
-                        maxLength: 253
-                        minLength: 1
-                        type: string
-                    required:
-                    - name
-                    type: object
-                  maxPauseSeconds:
-                    description: |-
-                      Maximum seconds to hold clients while the backlog transfers during Switch or Undo. After
-                      that, new messages can overtake old ones. Default: 60.
-                    format: int32
-                    minimum: 0.0
-                    nullable: true
-                    type: integer
-                  messageQueue:
-                    description: |-
-                      MessageQueue in the same namespace to move tenants from, instead of managementSecretRef.
-                      List their namespaces in vhosts. The cutover waits until their Queues, QueueAccesses and
-                      pods refer to this MessageQueue.
-                    maxLength: 52
-                    nullable: true
-                    pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
-                    type: string
-                  step:
-                    default: Plan
-                    description: |-
-                      Step to run. Plan is a dry run that reports blockers and warnings in status.migration.
-                      Prepare copies definitions. Switch locks clients out of the source, transfers the backlog
-                      and admits them here. Undo reverses that. Finish checks that the source is empty and
-                      discards its credentials. Default: Plan.
-                    enum:
-                    - Plan
-                    - Prepare
-                    - Switch
-                    - Undo
-                    - Finish
-                    type: string
-                  vhosts:
-                    description: "Virtual hosts to migrate. Default: all."
-                    items:
-                      maxLength: 255
-                      minLength: 1
-                      type: string
-                    maxItems: 256
-                    type: array
-                type: object
-                x-kubernetes-validations:
-                - message: >-
-                    migrateFrom needs either managementSecretRef, or messageQueue for a move of
-                    tenants
-                  rule: has(self.managementSecretRef) != has(self.messageQueue)
-                - message: >-
-                    migrateFrom.messageQueue needs the namespaces of the tenants in
-                    migrateFrom.vhosts
-                  rule: "!has(self.messageQueue) || has(self.vhosts) && self.vhosts.size() > 0"
               monitoring:
                 default:
                   alerts: true
@@ -2950,7 +2870,7 @@ spec:
                   aliases:
                     description: |-
                       Additional Service names in this namespace that point to the AMQP ports. Missing Services
-                      are created as ClusterIP. An existing Service is redirected at the migrateFrom cutover if
+                      are created as ClusterIP. An existing Service is redirected at a Migration's cutover if
                       its warrenmq.dev/redirect-to annotation names this MessageQueue. For TLS clients, also add
                       the name to tls.dnsNames.
                     items:
@@ -4059,8 +3979,8 @@ spec:
                   spec. PublishersBlocked: a broker alarm is blocking publishers. TLSReady: connections are
                   encrypted with the configured certificate. UsersReady and TopologyReady: the broker matches
                   spec.auth and spec.topology. ConsumersReady: load is reported for all consumers and their
-                  targets can be scaled. CutOver: this broker serves the virtual hosts in spec.migrateFrom and
-                  the source is empty. Paused: the warrenmq.dev/paused annotation is blocking all changes.
+                  targets can be scaled.
+                  Paused: the warrenmq.dev/paused annotation is blocking all changes.
                   UpgradePending: the broker pods were configured by a different operator version.
                   BackupReady: new messages are being uploaded to spec.backup. Restored: the broker was
                   bootstrapped from a backup.
@@ -4255,91 +4175,6 @@ spec:
                 x-kubernetes-list-map-keys:
                 - name
                 x-kubernetes-list-type: map
-              migration:
-                description: Progress of `spec.migrateFrom`.
-                nullable: true
-                properties:
-                  blockers:
-                    description: Issues to fix before the migration can go beyond Plan.
-                    items:
-                      type: string
-                    type: array
-                  phase:
-                    description: Migration progress. The serde aliases match the management API.
-                    enum:
-                    - Planned
-                    - Prepared
-                    - Closing
-                    - Moving
-                    - Draining
-                    - Switched
-                    - Returning
-                    - Reopening
-                    - Undone
-                    - Finished
-                    nullable: true
-                    type: string
-                  queues:
-                    description: Progress for each source queue, unfinished ones first. Lists at most 256.
-                    items:
-                      description: Migration progress for one queue.
-                      properties:
-                        messages:
-                          description: Messages left to transfer. Unset if the queue is unresponsive.
-                          format: int64
-                          nullable: true
-                          type: integer
-                        name:
-                          description: Queue name.
-                          type: string
-                        reason:
-                          description: Why the transfer is stuck.
-                          nullable: true
-                          type: string
-                        state:
-                          description: |-
-                            Waiting (before the cutover, or for unacknowledged or delayed messages), Moving, Moved,
-                            Failed (see reason) or SetAside (the other broker rejected some messages). Failed and
-                            SetAside are retried.
-                          enum:
-                          - Waiting
-                          - Moving
-                          - Moved
-                          - SetAside
-                          - Failed
-                          - Unknown
-                          type: string
-                        vhost:
-                          description: Virtual host that contains the queue.
-                          type: string
-                      required:
-                      - name
-                      - state
-                      - vhost
-                      type: object
-                    type: array
-                  tenants:
-                    description: Tenants being moved, when `spec.migrateFrom.messageQueue` is set.
-                    nullable: true
-                    properties:
-                      from:
-                        description: Name of the source MessageQueue.
-                        type: string
-                      namespaces:
-                        description: The tenants' namespaces.
-                        items:
-                          type: string
-                        type: array
-                    required:
-                    - from
-                    - namespaces
-                    type: object
-                  warnings:
-                    description: Differences that applications may notice.
-                    items:
-                      type: string
-                    type: array
-                type: object
               observedGeneration:
                 description: The spec generation that this status reflects.
                 format: int64

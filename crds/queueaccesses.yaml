@@ -82,8 +82,7 @@ spec:
               messageQueue:
                 description: |-
                   MessageQueue to grant access to. Its `spec.allowedNamespaces` must select this namespace. A
-                  change takes effect when the new MessageQueue migrates the namespace with
-                  `spec.migrateFrom`.
+                  change takes effect when a Migration moves the namespace.
                 properties:
                   name:
                     description: Name of the MessageQueue.

@@ -317,8 +317,7 @@ spec:
               messageQueue:
                 description: |-
                   MessageQueue that hosts the queue. Its `spec.allowedNamespaces` must select this namespace.
-                  If you change this, the queue stays put until the new MessageQueue migrates the namespace
-                  with `spec.migrateFrom`.
+                  If you change this, the queue stays put until a Migration moves the namespace.
                 properties:
                   name:
                     description: Name of the MessageQueue.

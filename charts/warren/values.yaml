@@ -62,7 +62,7 @@ rbac:
   # Allow the operator to create the HTTPRoutes of spec.management.route. Write access to a MessageQueue is then enough to claim
   # any host name on the Gateways that allow routes from its namespace.
   routes: false
-  # Add MessageQueues, Queues and QueueAccesses to the ClusterRoles view, edit and admin of Kubernetes.
+  # Add Warren's resources to the ClusterRoles view, edit and admin of Kubernetes.
   userRoles: true
 
 admissionPolicies:

@@ -21,7 +21,7 @@ spec:
     annotations:
       example.com/team: orders
     labels: {example.com/exposed: "true"}
-    nodePorts: {amqps: 30671}
+    nodePorts: {amqps: 30671}  # also amqp, for the plain port
     externalTrafficPolicy: Local       # the broker sees the addresses of clients
     ipFamilyPolicy: PreferDualStack
     # loadBalancerClass and loadBalancerSourceRanges need type LoadBalancer
@@ -156,13 +156,6 @@ spec:
   allowedNamespaces:           # namespaces that can use the broker with Queues and QueueAccesses; see teams.yaml
     matchLabels: {messaging: "yes"}
   namespaceLimits: {storedBytes: 10Gi, publishedBytesPerSecond: 20Mi, queues: 200, connections: 500}
-  migrateFrom:                 # a running RabbitMQ whose virtual hosts move to this broker
-    managementSecretRef: {name: old-rabbitmq}          # uri, username, password and, for a private CA, ca.crt
-    # messageQueue: shared                             # instead: teams move from this MessageQueue
-    amqpUri: amqp://old-rabbitmq:5672                  # default: the port that the management API reports
-    step: Prepare              # Plan, Prepare, Switch, Undo or Finish
-    vhosts: [legacy]           # default: all
-    maxPauseSeconds: 120       # time for which clients wait for the backlog
   backup:                      # a continuous copy of all messages in an object store
     destination: s3://company-backups/orders-2         # also gs:// and az://
     credentialsSecretRef: {name: backup-credentials}   # AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and more

@@ -80,7 +80,7 @@ fn the_printed_definition_means_what_the_types_say() {
 
 /// The API server would add a default to stored objects, and GitOps tools would report a difference.
 #[test]
-fn specifications_of_tenants_have_no_defaults() {
+fn specifications_other_than_the_message_queue_have_no_defaults() {
     for definition in &crds()[1..] {
         let fields = &schema_of(&json!(definition))["properties"];
         assert!(!fields["spec"].to_string().contains("\"default\":"));
@@ -153,6 +153,7 @@ fn sample_names_every_field() {
     for definition in crds() {
         let file = match definition.spec.names.kind.as_str() {
             "MessageQueue" => "deploy/samples/messagequeue-all-fields.yaml",
+            "Migration" => "deploy/samples/migration.yaml",
             _ => "deploy/samples/teams.yaml",
         };
         let sample = read(file);

@@ -49,7 +49,7 @@ fn lost_segment_with_queued_messages_fails_each_check() -> Result<()> {
     let node = node.restart(&config)?;
     let after = archived(&node.broker)?;
     let after = after["latest"].as_str().context("a time")?;
-    assert_fails(node.run(&["demote"]), "damaged records");
+    assert_fails(node.run(&["demote"]), "corrupt records");
     assert_fails(
         store.run("verify", &["--time", after]),
         "the writer has lost",

@@ -1,10 +1,10 @@
-//! Restores of a broker to a moment of its migration.
+//! Restores of a broker to a point during its migration.
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use warren_testkit::{Connection, HANG, wait_until};
 
-use super::setup::{self, Node, Store, archived, assert_fails, numbers, publish, take_messages};
+use super::setup::{self, Node, Store, archived, numbers, publish, take_messages};
 
 const MIGRATION: &str = "/api/warren/migration";
 const RATE_LIMIT: &str = "/api/vhost-limits/%2F/max-published-bytes-per-second";
@@ -52,89 +52,89 @@ fn restore_between(steps: &[&str], last_step: &str, source: &Node) -> Result<Nod
 }
 
 #[test]
-fn broker_from_before_an_undo_closes_no_client_of_the_source() -> Result<()> {
+fn broker_from_before_the_cutover_reports_the_lockout() -> Result<()> {
     let source = Node::start("")?;
-    let restored = restore_between(&["switch"], "undo", &source)?;
-    let mut client = Connection::with_channel(source.broker.address)?;
+    let restored = restore_between(&[], "cutover", &source)?;
     restored.run(&["start-shovels"])?;
-    wait_for(&restored, "problem", "has ended its lockout")?;
-    step(&restored, "undo")?;
-    // The restored broker cannot know which of its messages have returned already.
-    assert_eq!(client.declare_queue("orders", true, true)?.0, 20);
-    Ok(())
+    wait_for(&restored, "problem", "this broker has forgotten")
 }
 
 #[test]
 fn broker_from_before_the_finish_keeps_its_clients() -> Result<()> {
     let source = Node::start("")?;
-    let restored = restore_between(&["switch"], "finish", &source)?;
+    let restored = restore_between(&["cutover"], "finish", &source)?;
     restored.run(&["start-shovels"])?;
-    assert_fails(step(&restored, "undo"), "as after a finished migration");
+    wait_for(&restored, "access_revoked", "true")?;
     restored
         .broker
         .put(MIGRATION, &json!({"step": "finish", "force": true}))?;
     Connection::with_channel(restored.broker.address)?.close()
 }
 
-#[test]
-fn broker_from_before_a_second_switch_reports_the_lockout() -> Result<()> {
-    let source = Node::start("")?;
-    let restored = restore_between(&["switch", "undo"], "switch", &source)?;
-    restored.run(&["start-shovels"])?;
-    wait_for(&restored, "problem", "this broker has forgotten")
-}
-
-/// Begins a switch that moves no message until [`RATE_LIMIT`] is removed.
-fn hold_switch(node: &Node) -> Result<()> {
+/// Begins a cutover that moves no message until [`RATE_LIMIT`] is removed.
+fn hold_cutover(node: &Node) -> Result<()> {
     node.broker.put(RATE_LIMIT, &json!({"value": 0}))?;
-    node.broker.put(MIGRATION, &json!({"step": "switch"}))?;
+    node.broker.put(MIGRATION, &json!({"step": "cutover"}))?;
     wait_for(node, "queues", "failed")
 }
 
 /// Returns a broker that is restored to the phase `moving`, after the original has completed the `last_step`.
-fn restore_during_switch(last_step: &str, source: &Node) -> Result<Node> {
+fn restore_during_cutover(last_step: &str, source: &Node) -> Result<Node> {
     let store = Store::in_directory()?;
     let original = prepare(source, &store)?;
-    hold_switch(&original)?;
+    hold_cutover(&original)?;
     archived(&original.broker)?;
     let restored = Node::start_on(store.restore(None)?.0, "")?;
-    original.broker.put(RATE_LIMIT, &json!({"value": -1}))?;
+    if last_step == "cutover" {
+        original.broker.put(RATE_LIMIT, &json!({"value": -1}))?;
+    }
     step(&original, last_step)?;
+    // The abort deletes its temporary user last.
+    if last_step == "abort" {
+        wait_until(HANG, || {
+            Ok(!source
+                .broker
+                .api("/api/users")?
+                .to_string()
+                .contains("warren-migration"))
+        })?;
+    }
     drop(original);
     restored.run(&["start-shovels"])?;
     Ok(restored)
 }
 
 #[test]
-fn restore_to_a_moment_during_the_switch_is_a_loss() -> Result<()> {
+fn restore_to_a_point_during_the_cutover_is_a_loss() -> Result<()> {
     let source = Node::start("")?;
-    let restored = restore_during_switch("switch", &source)?;
-    wait_for(&restored, "losses", "a moment during the switch")
+    let restored = restore_during_cutover("cutover", &source)?;
+    wait_for(&restored, "losses", "a point during the cutover")
 }
 
 #[test]
-fn broker_from_a_switch_that_was_undone_locks_the_source_only_on_request() -> Result<()> {
+fn broker_from_a_cutover_that_was_aborted_leaves_the_source_open() -> Result<()> {
     let source = Node::start("")?;
-    let restored = restore_during_switch("undo", &source)?;
-    wait_for(&restored, "problem", "has ended its lockout")?;
-    Connection::with_channel(source.broker.address)?.close()?;
-    restored.broker.put(RATE_LIMIT, &json!({"value": -1}))?;
-    step(&restored, "switch")?;
-    assert!(Connection::with_channel(source.broker.address).is_err());
+    let restored = restore_during_cutover("abort", &source)?;
+    wait_for(&restored, "access_revoked", "true")?;
+    wait_for(&restored, "serving", "neither")?;
+    assert_eq!(
+        take_messages(source.broker.address, "orders")?,
+        numbers(0..10)
+    );
     Ok(())
 }
 
 #[test]
-fn standby_that_replaces_a_demoted_broker_completes_its_switch_without_a_loss() -> Result<()> {
+fn standby_that_replaces_a_demoted_broker_completes_its_cutover_without_a_loss() -> Result<()> {
     let source = Node::start("")?;
     let store = Store::in_directory()?;
     let original = prepare(&source, &store)?;
-    hold_switch(&original)?;
+    hold_cutover(&original)?;
     let token = original.run(&["demote"])?;
     let standby = Node::promoted(&store, &format!("promotion_token = {token:?}"))?;
     setup::wait_for(&standby.broker, |state| state["restored"].is_object())?;
     standby.broker.put(RATE_LIMIT, &json!({"value": -1}))?;
-    step(&standby, "switch")?;
+    step(&standby, "cutover")?;
     assert_eq!(standby.broker.api(MIGRATION)?["losses"], json!([]));
     assert_eq!(
         take_messages(standby.broker.address, "orders")?,

@@ -277,8 +277,8 @@ fn records_that_are_damaged_before_their_upload_are_reported() -> Result<()> {
     publish(&node.broker, 0..50)?;
     publish(&node.broker, 50..51)?;
     damage_message(&node.directory.path().join("log"), 30)?;
-    assert_fails(node.run(&["full-backup"]), "damaged records");
-    assert_fails(node.run(&["demote"]), "damaged records");
+    assert_fails(node.run(&["full-backup"]), "corrupt records");
+    assert_fails(node.run(&["demote"]), "corrupt records");
     wait_for_problem(&node.broker, "backup_failed", true)?;
     let gaps = store.run("list", &[])?["gaps"].to_string();
     assert!(gaps.contains("on the writer's disk"), "{gaps}");

@@ -41,6 +41,7 @@ fn mount(directory: &DataDirectory, auth: Value, issuer_config_maps: ConfigMaps)
         lacks_default_user: false,
         broker_names: Vec::new(),
         tls: ObservedTls::Disabled,
+        migrations: Vec::new(),
         issuer_config_maps,
         apis: InstalledApis::default(),
         replication: None,

@@ -117,7 +117,7 @@ fn spec(managed: &ManagedBroker, auth: Value) -> Result<DeclarationSpec> {
         copied_config_maps: BTreeMap::new(),
         auth: serde_json::from_value::<Auth>(auth)?,
         topology: Topology::default(),
-        migrate_from: None,
+        migration: None,
         allowed_namespaces: None,
         namespace_limits: None,
         login_problem: None,

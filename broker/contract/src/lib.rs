@@ -9,9 +9,10 @@
 //!
 //! | modules | contain |
 //! | --- | --- |
-//! | `local_access`, `survey`, `names`, `node`, `scaling` | the token for commands on a node's host; the state of a cluster without a leader; names of objects; the node's name; the reasons for scaling |
+//! | `migration`, `local_access`, `survey`, `names`, `node`, `scaling` | the migration API; the token for commands on a node's host; the state of a cluster without a leader; names of objects; the node's name; the reasons for scaling |
 
 pub mod local_access;
+pub mod migration;
 pub mod names;
 pub mod node;
 pub mod scaling;

@@ -1,46 +1,52 @@
-//! The source of a migration, with the login for it.
+//! Where the source is, and which of its virtual hosts move.
 
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use serde::{Deserialize, Serialize};
+use warren_contract::migration::SourceSettings;
 use warren_platform::https_client::Authorities;
 use warren_transfer::amqp_client::Mechanism;
 use warren_transfer::shovel::{BrokerUri, Server};
 
-/// The source, as an administrator has named it.
+/// The part of [`SourceSettings`] that may be stored: everything but the administrator's credentials.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Settings {
-    /// The management API, such as `http://old-rabbitmq:15672`.
+pub(crate) struct SourceAddress {
     pub(crate) management_uri: String,
-    /// The AMQP port, such as `amqp://old-rabbitmq:5672`. `None`: from the management API.
     pub(crate) amqp_uri: Option<String>,
-    pub(crate) username: String,
-    pub(crate) password: String,
-    /// The CAs that may have signed the source's certificates, in PEM. `None`: those of the operating system.
     pub(crate) ca_certificates: Option<String>,
-    /// The virtual hosts that move. Empty: all.
-    #[serde(default)]
+    /// The selected virtual hosts. Empty: all.
     pub(crate) vhosts: BTreeSet<String>,
-    /// The name of the source's MessageQueue, if the operator moves [teams](super::teams).
     pub(crate) message_queue: Option<String>,
 }
 
-impl Settings {
-    /// Returns whether both name the same virtual hosts of the same source.
-    pub(crate) fn names_same_vhosts(&self, other: &Self) -> bool {
-        self.source_name() == other.source_name() && self.vhosts == other.vhosts
+impl SourceAddress {
+    /// # Errors
+    /// A URI contains credentials, which would be stored with it.
+    pub(crate) fn of(settings: &SourceSettings) -> Result<Self> {
+        let uris = [Some(&settings.management_uri), settings.amqp_uri.as_ref()];
+        ensure!(
+            uris.into_iter().flatten().all(|uri| !uri.contains('@')),
+            "the source's URIs must not contain a user or password. Pass the administrator's credentials separately"
+        );
+        Ok(Self {
+            management_uri: settings.management_uri.clone(),
+            amqp_uri: settings.amqp_uri.clone(),
+            ca_certificates: settings.ca_certificates.clone(),
+            vhosts: settings.vhosts.clone(),
+            message_queue: settings.message_queue.clone(),
+        })
     }
 
-    /// Returns whether both move teams from the same MessageQueue, whatever its leader and its password are.
-    pub(crate) fn names_same_message_queue(&self, other: &Self) -> bool {
-        self.message_queue.is_some() && self.message_queue == other.message_queue
+    /// Returns whether the operator is moving tenants between two MessageQueues.
+    pub(crate) fn has_tenants(&self) -> bool {
+        self.message_queue.is_some()
     }
 
-    /// The address of a MessageQueue is that of its leader, which changes.
-    fn source_name(&self) -> &str {
-        self.message_queue.as_ref().unwrap_or(&self.management_uri)
+    /// Returns whether both are known to be the same broker. A MessageQueue goes by name, because its URI follows the leader.
+    pub(crate) fn is_same_broker(&self, other: &Self) -> bool {
+        self.message_queue == other.message_queue
+            && (self.has_tenants() || self.management_uri == other.management_uri)
     }
 
     pub(crate) fn authorities(&self) -> Authorities {
@@ -50,20 +56,20 @@ impl Settings {
         }
     }
 
-    /// Returns the AMQP port at `uri` with a login.
+    /// Returns the connection settings for the AMQP endpoint at `uri`.
     ///
     /// # Errors
-    /// The URI is invalid or names no host.
+    /// The URI is invalid or has no host.
     pub(crate) fn amqp_server(&self, uri: &str, user: &str, password: &str) -> Result<Server> {
         let uri =
             BrokerUri::parse(uri).map_err(|reason| anyhow!("the AMQP URI is invalid: {reason}"))?;
         let mut server = uri
             .server
-            .context("the AMQP URI names no host; write amqp://host:5672")?;
+            .context("the AMQP URI has no host. Use the form amqp://host:5672")?;
         ensure!(
             server.mechanism != Mechanism::External,
-            "the AMQP URI has auth_mechanism=external, but the movers need their own user, because the switch locks out all \
-             others; remove this parameter, keep the certificate, and let the source accept PLAIN"
+            "the AMQP URI has auth_mechanism=external, but the migration needs its own user, because the cutover locks out all \
+             others. Remove that parameter, keep the certificate, and enable PLAIN at the source"
         );
         if let Some(tls) = &mut server.tls {
             tls.authorities = self.authorities();
@@ -71,7 +77,7 @@ impl Settings {
         Ok(Server {
             user: user.to_owned(),
             password: password.as_bytes().into(),
-            // Each request has a timeout, and the next pass closes a connection that the source still takes for open.
+            // No heartbeats: every request has a timeout, and each pass closes the connections that earlier ones left behind.
             heartbeat: 0,
             ..server
         })

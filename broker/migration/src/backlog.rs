@@ -1,6 +1,6 @@
-//! The messages that are in the wrong broker. One pass counts them, and moves them for a few seconds.
+//! Counts the messages that are in the wrong broker, and moves them for a few seconds at a time.
 //!
-//! The lists of RabbitMQ's management API can be five seconds old, so a pass counts over AMQP.
+//! Counting goes over AMQP, because the lists in RabbitMQ's management API can be five seconds old.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -10,37 +10,31 @@ use anyhow::Result;
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
+use warren_contract::migration::{Phase, QueueState, QueueStatus};
 use warren_platform::sync::Mutex;
 
 use crate::limits::{MIGRATION_MOVERS, MIGRATION_TIMEOUT};
 use crate::movers::{
-    Brokers, Job, LengthLimit, Link, Mover, Outcome, Side, StreamCopy, UNDO_EXCHANGE_PREFIX, count,
-    last_message,
+    Brokers, Job, LengthLimit, Link, Mover, Outcome, RETURN_EXCHANGE_PREFIX, Side, StreamCopy,
+    count, last_message,
 };
+use crate::names::{label, list};
 use crate::run::Run;
 use crate::snapshot::Snapshot;
 use crate::source::SourceQueue;
-use crate::state::{Phase, State};
-use crate::status::{QueueState, QueueStatus};
+use crate::state::State;
 
-/// Time after which the movers of a pass begin no further round.
+/// After this time, the movers of a pass start no further round.
 const MOVE_TIME: Duration = Duration::from_secs(4);
 
-/// Queues that one connection counts, at least.
+/// The minimum number of queues that one connection counts.
 const COUNTED_TOGETHER: usize = 10;
 
-/// Messages from which a queue moves after the streams, which clients always wait for.
+/// Queues with at least this many messages move after the streams, which clients always have to wait for.
 const LONG_QUEUE: u64 = 10_000;
 
-/// Pause before the second attempt at a queue. Each further one waits twice as long.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
-
-/// Longest pause between attempts.
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
-
-const WAITING: &str = "the queue counts messages that it does not deliver: unacknowledged or delayed ones, or dead letters \
-                       whose target is missing or was full. RabbitMQ repeats dead letters after some minutes, \
-                       and also counts the messages of a queue that has just lost its node";
+const WAITING: &str = "the queue holds messages that it doesn't deliver: unacknowledged or delayed ones, or dead letters whose \
+                       target is missing or was full. RabbitMQ retries dead letters after a few minutes";
 
 /// The queues with messages for the other broker.
 #[derive(Default)]
@@ -53,7 +47,7 @@ pub(crate) struct Entry {
     pub(crate) job: Job,
     /// The type of the queue.
     kind: String,
-    /// The source drops a message that returns more often.
+    /// The source drops a message that is requeued more often than this.
     delivery_limit: Option<u32>,
     /// The source deletes the queue when it is unused.
     expires: bool,
@@ -68,29 +62,17 @@ pub(crate) struct Entry {
     pub(crate) failure: Option<String>,
 }
 
-/// The queues whose last attempt has failed, by broker, virtual host and name.
-pub(crate) type Retries = BTreeMap<(Side, String, String), Retry>;
-
-/// The next attempt at a queue.
-pub(crate) struct Retry {
-    /// `None`: after the next request of an administrator.
-    at: Option<Instant>,
-    /// Attempts in a row that have taken messages, and moved none.
-    attempts: u32,
-    reason: String,
-}
-
 impl Entry {
     pub(crate) fn new(queue: SourceQueue, from: Side, to: Side, state: &State) -> Self {
         let is_stream = queue.kind == "stream";
-        let prefix = state.set_aside_prefix();
+        let prefix = state.quarantine_prefix();
         let destination = queue
             .name
             .strip_prefix(&prefix)
             .unwrap_or(&queue.name)
             .to_owned();
-        let next = state.switch.stream(&queue.vhost, &queue.name).at_source;
-        let failure = queue.failed_state().map(|state| format!("the queue has the state '{state}' at the source; start its nodes, or delete it to give up its messages"));
+        let next = state.cutover.stream_offset(&queue.vhost, &queue.name);
+        let failure = queue.failed_state().map(|state| format!("the queue is in the state '{state}' at the source. Start its nodes, or delete it to give up its messages"));
         Self {
             kind: queue.kind,
             delivery_limit: None,
@@ -106,7 +88,7 @@ impl Entry {
                 from,
                 queue: queue.name,
                 to,
-                set_aside: prefix + &destination,
+                quarantine: prefix + &destination,
                 destination,
                 messages: 0,
                 is_auto_delete: queue.auto_delete,
@@ -115,7 +97,6 @@ impl Entry {
                     id: 0,
                     next,
                     last: -1,
-                    own_from: i64::MAX,
                 }),
             },
             consumers: 0,
@@ -131,15 +112,7 @@ impl Entry {
 
     /// Returns whether the queue may have messages that clients wait for.
     pub(crate) fn is_incomplete(&self) -> bool {
-        !self.job.is_set_aside() && (self.failure.is_some() || !self.job.is_done())
-    }
-
-    fn key(&self) -> (Side, String, String) {
-        (
-            self.job.from,
-            self.job.vhost.clone(),
-            self.job.queue.clone(),
-        )
+        !self.job.is_quarantine() && (self.failure.is_some() || !self.job.is_done())
     }
 
     async fn count(&mut self, link: &mut Link<'_>) -> Result<()> {
@@ -161,46 +134,6 @@ impl Entry {
         Ok(())
     }
 
-    /// Records the result of a job, and the time of the next attempt.
-    fn record(&mut self, outcome: Outcome, retries: &mut Retries) {
-        let earlier = retries.remove(&self.key());
-        self.failure = match outcome.error {
-            Some(error) => Some(format!("{error:#}")),
-            None if self.job.is_set_aside() => outcome.refusal,
-            None => None,
-        };
-        let Some(reason) = &mut self.failure else {
-            return;
-        };
-        let mut attempts = earlier.map_or(0, |it| it.attempts);
-        if outcome.has_progressed && !self.job.is_set_aside() {
-            attempts = 0;
-        } else if outcome.has_consumed {
-            attempts += 1;
-        }
-        let pause = RETRY_PAUSE
-            .saturating_mul(2_u32.saturating_pow(attempts))
-            .min(RETRY_PAUSE_MAX);
-        let mut at = Some(Instant::now() + pause);
-        // Consumers may have used a part of the limit.
-        if self
-            .delivery_limit
-            .is_some_and(|limit| attempts >= (limit / 2).max(1))
-        {
-            *reason += ". Further attempts could reach the delivery limit of the queue; remove the cause, and repeat the step";
-            at = None;
-        }
-        let reason = reason.clone();
-        retries.insert(
-            self.key(),
-            Retry {
-                at,
-                attempts,
-                reason,
-            },
-        );
-    }
-
     /// Returns the place of the queue in a pass. Queues that can expire come first, and long ones last.
     fn rank(&self) -> (bool, bool, u64) {
         let job = &self.job;
@@ -214,8 +147,8 @@ impl Entry {
     fn status(&self) -> QueueStatus {
         let job = &self.job;
         let (state, messages) = match &self.failure {
-            Some(_) if self.job.is_set_aside() => {
-                (QueueState::SetAside, job.messages.max(self.listed))
+            Some(_) if self.job.is_quarantine() => {
+                (QueueState::Quarantined, job.messages.max(self.listed))
             }
             Some(_) if self.had_messages => (QueueState::Failed, job.messages),
             Some(_) => (QueueState::Failed, self.listed),
@@ -241,10 +174,11 @@ impl Backlog {
     /// Returns whether the pass has found no message that clients wait for. `has_own_consumers`: the source's shovels stay connected.
     pub(crate) fn was_quiet(&self, has_own_consumers: bool) -> bool {
         self.entries.iter().all(|entry| {
-            // A consumer whose connection is closing still returns its messages. Warren keeps those of a lost sidecar
-            // unacknowledged until the claim timeout.
+            // A consumer that is still disconnecting will requeue its messages, and Warren holds those of a lost sidecar
+            // until its time to resume is up.
             let is_in_use = (entry.consumers > 0 || entry.unacked > 0) && !has_own_consumers;
-            entry.job.is_set_aside() || !entry.had_messages && entry.failure.is_none() && !is_in_use
+            entry.job.is_quarantine()
+                || !entry.had_messages && entry.failure.is_none() && !is_in_use
         })
     }
 
@@ -267,7 +201,7 @@ impl Run<'_> {
     /// A virtual host cannot be opened.
     pub(crate) async fn count_backlog(&mut self, mut entries: Vec<Entry>) -> Result<Backlog> {
         let brokers = self.brokers()?;
-        entries.sort_by_cached_key(Entry::key);
+        entries.sort_by_cached_key(|it| it.job.key());
         let mut parts = Vec::new();
         for of_vhost in entries.chunk_by_mut(|one, other| {
             one.job.from == other.job.from && one.job.vhost == other.job.vhost
@@ -291,39 +225,39 @@ impl Run<'_> {
             self.memory.ledger.record_failure();
         }
         for entry in entries.iter_mut().filter(|it| it.is_due()) {
-            if let Some(retry) = self.memory.retries.get(&entry.key())
-                && retry.at.is_none_or(|at| Instant::now() < at)
-            {
-                entry.failure = Some(retry.reason.clone());
-            }
+            entry.failure = self
+                .memory
+                .retries
+                .holds_back(&entry.job)
+                .map(ToOwned::to_owned);
         }
-        for entry in entries.iter().filter(|it| it.job.is_set_aside()) {
-            self.check_set_aside_queue(entry);
+        for entry in entries.iter().filter(|it| it.job.is_quarantine()) {
+            self.check_quarantine(entry);
         }
         Ok(Backlog { entries })
     }
 
-    /// Reports a queue for messages that are set aside if it is empty. A mover deletes such a queue when it has emptied it.
-    fn check_set_aside_queue(&mut self, entry: &Entry) {
-        let filled = &mut self.memory.filled_set_aside;
+    /// Reports an empty quarantine queue. A mover deletes one after emptying it, so something else has taken these messages.
+    fn check_quarantine(&mut self, entry: &Entry) {
+        let filled = &mut self.memory.filled_quarantines;
         if entry.had_messages {
-            filled.insert(entry.key());
+            filled.insert(entry.job.key());
             return;
         }
         if entry.listed > 0 || entry.failure.is_some() {
             return;
         }
         let fact = format!(
-            "the queue '{} in {}' was empty",
-            entry.job.queue, entry.job.vhost
+            "the queue {} was empty",
+            label(&entry.job.vhost, &entry.job.queue)
         );
-        if filled.contains(&entry.key()) {
+        if filled.contains(&entry.job.key()) {
             self.state.report_loss(format!(
-                "{fact}; its messages have probably expired or were purged, and are lost"
+                "{fact}, so its messages have probably expired or been purged"
             ));
         } else {
             self.state.warn(format!(
-                "{fact}. An interrupted mover leaves it so, and loses no message; otherwise its messages have expired or were purged"
+                "{fact}. That is harmless after an interrupted transfer. Otherwise its messages have expired or been purged"
             ));
         }
     }
@@ -346,7 +280,7 @@ impl Run<'_> {
             .collect();
         for entry in &mut due {
             let job = &mut entry.job;
-            // In this broker, the same limit applies after the switch.
+            // Our copy has the same limit, although it applies only after the cutover.
             let destination = source.topology.queue(&job.vhost, &job.destination);
             job.length_limit =
                 destination.and_then(|it| LengthLimit::of(&source.topology.settings(it)));
@@ -363,25 +297,14 @@ impl Run<'_> {
                 copy.id = u128::from(self.state.id) << 32 | u128::from(here.id.0);
             }
         }
-        // The source has no consumers yet, so queues that can expire there return last. Here, they cannot expire.
-        let is_lasting =
-            |entry: &&mut Entry| !source.expires(&entry.job.vhost, &entry.job.destination);
-        if self.state.phase == Phase::Returning && due.iter().any(is_lasting) {
-            due.retain(is_lasting);
-        }
-        // The sort is stable, so movers seldom change their virtual host. Queues that have failed come last. One mover begins
-        // at that end with the longest waiting one, so that neither kind keeps the other from moving.
+        // The sort is stable, so movers rarely have to change virtual host. Failed queues come last, and one mover starts from
+        // that end with the longest-waiting one, so that neither group starves the other.
         let retries = &self.memory.retries;
-        due.sort_by_cached_key(|entry| {
-            (
-                retries.get(&entry.key()).map(|it| Reverse(it.at)),
-                entry.rank(),
-            )
-        });
-        let has_retries = due.iter().any(|entry| retries.contains_key(&entry.key()));
+        due.sort_by_cached_key(|entry| (retries.due_at(&entry.job).map(Reverse), entry.rank()));
+        let has_retries = due.iter().any(|entry| retries.due_at(&entry.job).is_some());
         let due = Mutex::new(due.into_iter());
         let until = Instant::now() + MOVE_TIME;
-        let has_clients = self.state.phase == Phase::Reopening;
+        let has_clients = self.state.phase() == Phase::Reopening;
         let movers = (0..MIGRATION_MOVERS).map(|number| {
             run_jobs(
                 Mover::new(&brokers, source, has_clients),
@@ -392,7 +315,10 @@ impl Run<'_> {
         });
         for (entry, outcome) in join_all(movers).await.into_iter().flatten() {
             self.record_outcome(entry, &outcome);
-            entry.record(outcome, &mut self.memory.retries);
+            entry.failure = self
+                .memory
+                .retries
+                .record(&entry.job, outcome, entry.delivery_limit);
         }
         Ok(())
     }
@@ -400,73 +326,67 @@ impl Run<'_> {
     /// Records where the messages of a job are, and warns of the effects that applications can notice.
     fn record_outcome(&mut self, entry: &Entry, outcome: &Outcome) {
         self.memory.ledger.record_move(&entry.job, outcome);
-        self.record_set_aside(&entry.job, outcome);
+        self.record_quarantine(&entry.job, outcome);
         // A mover that stops for an alarm of this broker takes no message.
         if outcome.error.is_some() && outcome.has_consumed {
             self.memory.ledger.record_failure();
         }
-        let Job {
-            vhost, destination, ..
-        } = &entry.job;
-        // A stream keeps its messages in this broker until the undo is complete.
-        if entry.job.to == Side::Source && entry.job.stream.is_none() && outcome.has_consumed {
+        let job = &entry.job;
+        if let Some(copy) = job.stream {
             self.state
-                .switch
-                .unmoved
-                .insert((vhost.clone(), destination.clone()));
+                .cutover
+                .set_stream_offset(&job.vhost, &job.queue, copy.next);
         }
+        let queue = label(&job.vhost, &job.destination);
         if outcome.has_changed_exchange {
             self.state.warn(format!(
-                "in virtual host '{vhost}', some returned messages come from the exchanges {UNDO_EXCHANGE_PREFIX}QUEUE, because \
-                 their own could route them to further queues. A shovel from such a queue needs a dest-exchange or a dest-queue, and \
-                 a client that retries through the exchange of a message needs the permission to write to it"
+                "some messages returned to '{}' through exchanges named {RETURN_EXCHANGE_PREFIX}QUEUE, because their original \
+                 exchange could have routed them to other queues too. A client that retries through a message's exchange needs \
+                 write permission for these, and a shovel needs a dest-exchange or dest-queue",
+                job.vhost
             ));
         }
         if outcome.overflows {
-            self.state.warn(format!("with repeated or new messages, '{destination} in {vhost}' exceeds its length limit, and drops its oldest ones"));
+            self.state.warn(format!(
+                "duplicates or new messages push {queue} over its length limit, so it drops its oldest ones"
+            ));
         }
         if outcome.refusal.is_some() {
-            self.state.warn(format!("the destination has refused messages of '{destination} in {vhost}'; those that are set aside lose their place in the queue"));
+            self.state.warn(format!(
+                "the destination rejected messages of {queue}. They are quarantined, and lose their place in the queue"
+            ));
         }
         if outcome.has_returned_twice && entry.kind == "quorum" {
             self.state.warn(format!(
-                "messages of '{destination} in {vhost}' may be out of order: some had returned to that quorum queue twice, and \
-                 RabbitMQ puts them behind other returned ones. They have the header x-redelivered"
+                "messages of {queue} may be out of order, because RabbitMQ reorders those that were requeued twice. They have \
+                 the header x-redelivered"
             ));
         }
     }
 
-    /// Records that a mover has filled or emptied a queue for messages that are set aside.
-    fn record_set_aside(&mut self, job: &Job, outcome: &Outcome) {
-        let filled = &mut self.memory.filled_set_aside;
-        let key = (job.from, job.vhost.clone(), job.set_aside.clone());
+    /// Records that a mover has filled or emptied a quarantine queue.
+    fn record_quarantine(&mut self, job: &Job, outcome: &Outcome) {
+        let filled = &mut self.memory.filled_quarantines;
+        let key = (job.from, job.vhost.clone(), job.quarantine.clone());
         if outcome.refusal.is_some() && outcome.error.is_none() {
             filled.insert(key);
-        } else if outcome.refusal.is_none() && job.is_set_aside() && job.is_done() {
+        } else if outcome.refusal.is_none() && job.is_quarantine() && job.is_done() {
             filled.remove(&key);
         }
     }
 
-    /// Adds a warning for the queues whose backlog is no longer ahead of new messages.
-    pub(crate) fn give_up_order(&mut self) {
-        let is_late = |queue: &&QueueStatus| {
+    /// Warns that clients are admitted before the backlog has moved.
+    pub(crate) fn warn_about_overtaking(&mut self) {
+        let late = self.report.queues.iter().filter(|queue| {
             queue.state == QueueState::Failed
                 || queue.state == QueueState::Moving && queue.messages > Some(0)
-        };
-        let late: Vec<_> = self
-            .report
-            .queues
-            .iter()
-            .filter(is_late)
-            .map(QueueStatus::label)
-            .collect();
-        let queues = if late.is_empty() {
-            "queues that were not yet verified".to_owned()
-        } else {
-            super::status::names(late)
-        };
+        });
+        let mut queues = list(late.map(|it| label(&it.vhost, &it.name)));
+        if queues.is_empty() {
+            queues = "queues that weren't verified yet".to_owned();
+        }
         self.state.warn(format!(
-            "the backlog needed more than {} s, so new messages can overtake old ones in {queues}",
+            "the transfer took more than {} s, so new messages can overtake old ones in {queues}",
             self.state.max_pause_seconds
         ));
     }
@@ -478,18 +398,18 @@ async fn count_part(brokers: &Brokers<'_>, entries: &mut [Entry]) -> Result<()> 
         return Ok(());
     };
     let mut link = brokers.link(job.from, &job.vhost);
-    // Without a majority of nodes, each quorum queue would take the whole timeout.
+    // If the source has lost its quorum, every quorum queue would use up the whole timeout. Try only one.
     let mut silent_kinds: BTreeMap<String, String> = BTreeMap::new();
     for entry in entries.iter_mut().filter(|it| it.failure.is_none()) {
         if let Some(silent) = silent_kinds.get(&entry.kind) {
             entry.failure = Some(format!(
-                "the queue was not counted, because the queue '{silent}' does not answer"
+                "skipped, because the queue '{silent}' is unresponsive"
             ));
             continue;
         }
         link.client().await?;
         let begin = Instant::now();
-        // A listed queue that is not found is not empty: RabbitMQ answers so while its node is down.
+        // "Not found" doesn't mean empty: RabbitMQ says so while the queue's node is down.
         if let Err(error) = entry.count(&mut link).await {
             entry.failure = Some(format!("{error:#}"));
             link.abandon();

@@ -1,14 +1,10 @@
 //! Makes the virtual hosts of this broker a copy of those at the source.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-use anyhow::{Result, ensure};
-use warren_core::queue::DeleteConditions;
+use anyhow::Result;
 use warren_core::topology::{Action, Administration, Topology, VhostLimits};
-use warren_definitions::Definitions;
 
-use crate::MIGRATION_USER;
 use crate::difference::{Binding, Difference};
 use crate::run::Run;
 use crate::snapshot::Snapshot;
@@ -24,13 +20,13 @@ impl Run<'_> {
             .retain(|it| user_of(&it.request.action).is_none());
         definitions.check_restrictions()?;
         if snapshot.outage.is_none() {
-            for vhost in &self.state.vhosts {
+            for vhost in &self.state.copy.vhosts {
                 let surplus = Difference::of(&self.topology(), &snapshot.topology, vhost);
                 self.delete_objects(vhost, surplus).await?;
             }
         }
         self.import(definitions).await?;
-        for vhost in &self.state.vhosts {
+        for vhost in &self.state.copy.vhosts {
             self.copy_vhost_limits(vhost, &snapshot.topology).await?;
         }
         Ok(())
@@ -39,9 +35,9 @@ impl Run<'_> {
     /// Deletes the virtual hosts that the migration has created, and that `snapshot` lacks. An empty one would accept the messages
     /// of clients that still have the address of this broker.
     pub(crate) async fn delete_former_vhosts(&mut self, snapshot: &Snapshot) -> Result<()> {
-        for vhost in self.state.created_vhosts.difference(&snapshot.vhosts) {
+        for vhost in self.state.copy.created_vhosts.difference(&snapshot.vhosts) {
             if self.topology().vhost(vhost).is_some() {
-                // The copy has the protection of the source.
+                // The copy inherits the source's deletion protection.
                 self.administer(vhost, Administration::ProtectVhost { protected: false })
                     .await?;
                 self.administer(vhost, Administration::DeleteVhost { if_empty: false })
@@ -49,8 +45,19 @@ impl Run<'_> {
             }
         }
         self.state
+            .copy
             .created_vhosts
             .retain(|it| snapshot.vhosts.contains(it));
+        Ok(())
+    }
+
+    /// Deletes the streams that an aborted cutover has copied, so that the next one can start them from the beginning.
+    pub(crate) async fn delete_copied_streams(&self) -> Result<()> {
+        for queue in self.own_queues(&self.topology()) {
+            if queue.queue_type() == "stream" {
+                self.delete_queue(queue).await?;
+            }
+        }
         Ok(())
     }
 
@@ -70,11 +77,7 @@ impl Run<'_> {
 
     async fn delete_objects(&self, vhost: &str, objects: Difference) -> Result<()> {
         for queue in objects.queues {
-            let conditions = DeleteConditions {
-                no_messages: true,
-                ..DeleteConditions::default()
-            };
-            self.delete_queue(&queue, conditions).await?;
+            self.delete_queue(&queue).await?;
         }
         for Binding { to_queue, bind } in objects.bindings {
             let action = if to_queue {
@@ -115,25 +118,16 @@ impl Run<'_> {
             .map(|it| it.record().limits)
             .unwrap_or_default();
         let limits = copied_limits(ours, theirs);
+        // Writing unchanged limits could overwrite one that an administrator is setting right now.
+        if limits == ours {
+            return Ok(());
+        }
         self.administer(vhost, Administration::SetVhostLimits(limits))
             .await
     }
-
-    pub(crate) async fn import(&self, definitions: Definitions) -> Result<()> {
-        let user = Arc::from(MIGRATION_USER);
-        let mut skipped =
-            warren_definitions::apply(definitions, &user, &self.handles.importer).await?;
-        skipped.retain(|it| it.is_error);
-        ensure!(
-            skipped.is_empty(),
-            "this broker refuses definitions of the source: {}",
-            warren_definitions::report(&skipped).join("; ")
-        );
-        Ok(())
-    }
 }
 
-/// Returns the limits of a copied virtual host. RabbitMQ has no limits for bytes, so their absence removes none.
+/// Returns the limits of a copied virtual host. RabbitMQ has no byte limits, so ours stay unless the source sets them.
 pub(crate) fn copied_limits(ours: VhostLimits, theirs: VhostLimits) -> VhostLimits {
     VhostLimits {
         max_stored_bytes: theirs.max_stored_bytes.or(ours.max_stored_bytes),

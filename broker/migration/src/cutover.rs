@@ -1,342 +1,338 @@
-//! The step `switch`: the source loses its clients, the backlog moves, and this broker admits the clients.
+//! The `cutover` step: lock clients out of the source, transfer the backlog, and admit the clients here.
 
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, bail};
 use serde::Deserialize;
-use warren_core::queue::DeleteConditions;
+use warren_contract::migration::{Phase, QueueStatus, Step};
 use warren_core::topology::Vhost;
 
 use crate::backlog::{Backlog, Entry};
 use crate::links::SEE_GUIDE;
-use crate::movers::{Side, count, last_message};
-use crate::run::Run;
+use crate::movers::Side;
+use crate::names::{label, list};
+use crate::outage::Outage;
+use crate::phase::{self, Findings};
+use crate::report::delayed_exchange;
+use crate::run::{Run, is_access_revoked};
 use crate::snapshot::Snapshot;
 use crate::source::{DELAYED_PREFIX, SourceQueue};
-use crate::state::{Phase, Step};
-use crate::status::{QueueStatus, names};
 
 impl Run<'_> {
-    pub(crate) async fn switch(&mut self) -> Result<()> {
-        self.state.switch.is_restored = false;
-        match self.state.phase {
-            Phase::Prepared | Phase::Undone => {
-                self.prepare().await?;
-                self.state.is_trying_movers = true;
-                self.store().await?;
-                if let Err(error) = self.try_switch().await {
-                    // The first error is the cause.
-                    let _ = self.remove_movers().await;
-                    return Err(error);
-                }
-                let with_messages = self.report.queues.iter().filter(|it| it.messages > Some(0));
-                self.state.switch.unmoved = with_messages
-                    .map(|it| (it.vhost.clone(), it.name.clone()))
-                    .collect();
-                self.state.is_trying_movers = false;
-                self.state.begin_pause(Phase::Closing);
-            }
-            Phase::Reopening if self.state.does_source_serve() => {
-                bail!("messages still return to the source; wait until the undo is complete")
-            }
-            // The source still refuses its clients.
-            Phase::Returning | Phase::Reopening => {
-                if !self.state.switch.unmoved.is_empty() {
-                    let queues = self.state.switch.unmoved_names();
-                    self.state.warn(format!(
-                        "the undo was abandoned; in the queues {queues}, messages that had returned may go behind those that stayed here"
-                    ));
-                }
-                self.state.begin_pause(Phase::Moving);
-            }
-            Phase::Closing
-            | Phase::Moving
-            | Phase::Draining
-            | Phase::Switched
-            | Phase::Finished => {}
+    /// Checks that the movers can connect and read every stream, before any client is locked out.
+    pub(crate) async fn check_access(&mut self) -> Result<()> {
+        self.state.cutover.is_trying_access = true;
+        self.store().await?;
+        if let Err(error) = self.try_access().await {
+            // If this fails too, the next pass tries again.
+            let _ = self.revoke_access().await;
+            return Err(error);
         }
-        self.store().await
+        self.state.cutover.is_trying_access = false;
+        let with_messages = self.report.queues.iter().filter(|it| it.messages > Some(0));
+        self.state.cutover.unmoved = with_messages
+            .map(|it| (it.vhost.clone(), it.name.clone()))
+            .collect();
+        Ok(())
     }
 
-    /// Checks that the movers can connect, and read each stream. Clients would wait for a stream without a time limit.
-    async fn try_switch(&mut self) -> Result<()> {
-        self.try_movers().await?;
+    async fn try_access(&mut self) -> Result<()> {
+        self.grant_access().await?;
+        for vhost in &self.vhosts_at_source().await? {
+            self.try_connection(vhost).await?;
+        }
+        // The maximum pause doesn't apply to streams, so an unreadable one would keep clients out for good.
         let mut streams = self.source.queues().await?;
-        streams.retain(|it| it.kind == "stream" && self.state.vhosts.contains(&it.vhost));
-        let entries = streams
-            .into_iter()
-            .map(|it| Entry::new(it, Side::Source, Side::Here, &self.state))
-            .collect();
-        let backlog = self.count_backlog(entries).await?;
-        // The applications still run, and may have deleted a stream meanwhile.
+        streams.retain(|it| it.kind == "stream" && self.state.copy.vhosts.contains(&it.vhost));
+        let entries = streams.into_iter().map(|it| self.entry_at_source(it));
+        let backlog = self.count_backlog(entries.collect()).await?;
+        // Applications are still running, and may have deleted a stream in the meantime.
         let remaining = self.source.queues().await?;
         for Entry { job, failure, .. } in backlog.entries {
+            let exists = |it: &SourceQueue| it.vhost == job.vhost && it.name == job.queue;
             if let Some(reason) = failure
-                && remaining
-                    .iter()
-                    .any(|it| it.vhost == job.vhost && it.name == job.queue)
+                && remaining.iter().any(exists)
             {
                 bail!(
-                    "the movers cannot read the stream '{}' in virtual host '{}': {reason}. It needs a running replica on the node of \
-                     the AMQP URI; see `rabbitmq-streams add_replica`",
-                    job.queue,
-                    job.vhost
+                    "cannot read the stream {}: {reason}. It needs a running replica on the node that the AMQP URI points to; \
+                     see `rabbitmq-streams add_replica`",
+                    label(&job.vhost, &job.queue)
                 );
             }
         }
         Ok(())
     }
 
-    /// Checks that the movers can connect, before any client loses its broker.
-    pub(crate) async fn try_movers(&self) -> Result<()> {
-        self.source.check_is_other_broker(self.instance).await?;
-        self.admit_movers().await?;
-        for vhost in &self.vhosts_at_source().await? {
-            self.try_link(vhost).await?;
-        }
-        Ok(())
-    }
-
-    async fn try_link(&self, vhost: &str) -> Result<()> {
+    async fn try_connection(&self, vhost: &str) -> Result<()> {
         let brokers = self.brokers()?;
         let mut link = brokers.link(Side::Source, vhost);
-        link.client().await.context(
-            "the movers cannot connect to the source; check its AMQP URI and its connection limits",
-        )?;
+        link.client()
+            .await
+            .context("cannot connect to the source. Check its AMQP URI and connection limits")?;
         link.close().await;
         Ok(())
     }
 
-    /// Locks the clients out of the source, and copies its final definitions.
+    /// The pass in the phase `Closing`: locks clients out of the source and copies its final definitions.
     pub(crate) async fn close_source(&mut self) -> Result<()> {
         self.source.check_is_other_broker(self.instance).await?;
-        self.readmit_movers().await?;
+        self.grant_access().await?;
         self.lock_out().await?;
         self.close_all_clients().await?;
-        // The users were copied before the lockout changed them.
+        // Users aren't copied again, because the lockout has changed them.
         let snapshot = self.read_snapshot().await?;
-        // The copy of a missing virtual host would lose all its objects.
+        // Copying a missing virtual host would delete all its objects here.
         snapshot
-            .check_has(&self.state.vhosts)
-            .context("clients wait until you undo the switch")?;
+            .check_has(&self.state.copy.vhosts)
+            .context("clients are locked out until you abort the migration")?;
         self.copy_objects(&snapshot).await?;
         if snapshot.outage.is_some() {
-            self.state.warn("a node of the source failed while its clients were closed, so their last changes of queues and bindings may be missing".to_owned());
+            self.state.warn(
+                "a node of the source failed during the lockout, so the latest changes to queues and bindings may be missing"
+                    .to_owned(),
+            );
         }
-        self.state.switch.are_streams_copied = snapshot
-            .topology
-            .queues()
-            .all(|it| it.queue_type() != "stream");
-        self.state.phase = Phase::Moving;
+        let mut queues = snapshot.topology.queues();
+        self.state.cutover.are_streams_copied = queues.all(|it| it.queue_type() != "stream");
+        let found = Findings {
+            is_source_closed: true,
+            ..Findings::default()
+        };
+        self.state
+            .enter(phase::after_pass(self.state.phase(), found));
         self.store().await
     }
 
-    pub(crate) async fn switch_pass(&mut self) -> Result<()> {
-        self.report.undo_blocker = self.check_teams_can_return().err().map(|it| it.to_string());
-        let result = self.move_to_this_broker().await;
-        let is_quiet = self.memory.quiet.record(matches!(result, Ok(true)));
-        // Clients get their broker in time even if the source has failed.
-        let is_outdated = self.state.switch.is_restored && self.report.lockout_ended;
-        let is_late = self.state.is_pause_over()
-            && !is_outdated
-            && self.state.switch.are_streams_copied
-            && !matches!(result, Ok(true));
-        if self.state.phase == Phase::Moving && (is_quiet || is_late) {
-            if !is_quiet {
-                self.give_up_order();
-            }
-            self.state.phase = Phase::Draining;
-            self.state.switch.has_served = true;
+    /// The pass in the phases `Moving`, `Draining` and `Drained`.
+    pub(crate) async fn cutover_pass(&mut self) -> Result<()> {
+        let result = self.transfer_backlog().await;
+        let was_quiet = matches!(result, Ok(true));
+        let was_empty = was_quiet && self.report.is_empty() && self.report.problem.is_none();
+        // Advance even after an error, so that a failed source doesn't keep clients waiting.
+        let found = Findings {
+            is_quiet: self.memory.quiet.record(was_quiet),
+            is_empty: self.memory.empty.record(was_empty),
+            is_overdue: self.state.is_pause_over() && !was_quiet,
+            has_partial_stream: !self.state.cutover.are_streams_copied,
+            is_access_revoked: is_access_revoked(&result),
+            ..Findings::default()
+        };
+        let next = phase::after_pass(self.state.phase(), found);
+        if (self.state.phase(), next) == (Phase::Moving, Phase::Draining) {
+            self.warn_about_overtaking();
         }
-        if is_quiet {
-            self.state.phase = Phase::Switched;
-        }
+        self.state.enter(next);
         self.store().await?;
-        let is_empty = result? && self.report.is_empty() && self.report.problem.is_none();
-        if self.memory.empty.record(is_empty) && is_quiet {
-            self.check_ledger_of_switch().await?;
+        result?;
+        if found.is_empty {
+            let snapshot = self.snapshot().await?;
+            std::mem::take(&mut self.memory.ledger).report_missing(&snapshot, &mut self.state);
             self.store().await?;
-            self.report.completed = Some(Step::Switch);
+            self.report.completed = Some(Step::Cutover);
         }
         Ok(())
     }
 
-    /// Moves messages for a few seconds. Returns true if there were none that clients wait for.
-    async fn move_to_this_broker(&mut self) -> Result<bool> {
+    /// Moves messages for a few seconds. Returns true if it found none that clients should wait for.
+    async fn transfer_backlog(&mut self) -> Result<bool> {
         self.source.check_is_other_broker(self.instance).await?;
-        self.readmit_movers().await?;
+        // Repeat the lockout, because a restart of the source can reload its definitions.
+        self.grant_access().await?;
         self.lock_out().await?;
         let clients = self.close_clients(&BTreeSet::new()).await?;
         if !clients.closed.is_empty() {
             self.report.problem = Some(clients.complaint());
         }
-        // The other queues move meanwhile, but the switch is not complete.
-        if let Some(outage) = self.find_outage().await? {
-            self.report.problem = Some(outage.to_string());
-        }
+        self.report_outage().await?;
         let snapshot = self.snapshot().await?;
         let vhosts = self.vhosts_at_source().await?;
-        self.report_deleted_vhosts(&vhosts);
-        // Without movers, the count below would only put dead letters at risk.
+        self.warn_about_deleted_vhosts(&vhosts);
+        // Counting wakes RabbitMQ's queues, which puts their dead letters at risk. Don't, unless we can move them.
         if let Some(vhost) = vhosts.first() {
-            self.try_link(vhost).await?;
+            self.try_connection(vhost).await?;
         }
-        // A message that becomes due between the two counts is then part of both.
+        // Count delayed messages first. One that becomes due in between is then counted twice rather than missed.
         let mut delayed = self.delayed_at_source(&snapshot).await?;
         let mut queues = self.source.queues().await?;
         self.report_new_vhosts(&queues);
-        queues.retain(|it| self.state.vhosts.contains(&it.vhost));
-        let existing: BTreeSet<(&str, &str)> =
-            queues.iter().map(|it| (&*it.vhost, &*it.name)).collect();
-        self.report_vanished_queues(|vhost, name| existing.contains(&(vhost, name)));
-        if !self.state.switch.has_served {
-            self.delete_ended_queues(&existing).await?;
-        }
-        let mut entries = self.set_aside_here().await;
+        queues.retain(|it| self.state.copy.vhosts.contains(&it.vhost));
+        self.handle_deleted_queues(&queues).await?;
+        let mut entries = Vec::new();
         for mut queue in queues {
-            // RabbitMQ's number would keep the clients waiting for five more seconds, and only its consumers hold messages.
+            // RabbitMQ's count lags by five seconds. Only consumers hold its messages, and we count those over AMQP.
             if !snapshot.is_of_warren {
                 queue.messages_unacknowledged = None;
             }
             match (queue.name.strip_prefix(DELAYED_PREFIX), queue.messages) {
-                (None, _) => entries.push(Entry::new(queue, Side::Source, Side::Here, &self.state)),
-                (Some(exchange), Some(messages @ 1..)) => delayed.push(
-                    QueueStatus::of_delayed_exchange(&queue.vhost, exchange, messages),
-                ),
+                (None, _) => entries.push(self.entry_at_source(queue)),
+                (Some(exchange), Some(messages @ 1..)) => {
+                    delayed.push(delayed_exchange(&queue.vhost, exchange, messages));
+                }
                 (Some(_), _) => {}
             }
         }
         let mut backlog = self.count_backlog(entries).await?;
         self.declare_missing(&mut backlog).await;
         self.move_backlog(&mut backlog, &snapshot).await?;
-        for entry in &backlog.entries {
-            // Shovels of the source take messages, too.
-            if !clients.internal.is_empty() && entry.consumers > 0 {
-                self.memory
-                    .ledger
-                    .forget(&entry.job.vhost, &entry.job.queue);
-            }
-        }
-        self.record_streams(&backlog).await?;
-        self.report_emptied_streams(&backlog);
         self.record_unmoved(&backlog);
-        self.state.switch.are_streams_copied |= backlog.are_streams_copied();
-        for vhost in &clients.internal {
-            self.state.warn(format!(
-                "shovels or federation links of the source were connected to virtual host '{vhost}' after the lockout. They get no \
-                 message from this broker, and messages that they publish can miss its queues; replace them now, {SEE_GUIDE}"
-            ));
-        }
+        self.state.cutover.are_streams_copied |= backlog.are_streams_copied();
         self.report.queues = backlog.statuses();
         self.report.queues.extend(delayed);
-        let was_quiet = backlog.was_quiet(!clients.internal.is_empty());
-        if !was_quiet && self.state.phase == Phase::Draining && self.report.is_empty() {
-            self.report_consumers(&backlog);
-        }
-        Ok(was_quiet)
+        Ok(self.check_consumers(&backlog, &clients.internal))
     }
 
-    /// Reports the consumers that keep a switch from completing, because they could still return messages.
-    fn report_consumers(&mut self, backlog: &Backlog) {
-        let queues: Vec<_> = backlog
-            .entries
-            .iter()
-            .filter(|it| it.consumers > 0)
-            .map(|it| format!("{} in {}", it.job.queue, it.job.vhost))
-            .collect();
-        if !queues.is_empty() && self.report.problem.is_none() {
-            self.report.problem = Some(format!(
-                "the queues {} still have consumers at the source, such as shovels with the protocol local; stop them",
-                names(queues)
+    fn entry_at_source(&self, queue: SourceQueue) -> Entry {
+        Entry::new(queue, Side::Source, Side::Here, &self.state)
+    }
+
+    /// Reports a failed node of the source. The other queues keep moving, but the cutover can't complete.
+    async fn report_outage(&mut self) -> Result<()> {
+        if let Some(outage) = Outage::find(&self.source, &self.state.copy.vhosts).await? {
+            self.report.problem = Some(outage.to_string());
+            self.memory.ledger.record_failure();
+            self.state.warn(
+                "a node or virtual host of the source was down. RabbitMQ may have lost some of its messages: transient ones, \
+                 those missing from a mirror, or all of them if the node was forgotten. Not every such loss can be detected"
+                    .to_owned(),
+            );
+        }
+        Ok(())
+    }
+
+    /// Reports consumers that remain at the source, and returns whether the pass was quiet despite them.
+    /// `linked`: the virtual hosts in which the source runs its own shovels or federation links.
+    fn check_consumers(&mut self, backlog: &Backlog, linked: &BTreeSet<String>) -> bool {
+        let consumed = backlog.entries.iter().filter(|it| it.consumers > 0);
+        for vhost in linked {
+            self.state.warn(format!(
+                "shovels or federation links of the source stayed connected to virtual host '{vhost}' after the lockout. They \
+                 receive nothing from this broker, and what they publish can miss its queues. Replace them now; {SEE_GUIDE}"
             ));
         }
+        if !linked.is_empty() {
+            // Messages that a shovel takes aren't lost.
+            for Entry { job, .. } in consumed {
+                self.memory.ledger.forget(&job.vhost, &job.queue);
+            }
+            return backlog.was_quiet(true);
+        }
+        let queues = list(consumed.map(|it| label(&it.job.vhost, &it.job.queue)));
+        let is_only_obstacle = self.report.is_empty() && self.report.problem.is_none();
+        if !queues.is_empty() && is_only_obstacle && self.state.phase() == Phase::Draining {
+            self.report.problem = Some(format!(
+                "the queues {queues} still have consumers at the source, such as shovels with the protocol 'local'. Stop them"
+            ));
+        }
+        backlog.was_quiet(false)
     }
 
-    /// Reports queues in virtual hosts that the source has got since the switch of a whole broker.
-    fn report_new_vhosts(&mut self, queues: &[SourceQueue]) {
-        if !self.state.settings.vhosts.is_empty() {
-            return;
-        }
-        for SourceQueue {
-            vhost, messages, ..
-        } in queues
-        {
-            if self.state.vhosts.contains(vhost) {
-                continue;
-            }
-            let fact = format!("virtual host '{vhost}' is new at the source, and does not move");
-            if *messages > Some(0) {
-                self.report.problem = Some(format!(
-                    "{fact}; consume or move its messages, or undo and switch again"
+    /// Warns about the virtual hosts that either broker has deleted. `remaining`: those of the source.
+    fn warn_about_deleted_vhosts(&mut self, remaining: &BTreeSet<String>) {
+        let topology = self.topology();
+        for vhost in self.state.copy.vhosts.clone() {
+            if topology.vhost(&vhost).is_none() {
+                self.state.warn(format!(
+                    "virtual host '{vhost}' was deleted in this broker, along with the messages that had moved"
+                ));
+            } else if !remaining.contains(&vhost) {
+                self.state.warn(format!(
+                    "the source has deleted virtual host '{vhost}'. This broker keeps its copy and the messages that had moved"
                 ));
             }
+        }
+    }
+
+    /// Reports virtual hosts that the source has gained since the cutover of a whole broker began.
+    fn report_new_vhosts(&mut self, queues: &[SourceQueue]) {
+        if !self.state.address.vhosts.is_empty() {
+            return;
+        }
+        for queue in queues {
+            if self.state.copy.vhosts.contains(&queue.vhost) {
+                continue;
+            }
+            let fact = format!(
+                "virtual host '{}' is new at the source and isn't part of this migration",
+                queue.vhost
+            );
+            if queue.messages > Some(0) {
+                self.report.problem = Some(format!("{fact}. Consume or move its messages"));
+            }
             self.state
-                .warn(format!("{fact}; migrate it before you remove the source"));
+                .warn(format!("{fact}. Migrate it before you remove the source"));
         }
     }
 
-    /// Returns the queues of this broker with messages that an abandoned undo has set aside. A stream still has its messages.
-    async fn set_aside_here(&self) -> Vec<Entry> {
+    /// Deals with the queues that have disappeared from the source. `remaining`: those that it still has.
+    async fn handle_deleted_queues(&mut self, remaining: &[SourceQueue]) -> Result<()> {
+        let remaining: BTreeSet<_> = remaining.iter().map(|it| (&*it.vhost, &*it.name)).collect();
         let topology = self.topology();
-        let messages = self.message_counts(&topology).await;
-        let prefix = self.state.set_aside_prefix();
-        let mut entries = Vec::new();
-        for queue in self.own_queues(&topology) {
-            if let Some(name) = queue.name.strip_prefix(&prefix)
-                && topology
-                    .queue(&queue.vhost, name)
-                    .is_none_or(|it| it.queue_type() != "stream")
-            {
-                entries.push(self.own_entry(queue, messages.get(&queue.id).copied(), Side::Here));
+        let unmoved = &mut self.state.cutover.unmoved;
+        let (mut expected, mut lost) = (Vec::new(), Vec::new());
+        for (vhost, name) in unmoved.extract_if(.., |it| !remaining.contains(&(&it.0, &it.1))) {
+            self.memory.ledger.forget(&vhost, &name);
+            // An auto-delete queue goes with its consumers, as in any restart.
+            match topology.queue(&vhost, &name) {
+                Some(queue) if !queue.auto_delete => lost.push(label(&vhost, &name)),
+                _ => expected.push(label(&vhost, &name)),
             }
         }
-        entries
-    }
-
-    /// Records the queues whose deletion at the source would lose messages.
-    fn record_unmoved(&mut self, backlog: &Backlog) {
-        let switch = &mut self.state.switch;
-        let before = std::mem::take(&mut switch.unmoved);
-        for entry in backlog.entries.iter().filter(|it| it.is_incomplete()) {
-            let queue = (entry.job.vhost.clone(), entry.job.queue.clone());
-            // A queue that has moved stays empty when its node fails.
-            let was_empty = switch.is_counted && !before.contains(&queue);
-            if entry.had_messages || !was_empty {
-                switch.unmoved.insert(queue);
-            }
+        let describe = |queues| {
+            let queues = list(queues);
+            format!("the source has deleted the queues {queues} with their messages")
+        };
+        if !expected.is_empty() {
+            self.state.warn(describe(expected));
         }
-        switch.is_counted = true;
-    }
-
-    /// Deletes the copies of auto-delete queues that have ended with their consumers. They would never get another one, and fill.
-    async fn delete_ended_queues(&self, existing: &BTreeSet<(&str, &str)>) -> Result<()> {
-        let topology = self.topology();
+        if !lost.is_empty() {
+            self.state.report_loss(describe(lost));
+        }
+        if self.state.phase().has_admitted_clients() {
+            return Ok(());
+        }
+        // The copy of such an auto-delete queue would never get a consumer, and its bindings would fill it forever.
         let messages = self.message_counts(&topology).await;
         for queue in self.own_queues(&topology) {
             if queue.auto_delete
-                && !existing.contains(&(&queue.vhost, &queue.name))
+                && !remaining.contains(&(&queue.vhost, &queue.name))
                 && !messages.contains_key(&queue.id)
             {
-                let conditions = DeleteConditions {
-                    no_messages: true,
-                    ..DeleteConditions::default()
-                };
-                self.delete_queue(queue, conditions).await?;
+                self.delete_queue(queue).await?;
             }
         }
         Ok(())
     }
 
-    /// Declares the queues that have messages at the source, and that this broker lacks.
+    /// Records which queues would lose messages if the source deleted them, and reports streams that it has emptied.
+    fn record_unmoved(&mut self, backlog: &Backlog) {
+        let before = std::mem::take(&mut self.state.cutover.unmoved);
+        for entry in &backlog.entries {
+            let job = &entry.job;
+            let queue = (job.vhost.clone(), job.queue.clone());
+            let has_shrunk =
+                entry.failure.is_none() && job.stream.is_some_and(|it| it.has_shrunk());
+            if has_shrunk && before.contains(&queue) {
+                self.state.report_loss(format!(
+                    "the source no longer has the rest of the stream {}",
+                    label(&job.vhost, &job.queue)
+                ));
+            }
+            // A queue that has already moved stays empty when its node fails.
+            let was_empty = self.state.cutover.is_counted && !before.contains(&queue);
+            if entry.is_incomplete() && (entry.had_messages || !was_empty) {
+                self.state.cutover.unmoved.insert(queue);
+            }
+        }
+        self.state.cutover.is_counted = true;
+    }
+
+    /// Declares the queues that have messages at the source but don't exist here.
     async fn declare_missing(&mut self, backlog: &mut Backlog) {
         let topology = self.topology();
-        let missing: Vec<&mut Entry> = backlog
-            .entries
-            .iter_mut()
-            .filter(|it| {
-                it.is_due() && topology.queue(&it.job.vhost, &it.job.destination).is_none()
-            })
-            .collect();
+        let mut missing: Vec<&mut Entry> = backlog.entries.iter_mut().collect();
+        missing.retain(|it| {
+            it.is_due() && topology.queue(&it.job.vhost, &it.job.destination).is_none()
+        });
         if missing.is_empty() {
             return;
         }
@@ -355,7 +351,7 @@ impl Run<'_> {
         }
     }
 
-    /// Returns the delayed exchanges of RabbitMQ's plugin that have messages.
+    /// Returns the exchanges of RabbitMQ's delayed-message plugin that hold messages.
     async fn delayed_at_source(&self, snapshot: &Snapshot) -> Result<Vec<QueueStatus>> {
         #[derive(Deserialize)]
         struct Exchange {
@@ -364,76 +360,18 @@ impl Run<'_> {
             messages_delayed: Option<u64>,
         }
         let mut statuses = Vec::new();
-        if !snapshot
-            .topology
-            .vhosts()
-            .flat_map(Vhost::exchanges)
-            .any(|it| it.delayed)
-        {
+        let vhosts = snapshot.topology.vhosts();
+        if !vhosts.flat_map(Vhost::exchanges).any(|it| it.delayed) {
             return Ok(statuses);
         }
-        let listed: Vec<Exchange> = self
-            .source
-            .list("/api/exchanges?columns=vhost,name,messages_delayed")
-            .await?;
-        for exchange in listed {
+        let path = "/api/exchanges?columns=vhost,name,messages_delayed";
+        for exchange in self.source.list::<Exchange>(path).await? {
             if let Some(messages @ 1..) = exchange.messages_delayed
-                && self.state.vhosts.contains(&exchange.vhost)
+                && self.state.copy.vhosts.contains(&exchange.vhost)
             {
-                statuses.push(QueueStatus::of_delayed_exchange(
-                    &exchange.vhost,
-                    &exchange.name,
-                    messages,
-                ));
+                statuses.push(delayed_exchange(&exchange.vhost, &exchange.name, messages));
             }
         }
         Ok(statuses)
-    }
-
-    /// Records how far the streams are copied, and reports those whose offsets differ.
-    async fn record_streams(&mut self, backlog: &Backlog) -> Result<()> {
-        let brokers = self.brokers()?;
-        let topology = self.topology();
-        for Entry { job, .. } in backlog.entries.iter().filter(|it| it.had_messages) {
-            let (Some(copy), Some(stream)) = (job.stream, topology.queue(&job.vhost, &job.queue))
-            else {
-                continue;
-            };
-            let mut offsets = self
-                .state
-                .switch
-                .stream(&job.vhost, &job.queue)
-                .of_queue(stream.id);
-            if offsets.at_source == copy.next {
-                continue;
-            }
-            offsets.at_source = copy.next;
-            let mut link = brokers.link(Side::Here, &job.vhost);
-            // Behind the first message of a client, a repetition is better than a loss.
-            if !self.state.switch.has_served
-                && let Some(last) = last_message(link.client().await?, &job.queue).await?
-            {
-                offsets.copied_until = last.offset()? + 1;
-            }
-            if job.is_done() && !self.state.switch.has_served {
-                let kept = count(link.client().await?, &job.queue).await?.ready;
-                if kept < offsets.copied_until.unsigned_abs() {
-                    self.state.warn(format!(
-                        "the retention of the stream '{} in {}' keeps only the last {kept} of {} messages. The source still has \
-                         all; to get them, undo the switch, and raise the limit",
-                        job.queue, job.vhost, offsets.copied_until
-                    ));
-                }
-            }
-            link.close().await;
-            *self.state.switch.stream_mut(&job.vhost, &job.queue) = offsets;
-            if job.is_done()
-                && !self.state.switch.has_served
-                && offsets.at_source != offsets.copied_until
-            {
-                self.state.warn(format!("the stream '{}' in virtual host '{}' has other offsets: its end at offset {} of the source is offset {} in this broker", job.queue, job.vhost, offsets.at_source, offsets.copied_until));
-            }
-        }
-        Ok(())
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use serde_json::Value as Json;
 use warren_core::topology::{
-    Bind, Destination, ExchangeRecord, Policy, QueueRecord, SET_ASIDE_PREFIX, Topology, Vhost,
+    Bind, Destination, ExchangeRecord, Policy, QUARANTINE_PREFIX, QueueRecord, Topology, Vhost,
 };
 use warren_json::tables::of_table;
 
@@ -92,7 +92,7 @@ pub(crate) fn is_declared(exchange: &ExchangeRecord) -> bool {
 pub(crate) fn is_copied(queue: &QueueRecord) -> bool {
     queue.exclusive_owner.is_none()
         && queue.delayed_exchange().is_none()
-        && !queue.name.starts_with(SET_ASIDE_PREFIX)
+        && !queue.name.starts_with(QUARANTINE_PREFIX)
 }
 
 /// Returns the bindings of a virtual host by a text with all their fields.

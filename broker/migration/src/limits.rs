@@ -2,26 +2,26 @@
 
 use std::time::Duration;
 
-/// Queues of a migration that move at the same time. Each mover has one connection to the source.
+/// How many queues are transferred concurrently. Each mover has one connection to the source.
 pub(crate) const MIGRATION_MOVERS: usize = 4;
 
-/// Bytes of messages that a mover publishes before it waits for their confirms. A larger message needs a reservation.
+/// Bytes that a mover publishes before it waits for confirms. A larger message needs a memory reservation.
 pub(crate) const MIGRATION_BATCH_BYTES: usize = 1 << 20;
 
-/// Unacknowledged messages of a mover. After a lost connection, up to twice as many may arrive again.
+/// Maximum unacknowledged messages per mover. After a lost connection, up to twice as many can be duplicated.
 pub(crate) const MIGRATION_WINDOW: u16 = 2_048;
 
-/// Bytes of these messages, estimated from earlier ones.
+/// Maximum bytes of unacknowledged messages per mover, estimated from the sizes seen so far.
 pub(crate) const MIGRATION_WINDOW_BYTES: u64 = 16 << 20;
 
-/// Time in which a broker has to answer a mover. After that, the mover connects again.
+/// How long a mover waits for a broker before it reconnects.
 pub(crate) const MIGRATION_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Warnings or blockers in the plan and the status of a migration. Further ones are only counted.
+/// Maximum warnings or blockers in a plan. The rest are only counted.
 pub(crate) const MIGRATION_NOTES: usize = 100;
 
-/// A response of a migration's source may have the memory limit divided by this number, up to [`warren_definitions::limits::DEFINITIONS_BYTES`].
+/// A response from the source may be as large as the memory limit divided by this, up to the size limit for definitions.
 pub(crate) const MIGRATION_RESPONSE_SHARE: u64 = 16;
 
-/// A list of a migration's source may have one entry for this many bytes of the memory limit.
+/// A list from the source may have one entry per this many bytes of the memory limit.
 pub(crate) const MIGRATION_ENTRY_BYTES: u64 = 4 << 10;

@@ -1,8 +1,8 @@
-//! The shovels and federation links of the source, which the plan checks.
+//! Finds the source's shovels and federation links.
 //!
-//! A shovel whose URI has no host connects inside the source, as does the downstream end of a federation link. The lockout cannot
-//! stop them. One that publishes would keep a virtual host in use on both brokers. Its messages would miss the queues that clients
-//! bind here, and expire or overflow there.
+//! The lockout can't stop a link that connects inside the source: a shovel whose URI has no host, or the downstream end of a
+//! federation link. If one of them publishes, the virtual host is in use on both brokers. Its messages then miss the queues that
+//! clients bind here, and expire or overflow there.
 
 use std::collections::BTreeSet;
 
@@ -10,29 +10,20 @@ use serde_json::Value as Json;
 use warren_core::topology::{ApplyTo, Vhost};
 use warren_transfer::shovel::BrokerUri;
 
-use crate::plan::Plan;
-use crate::snapshot::{Parameter, Snapshot, text};
-use crate::source::SourceConnection;
-use crate::status::names;
+use crate::names::label;
 
-/// Points to the replacement for each kind of link. A shovel in the place of a federated queue can lose messages.
-pub(crate) const SEE_GUIDE: &str =
-    "as 'Shovels and federation' in the guide 'Migrating from RabbitMQ' describes";
+/// Replacing a link safely takes more steps than fit into a message.
+pub(crate) const SEE_GUIDE: &str = "see 'Migrating shovels and federation' in the documentation";
 
-/// The remedy for the link of a federated exchange. Its steps need more room than a warning has.
-const REPLACE_LINKS: &str = "Replace each link with a queue and a shovel, as 'Replace a federation link' in the guide 'Migrating from \
-                             RabbitMQ' describes. Do not edit its policy or upstream before that, because RabbitMQ then drops the \
-                             backlog of all their links";
-
-/// The links that use the virtual hosts of a migration, each as `NAME in VHOST`.
+/// The labels of the links that use the migrated virtual hosts.
 #[derive(Debug, Default)]
 pub(crate) struct Links {
     /// The shovels that publish inside the source.
-    inbound: Vec<String>,
+    pub(crate) inbound: Vec<String>,
     /// The shovels with the protocol `local` of RabbitMQ 4.2, which ignores the host of a URI, and has no connection.
-    local: Vec<String>,
+    pub(crate) local: Vec<String>,
     /// The other links of virtual hosts that stay, whose URIs name one that moves.
-    outside: Vec<String>,
+    pub(crate) outside: Vec<String>,
 }
 
 impl Links {
@@ -45,7 +36,7 @@ impl Links {
         let mut links = Self::default();
         for parameter in parameters {
             let vhost = text(parameter, "vhost");
-            let label = format!("{} in {vhost}", text(parameter, "name"));
+            let label = label(vhost, text(parameter, "name"));
             let [from, to, mut upstream] =
                 ["src-uri", "dest-uri", "uri"].map(|field| uris(&parameter["value"][field]));
             // Without a path, an upstream has the virtual host of its link.
@@ -82,82 +73,19 @@ fn parsed(uris: &[&str]) -> impl Iterator<Item = BrokerUri> {
     uris.iter().filter_map(|it| BrokerUri::parse(it).ok())
 }
 
-impl Plan {
-    pub(crate) fn check_links(&mut self, snapshot: &Snapshot, connections: &[SourceConnection]) {
-        let Links {
-            inbound,
-            local,
-            outside,
-        } = &snapshot.links;
-        if !local.is_empty() {
-            self.blockers.push(format!(
-                "the shovels {} have the protocol local, and would keep using the source after the switch, whatever their URIs are. \
-                 Change it to amqp091, with a login and the address that your applications use",
-                names(local)
-            ));
-        }
-        if !inbound.is_empty() {
-            self.blockers.push(format!(
-                "the shovels {} would still publish inside the source after the switch, and their messages could be lost. Give them \
-                 a durable src-queue and the ack-mode on-confirm, and write a login and the address that your applications use into \
-                 their URIs. For messages with a user_id, that user needs the tag impersonator. Check that they run again. Or delete them, \
-                 and create them in this broker after the switch",
-                names(inbound)
-            ));
-        }
-        if !outside.is_empty() {
-            self.warnings.push(format!(
-                "the shovels or federation upstreams {} stay at the source, and name a virtual host that moves. If that URI leads \
-                 to the source, give a shovel a durable src-queue, and then the address that your applications use. An upstream \
-                 cannot follow. {REPLACE_LINKS}",
-                names(outside)
-            ));
-        }
-        let internal = connections.iter().filter(|it| it.is_internal());
-        let used: BTreeSet<_> = internal.map(|it| &it.vhost).collect();
-        if !used.is_empty() && !snapshot.is_of_warren {
-            self.warnings.push(format!(
-                "the source has internal connections to the virtual hosts {}. The plan cannot see static shovels; if its \
-                 configuration file has some, give them the address that your applications use, or their messages can be lost",
-                names(used)
-            ));
-        }
-        for vhost in snapshot.topology.vhosts() {
-            self.check_federation(snapshot, vhost);
-        }
-        self.warnings
-            .extend(snapshot.parameters.iter().map(plugin_warning));
-    }
+/// Returns a string field of a JSON object, or an empty string.
+pub(crate) fn text<'a>(entry: &'a Json, field: &str) -> &'a str {
+    entry[field].as_str().unwrap_or_default()
+}
 
-    fn check_federation(&mut self, snapshot: &Snapshot, vhost: &Vhost) {
-        let name = vhost.name();
-        for policy in vhost.policies().filter(|it| it.names_upstream()) {
-            self.warnings.push(format!(
-                "the policy '{}' in virtual host '{name}' will not federate. For each federated queue, let its consumers also consume at the upstream. \
-                 A shovel would take all messages, even beyond the queue's length limit or time to live. \
-                 For each federated exchange, bind a durable queue at the upstream, and shovel it to the exchange. \
-                 A shovel counts no hops, so messages would circle if the upstream also federates from here",
-                policy.name
-            ));
-        }
-        let has_upstream = snapshot
-            .parameters
-            .iter()
-            .any(|it| *it.vhost == **name && it.component == "federation-upstream");
-        // RabbitMQ federates neither the default exchange nor internal ones.
-        let federated: BTreeSet<_> = vhost
-            .exchanges()
-            .filter(|it| !it.name.is_empty() && !it.internal && may_be_federated(vhost, &it.name))
-            .map(|it| &it.name)
-            .collect();
-        if has_upstream && !federated.is_empty() {
-            self.blockers.push(format!(
-                "in virtual host '{name}', the federation links of the exchanges {} would still publish at the source after the switch, \
-                 and their messages could be lost. {REPLACE_LINKS}. If no exchange needs the policy, apply it only to queues",
-                names(federated)
-            ));
-        }
-    }
+/// Returns the labels of the exchanges that a federation policy applies to.
+pub(crate) fn federated_exchanges(vhost: &Vhost) -> BTreeSet<String> {
+    // RabbitMQ federates neither the default exchange nor internal ones.
+    vhost
+        .exchanges()
+        .filter(|it| !it.name.is_empty() && !it.internal && may_be_federated(vhost, &it.name))
+        .map(|it| label(&it.vhost, &it.name))
+        .collect()
 }
 
 /// Returns whether one of the exchange's policies with the highest priority names an upstream. RabbitMQ selects any of them.
@@ -172,30 +100,12 @@ fn may_be_federated(vhost: &Vhost, exchange: &str) -> bool {
         .any(|it| it.names_upstream())
 }
 
-fn plugin_warning(
-    Parameter {
-        vhost,
-        component,
-        name,
-    }: &Parameter,
-) -> String {
-    let remedy = match component.as_str() {
-        "shovel" => {
-            "from the switch on, it works only with the address that your applications use. Before the finish, create it in this \
-             broker, and delete it there. Without a durable src-queue and the ack-mode on-confirm, it loses messages in each interruption. \
-             For an undo, it needs a dest-exchange or a dest-queue. In this broker, it removes user_id if its dest-uri has a host"
-        }
-        "federation-upstream" => "delete it there when you have replaced its links",
-        _ => "Warren lacks its plugin",
-    };
-    format!("the {component} '{name}' in virtual host '{vhost}' stays at the source; {remedy}")
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::snapshot::Snapshot;
 
     #[test]
     fn links_are_found_by_their_uris() {
@@ -213,9 +123,9 @@ mod tests {
         let links = Links::find(parameters.iter(), &["a", "/"].map(String::from).into());
         assert_eq!(
             links.inbound,
-            ["remote in a", "neighbour in b", "within in a"]
+            ["'remote' in 'a'", "'neighbour' in 'b'", "'within' in 'a'"]
         );
-        assert_eq!(links.outside, ["from in b", "upstream in b"]);
+        assert_eq!(links.outside, ["'from' in 'b'", "'upstream' in 'b'"]);
     }
 
     #[test]

@@ -1,88 +1,71 @@
-//! Keeps the applications out of the source, and lets the movers in.
+//! Keeps applications out of the source while letting the movers in.
 //!
-//! Each user of the virtual hosts gets the connection limit 0. A limit for a virtual host would lock out the movers, too.
-//! A user who also has other virtual hosts loses its permissions instead, because its other applications have to continue.
+//! Each user of the migrated virtual hosts gets a connection limit of 0, because a limit on the virtual host would lock out the
+//! movers too. A user who also works in other virtual hosts loses its permissions instead, so that those keep working.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use axum::http::StatusCode;
 use futures::future::try_join_all;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
+use warren_contract::migration::Phase;
 
+use crate::names::names;
+use crate::report::Report;
 use crate::run::Run;
-use crate::snapshot::Snapshot;
 use crate::source::{Source, SourceConnection, has_status, path};
-use crate::state::MOVER_PREFIX;
-use crate::status::names;
+use crate::state::{Lockout, Permissions, USER_PREFIX};
 
 const CONNECTION_LIMIT: &str = "max-connections";
 
-/// Time after which a connection is closed again. RabbitMQ lists it for 30 seconds if its client does not answer.
+/// How long to wait before closing a connection again. RabbitMQ keeps listing it for 30 seconds if its client is unresponsive.
 const CLOSING_TIME: Duration = Duration::from_secs(60);
 
-/// Connections that are closed at the same time.
+/// How many connections are closed concurrently.
 const CLOSED_AT_ONCE: usize = 16;
 
-/// Time in which a connection that has passed the limits appears in the lists of the source.
+/// How long a connection that slipped past the limits takes to show up in the source's lists.
 const LISTING_TIME: Duration = Duration::from_millis(200);
 
-/// Attempts to find the source without new connections.
+/// How many times one pass looks for new connections before it reports them.
 const ATTEMPTS: usize = 10;
 
-/// The settings of the source before the lockout.
-#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Lockout {
-    /// The connection limits by user. `None`: the user had none.
-    limits: BTreeMap<String, Option<i64>>,
-    /// The removed permissions.
-    permissions: Vec<Permissions>,
+/// What happens to the source's virtual hosts when a migration ends.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum CleanUp {
+    /// A connection limit of 0 on each virtual host replaces the lockout of its users. That also stops users from LDAP or OAuth,
+    /// and clearing it is all it takes to reopen the source.
+    Close,
+    /// They are deleted, which tells the operator that their tenants have left.
+    Delete,
+    /// They stay as they are.
+    Keep,
 }
 
-/// The permissions of a user in a virtual host.
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Permissions {
-    pub(crate) user: String,
-    pub(crate) vhost: String,
-    configure: String,
-    write: String,
-    read: String,
-}
-
-impl Permissions {
-    fn path(&self) -> String {
-        path("permissions", &[&self.vhost, &self.user])
-    }
-}
-
-impl Lockout {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.limits.is_empty() && self.permissions.is_empty()
-    }
-
-    fn users(&self) -> BTreeSet<String> {
-        let without_permissions = self.permissions.iter().map(|it| &it.user);
-        self.limits
-            .keys()
-            .chain(without_permissions)
-            .cloned()
-            .collect()
-    }
-}
-
-/// The connections to the virtual hosts of the source at one check.
+/// The connections that a check found in the migrated virtual hosts.
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
-    /// The users whose connections the check has closed.
+    /// The users whose connections it closed.
     pub(crate) closed: BTreeSet<String>,
-    /// The virtual hosts in which shovels or federation links of the source run.
+    /// The virtual hosts in which the source runs shovels or federation links. Those can't be disconnected.
     pub(crate) internal: BTreeSet<String>,
 }
 
-/// Returns the users with permissions outside of `vhosts`.
+impl Clients {
+    /// Describes clients that get past the lockout.
+    pub(crate) fn complaint(&self) -> String {
+        format!(
+            "the users {} keep connecting to the source. Stop their applications, or point them at this broker",
+            names(&self.closed)
+        )
+    }
+}
+
+/// Returns the users with permissions outside `vhosts`.
 pub(crate) fn users_of_other_vhosts<'a>(
     all: &'a [Permissions],
     vhosts: &BTreeSet<String>,
@@ -107,120 +90,124 @@ pub(crate) async fn connection_limits(source: &Source) -> Result<BTreeMap<String
         .collect())
 }
 
+/// The migration's own access.
 impl Run<'_> {
-    /// Creates the user of the movers, unless it exists, and the policy for messages that they set aside.
-    pub(crate) async fn admit_movers(&self) -> Result<()> {
-        let mover = self.state.mover();
-        let missing = &self.vhosts_without_movers().await? & &self.vhosts_at_source().await?;
-        if missing.is_empty() {
-            return Ok(());
+    /// Gives the temporary user access to the migrated virtual hosts, and sets the policy for quarantine queues.
+    pub(crate) async fn grant_access(&self) -> Result<()> {
+        let user = self.state.user();
+        let mut missing = self.vhosts_at_source().await?;
+        for permissions in self.source.permissions().await? {
+            if permissions.user == user {
+                missing.remove(&permissions.vhost);
+            }
         }
-        // The tag permits messages with the `user_id` of others.
-        let user = json!({"password": self.state.mover_password, "tags": "impersonator"});
-        self.source.put(&path("users", &[&mover]), &user).await?;
         let everything = json!({"configure": ".*", "write": ".*", "read": ".*"});
-        // Only the policy with the highest priority applies, so no other one gives these queues a TTL or a length limit.
-        let policy = json!({"pattern": format!("^{}", self.state.set_aside_prefix()), "apply-to": "queues", "priority": i32::MAX, "definition": {"overflow": "reject-publish"}});
-        for vhost in missing {
+        // Only the highest-priority policy applies, so this one shields the queues from any TTL or length limit.
+        let policy = json!({
+            "pattern": format!("^{}", self.state.quarantine_prefix()),
+            "apply-to": "queues",
+            "priority": i32::MAX,
+            "definition": {"overflow": "reject-publish"},
+        });
+        for vhost in &missing {
             self.source
-                .put(&path("policies", &[&vhost, &mover]), &policy)
+                .put(&path("policies", &[vhost, &user]), &policy)
                 .await?;
             self.source
-                .put(&path("permissions", &[&vhost, &mover]), &everything)
+                .put(&path("permissions", &[vhost, &user]), &everything)
                 .await?;
         }
         Ok(())
     }
 
-    /// Lets the movers into the source again during a switch. RabbitMQ can lose their user when it loads its definitions at a restart.
+    /// Undoes [`Self::grant_access`].
+    pub(crate) async fn revoke_access(&self) -> Result<()> {
+        let user = self.state.user();
+        for vhost in &self.state.copy.vhosts {
+            for list in ["policies", "permissions"] {
+                self.source.delete(&path(list, &[vhost, &user])).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Enters the final phase `next`, leaves the source's virtual hosts as `clean_up` says, and deletes the temporary user.
     ///
-    /// # Errors
-    /// An administrator has deleted the user to give the teams back to the source, or one of the brokers was restored.
-    pub(crate) async fn readmit_movers(&mut self) -> Result<()> {
-        self.report.lockout_ended = self.has_lockout_ended().await?;
-        if self.state.settings.message_queue.is_none() {
-            ensure!(
-                !self.report.lockout_ended,
-                "this broker was restored from a backup, and the source has ended its lockout since then. If the source serves the \
-                 clients, repeat the undo; messages can arrive twice. If the migration was finished, finish it by force. To lock \
-                 the clients out of the source again, repeat the switch"
-            );
-            return self.admit_movers().await;
+    /// The phase is stored first, because a migration that resumed after a crash could no longer log in. So a failed clean-up
+    /// isn't retried, and becomes a warning instead.
+    pub(crate) async fn leave_source(&mut self, next: Phase, clean_up: CleanUp) -> Result<()> {
+        let user = self.state.user();
+        let mut advice = format!("Delete the user and the policies named '{user}' there");
+        if next == Phase::Finished {
+            advice += ", and keep clients out of the migrated virtual hosts. Their users may still have max-connections 0";
+            // The finish accepts the losses.
+            self.state.warnings.append(&mut self.state.losses);
         }
-        ensure!(
-            !self.report.lockout_ended,
-            "the source no longer admits the user '{}', so it may serve the teams again; undo the migration to return the messages that have moved",
-            self.state.mover()
-        );
-        Ok(())
+        let interrupted = format!("cleaning up the source was interrupted. {advice}");
+        self.state.warnings.insert(0, interrupted);
+        let lockout = self.state.cutover.lockout.clone();
+        self.state.enter(next);
+        self.store().await?;
+        self.report = Report::default();
+        let result = self.clean_up(clean_up, &lockout).await;
+        self.state.warnings.remove(0);
+        if let Err(error) = result {
+            self.state
+                .warn(format!("cannot clean up the source: {error:#}. {advice}"));
+        }
+        self.store().await
     }
 
-    /// Describes a lockout by this migration, if the source has one before the switch. `all`: the permissions of all its users.
+    async fn clean_up(&self, clean_up: CleanUp, lockout: &Lockout) -> Result<()> {
+        match clean_up {
+            CleanUp::Close => {
+                for vhost in &self.vhosts_at_source().await? {
+                    let path = path("vhost-limits", &[vhost, CONNECTION_LIMIT]);
+                    self.source.put(&path, &json!({"value": 0})).await?;
+                }
+                self.restore_users(lockout).await?;
+                self.revoke_access().await?;
+            }
+            CleanUp::Delete => {
+                for vhost in &self.state.copy.vhosts {
+                    self.source.delete(&path("vhosts", &[vhost])).await?;
+                }
+                // A user that the operator doesn't delete would otherwise still be locked out if its tenant returned.
+                self.restore_connection_limits(lockout).await?;
+            }
+            CleanUp::Keep => self.revoke_access().await?,
+        }
+        let user = path("users", &[&self.state.user()]);
+        self.source.delete(&user).await.map(drop)
+    }
+
+    /// Before the cutover, detects that the source is already locked by this migration. `all`: the permissions of all its users.
     pub(crate) fn forgotten_lockout(&self, all: &[Permissions]) -> Option<String> {
-        let mover = self.state.mover();
-        if self.state.is_trying_movers || all.iter().all(|it| it.user != mover) {
+        let user = self.state.user();
+        if self.state.cutover.is_trying_access || all.iter().all(|it| it.user != user) {
             return None;
         }
         Some(format!(
-            "the source is locked by a switch that this broker has forgotten, as after a restore of its volume, and the messages \
-             that had moved are missing. Give the source's users their earlier connection limits and permissions, and then \
-             delete the user and the policy '{mover}' there"
+            "the source is locked by a cutover that this broker has forgotten, probably because it was restored. The messages \
+             that had moved are missing. Restore the connection limits and permissions of the source's users, then delete the \
+             user and the policies named '{user}' there"
         ))
     }
+}
 
-    /// Returns whether the source has lost the movers' user for good, and may serve again.
-    ///
-    /// RabbitMQ can also lose that user in a restart, so this counts only for teams, and directly after a restore of this broker.
-    pub(crate) async fn has_lockout_ended(&mut self) -> Result<bool> {
-        if self.state.settings.message_queue.is_some() {
-            return Ok(!self.vhosts_without_movers().await?.is_empty());
-        }
-        if self.state.switch.is_restored && self.vhosts_without_movers().await? != self.state.vhosts
-        {
-            self.state.switch.is_restored = false;
-        }
-        Ok(self.state.switch.is_restored)
-    }
-
-    async fn vhosts_without_movers(&self) -> Result<BTreeSet<String>> {
-        let mover = self.state.mover();
-        let all: Vec<Permissions> = self.source.list("/api/permissions").await?;
-        let mut missing = self.state.vhosts.clone();
-        for permissions in all.iter().filter(|it| it.user == mover) {
-            missing.remove(&permissions.vhost);
-        }
-        Ok(missing)
-    }
-
-    pub(crate) async fn remove_movers(&self) -> Result<()> {
-        self.remove_mover_user().await?;
-        for vhost in &self.state.vhosts {
-            self.source
-                .delete(&path("policies", &[vhost, &self.state.mover()]))
-                .await?;
-        }
-        Ok(())
-    }
-
-    pub(crate) async fn remove_mover_user(&self) -> Result<()> {
-        self.source
-            .delete(&path("users", &[&self.state.mover()]))
-            .await
-            .map(drop)
-    }
-
-    /// Refuses new connections of applications. Each pass repeats this, because a restart of the source can load its
-    /// definitions again.
+/// The applications' access.
+impl Run<'_> {
+    /// Makes the source refuse new connections from applications.
     pub(crate) async fn lock_out(&mut self) -> Result<()> {
-        let all: Vec<Permissions> = self.source.list("/api/permissions").await?;
+        let all = self.source.permissions().await?;
         let limits = connection_limits(&self.source).await?;
-        let shared = users_of_other_vhosts(&all, &self.state.vhosts);
-        let before = &mut self.state.switch.lockout;
+        let shared = users_of_other_vhosts(&all, &self.state.copy.vhosts);
+        let before = &mut self.state.cutover.lockout;
         let mut to_limit = BTreeSet::new();
         let mut to_remove = Vec::new();
         for permissions in &all {
             let Permissions { user, vhost, .. } = permissions;
-            if !self.state.vhosts.contains(vhost) || user.starts_with(MOVER_PREFIX) {
+            if !self.state.copy.vhosts.contains(vhost) || user.starts_with(USER_PREFIX) {
                 continue;
             }
             if shared.contains(user.as_str()) {
@@ -228,7 +215,7 @@ impl Run<'_> {
                     .permissions
                     .retain(|it| it.user != *user || it.vhost != *vhost);
                 before.permissions.push(permissions.clone());
-                to_remove.push(permissions.path());
+                to_remove.push(path("permissions", &[vhost, user]));
                 continue;
             }
             let limit = limits.get(user).copied();
@@ -237,7 +224,7 @@ impl Run<'_> {
                 to_limit.insert(user);
             }
         }
-        // An undo needs the earlier values, even if this node stops after the first change.
+        // Store the old values before changing any, so that they survive a crash.
         self.store().await?;
         for user in to_limit {
             self.set_connection_limit(user, Some(0)).await?;
@@ -245,62 +232,37 @@ impl Run<'_> {
         for path in to_remove {
             unless_unknown(self.source.delete(&path).await.map(drop))?;
         }
-        // A user can get another virtual host after the switch, for example by the undo of another migration.
+        // A locked user may have gained another virtual host since. It has just lost its permissions here, so lift its limit.
         for user in shared {
-            if let Some(&limit) = self.state.switch.lockout.limits.get(user) {
+            if let Some(&limit) = self.state.cutover.lockout.limits.get(user) {
                 self.set_connection_limit(user, limit).await?;
-                self.state.switch.lockout.limits.remove(user);
+                self.state.cutover.lockout.limits.remove(user);
             }
         }
         Ok(())
     }
 
-    /// Names the copied users whom the source will refuse after the lockout, for example in a virtual host that was created again.
-    pub(crate) fn warn_about_missing_permissions(&mut self, source: &Snapshot) {
-        let removed = self.state.switch.lockout.permissions.iter();
-        let permitted: BTreeSet<(&str, &str)> = source
-            .topology
-            .permissions()
-            .map(|it| (&*it.user, &*it.vhost))
-            .chain(removed.map(|it| (&*it.user, &*it.vhost)))
-            .collect();
-        let missing: Vec<_> = self
-            .topology()
-            .permissions()
-            .filter(|it| {
-                self.state.copied_users.contains(&*it.user)
-                    && self.state.vhosts.contains(&*it.vhost)
-                    && !permitted.contains(&(&*it.user, &*it.vhost))
-            })
-            .map(|it| format!("{} in {}", it.user, it.vhost))
-            .collect();
-        if !missing.is_empty() {
-            self.state.warn(format!(
-                "the users {} have no permissions at the source, which refuses their applications; set them there",
-                names(missing)
-            ));
-        }
-    }
-
-    /// Gives the users of the source their earlier limits and permissions.
+    /// Readmits the source's clients.
     pub(crate) async fn end_lockout(&mut self) -> Result<()> {
-        let before = &self.state.switch.lockout;
-        self.restore_connection_limits(before).await?;
-        for permissions in &before.permissions {
-            unless_unknown(
-                self.source
-                    .put(&permissions.path(), &json!(permissions))
-                    .await,
-            )?;
-        }
-        self.state.switch.lockout = Lockout::default();
+        self.restore_users(&self.state.cutover.lockout).await?;
+        self.state.cutover.lockout = Lockout::default();
         self.store().await
     }
 
-    pub(crate) async fn restore_connection_limits(&self, before: &Lockout) -> Result<()> {
+    /// Gives the source's users their limits and permissions back.
+    async fn restore_users(&self, before: &Lockout) -> Result<()> {
+        self.restore_connection_limits(before).await?;
+        for permissions in &before.permissions {
+            let path = path("permissions", &[&permissions.vhost, &permissions.user]);
+            unless_unknown(self.source.put(&path, &json!(permissions)).await)?;
+        }
+        Ok(())
+    }
+
+    async fn restore_connection_limits(&self, before: &Lockout) -> Result<()> {
         let current = connection_limits(&self.source).await?;
         for (user, limit) in &before.limits {
-            // RabbitMQ 3 responds with status 500 for a deleted user, which would keep all further users locked out.
+            // Skip deleted users. RabbitMQ 3 answers them with status 500, which would keep the rest locked out.
             if current.contains_key(user) {
                 self.set_connection_limit(user, *limit).await?;
             }
@@ -316,19 +278,11 @@ impl Run<'_> {
         })
     }
 
-    /// Refuses all connections to the virtual hosts of the source, including those of users from LDAP or OAuth.
-    /// The users get their earlier limits, which they need if they get other virtual hosts.
-    pub(crate) async fn close_source_for_good(&self, lockout: &Lockout) -> Result<()> {
-        for vhost in &self.vhosts_at_source().await? {
-            let path = path("vhost-limits", &[vhost, CONNECTION_LIMIT]);
-            self.source.put(&path, &json!({"value": 0})).await?;
-        }
-        self.restore_connection_limits(lockout).await
-    }
-
-    /// Closes the connections of applications until a check finds no new one. Their unacknowledged messages return to the queues.
+    /// Closes applications' connections until no new one appears. Their unacknowledged messages return to the queues.
     pub(crate) async fn close_all_clients(&mut self) -> Result<()> {
-        let users = self.state.switch.lockout.users();
+        let lockout = &self.state.cutover.lockout;
+        let mut users: BTreeSet<_> = lockout.limits.keys().cloned().collect();
+        users.extend(lockout.permissions.iter().map(|it| it.user.clone()));
         let mut clients = self.close_clients(&users).await?;
         for _ in 0..ATTEMPTS {
             sleep(LISTING_TIME).await;
@@ -340,62 +294,60 @@ impl Run<'_> {
         bail!(clients.complaint())
     }
 
-    /// Closes the connections of applications, and those that earlier movers have left behind.
+    /// Closes the connections of applications, and those that earlier movers left behind.
     ///
-    /// RabbitMQ 4 adds a connection to its list after up to five seconds. The connections of `users` are found at once.
+    /// RabbitMQ 4 takes up to five seconds to add a connection to its full list, but finds those of named `users` at once.
     pub(crate) async fn close_clients(&mut self, users: &BTreeSet<String>) -> Result<Clients> {
-        let mover = self.state.mover();
+        let own_user = self.state.user();
         let all = "/api/connections?disable_stats=true&columns=name,vhost,user";
         let mut connections: Vec<SourceConnection> = self.source.list(all).await?;
-        for user in users.iter().chain([&mover]) {
+        for user in users.iter().chain([&own_user]) {
             connections.extend(self.connections_of(user).await?);
         }
-        connections.retain(|it| self.state.vhosts.contains(&it.vhost));
+        connections.retain(|it| self.state.copy.vhosts.contains(&it.vhost));
         let internal = connections.extract_if(.., |it| it.is_internal());
-        let mut clients = Clients {
-            internal: internal.map(|it| it.vhost).collect(),
-            ..Clients::default()
-        };
+        let internal = internal.map(|it| it.vhost).collect();
+        let mut closed = self.close(connections).await?;
+        closed.remove(&own_user);
+        if !closed.is_empty() {
+            self.memory.ledger.record_clients();
+        }
+        Ok(Clients { closed, internal })
+    }
+
+    /// Closes the connections that earlier movers left behind, which can hold unacknowledged messages.
+    pub(crate) async fn close_stale_movers(&mut self) -> Result<()> {
+        let connections = self.connections_of(&self.state.user()).await?;
+        self.close(connections).await.map(drop)
+    }
+
+    /// Closes connections, and returns the users of those that were still open.
+    async fn close(&mut self, mut connections: Vec<SourceConnection>) -> Result<BTreeSet<String>> {
         let closing = &mut self.memory.closing;
         closing.retain(|_, since| since.elapsed() < CLOSING_TIME);
         connections.retain(|it| !closing.contains_key(&it.name));
         connections.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         connections.dedup_by(|one, other| one.name == other.name);
+        let mut users = BTreeSet::new();
         for part in connections.chunks(CLOSED_AT_ONCE) {
             let were_open = try_join_all(part.iter().map(|it| close(&self.source, it))).await?;
             for (connection, was_open) in part.iter().zip(were_open) {
-                if !was_open {
-                    continue;
-                }
-                closing.insert(connection.name.clone(), Instant::now());
-                if connection.user != mover {
-                    clients.closed.insert(connection.user.clone());
+                if was_open {
+                    closing.insert(connection.name.clone(), Instant::now());
+                    users.insert(connection.user.clone());
                 }
             }
         }
-        if !clients.closed.is_empty() {
-            self.memory.ledger.record_clients();
-        }
-        Ok(clients)
+        Ok(users)
     }
 
     async fn connections_of(&self, user: &str) -> Result<Vec<SourceConnection>> {
         let path = path("connections/username", &[user]) + "?columns=name,vhost,user";
         match self.source.list(&path).await {
-            // Early releases of RabbitMQ 3 lack this list, but their list of all connections is current.
+            // Early releases of RabbitMQ 3 lack this endpoint, but their full list is always current.
             Err(error) if has_status(&error, StatusCode::NOT_FOUND) => Ok(Vec::new()),
             result => result,
         }
-    }
-}
-
-impl Clients {
-    /// Describes clients that the lockout does not stop.
-    pub(crate) fn complaint(&self) -> String {
-        format!(
-            "clients still connect to the source, with the users {}; stop them, or give them the address of this broker",
-            names(&self.closed)
-        )
     }
 }
 
@@ -408,7 +360,7 @@ async fn close(source: &Source, connection: &SourceConnection) -> Result<bool> {
         .with_context(|| format!("cannot close the connection {}", connection.name))
 }
 
-/// Ignores the refusal to change a user that the source does not store, because it is deleted or part of the configuration.
+/// Ignores the error for a user that the source doesn't store, because it was deleted or comes from the configuration.
 fn unless_unknown(result: Result<()>) -> Result<()> {
     match result {
         Err(error)

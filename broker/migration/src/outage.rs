@@ -1,26 +1,25 @@
-//! Nodes of a RabbitMQ cluster that are down.
+//! Detects failed nodes in a RabbitMQ cluster.
 //!
-//! The other nodes still answer then, but their lists can lack the queues, bindings and clients of that node. An object that is
-//! absent from such a list has not been deleted, and a source that looks empty may still have messages.
+//! The remaining nodes keep answering, but their lists can omit the failed node's queues, bindings and clients. So during an
+//! outage, a missing object hasn't necessarily been deleted, and a source that looks empty may still hold messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use serde::Deserialize;
 
-use crate::run::Run;
 use crate::source::Source;
 
 /// The reason why the lists of the source may be incomplete.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum Outage {
     #[error(
-        "node {node} of the source is down or cut off, so its queues, bindings and clients are unknown; start it, or remove it with \
+        "node {node} of the source is down or cut off, so its queues, bindings and clients are unknown. Start it, or remove it with \
          `rabbitmqctl forget_cluster_node`"
     )]
     Node { node: String },
     #[error(
-        "virtual host '{vhost}' does not run on node {node} of the source, so its queues and bindings are unknown; wait until the \
+        "virtual host '{vhost}' is not running on node {node} of the source, so its queues and bindings are unknown. Wait until the \
          node has started, or use `rabbitmqctl restart_vhost`"
     )]
     Vhost { vhost: String, node: String },
@@ -72,19 +71,5 @@ impl Outage {
             }
         }
         Ok(None)
-    }
-}
-
-impl Run<'_> {
-    /// Checks the source during a switch or an undo. An outage leaves a lasting warning.
-    pub(crate) async fn find_outage(&mut self) -> Result<Option<Outage>> {
-        let outage = Outage::find(&self.source, &self.state.vhosts).await?;
-        if outage.is_some() {
-            self.memory.ledger.record_failure();
-            let warning = "a node or a virtual host of the source was down. If it had messages, RabbitMQ may have lost some: transient ones, \
-                           those that a mirror lacked, and all of a forgotten node. This broker cannot detect each such loss";
-            self.state.warn(warning.to_owned());
-        }
-        Ok(outage)
     }
 }

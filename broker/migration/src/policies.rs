@@ -9,8 +9,9 @@ use std::sync::Arc;
 use anyhow::Result;
 use serde::{Deserialize, Deserializer};
 use warren_amqp::Value;
-use warren_core::topology::{EffectivePolicy, Policy, Topology, Vhost, policy_key_applies};
+use warren_core::topology::{EffectivePolicy, Policy, Vhost, policy_key_applies};
 
+use crate::names::label;
 use crate::snapshot::Snapshot;
 use crate::source::Source;
 
@@ -30,14 +31,6 @@ const QUEUE_KEYS: [&str; 10] = [
 
 const EXCHANGE_KEYS: [&str; 1] = ["alternate-exchange"];
 
-/// The descriptions of all conflicts.
-#[derive(Default)]
-pub(crate) struct PolicyConflicts {
-    /// By virtual host and name.
-    pub(crate) queues: BTreeMap<(String, String), String>,
-    exchanges: Vec<String>,
-}
-
 /// A queue or an exchange, with the names of the policies that the source applies.
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -50,46 +43,32 @@ struct Listed {
     operator_policy: Option<String>,
 }
 
-impl PolicyConflicts {
-    /// Compares the policies that this broker selects in `ours` with those that the source reports.
-    pub(crate) async fn find(ours: &Topology, source: &Source, theirs: &Snapshot) -> Result<Self> {
-        let mut conflicts = Self::default();
-        let has_policies = |it: &Topology| it.vhosts().flat_map(Vhost::policies).next().is_some();
-        if theirs.is_of_warren || !has_policies(ours) && !has_policies(&theirs.topology) {
-            return Ok(conflicts);
-        }
-        for listed in list_queues(source).await? {
-            let Some(queue) = ours.queue(&listed.vhost, &listed.name) else {
-                continue;
-            };
+/// Describes each object for which this broker would select other policy values than the source reports.
+pub(crate) async fn policy_conflicts(source: &Source, snapshot: &Snapshot) -> Result<Vec<String>> {
+    let mut conflicts = Vec::new();
+    let topology = &snapshot.topology;
+    if snapshot.is_of_warren || topology.vhosts().flat_map(Vhost::policies).next().is_none() {
+        return Ok(conflicts);
+    }
+    for listed in list_queues(source).await? {
+        if let Some(queue) = topology.queue(&listed.vhost, &listed.name) {
             let keys = QUEUE_KEYS
                 .into_iter()
                 .filter(|key| policy_key_applies(key, queue.queue_type()));
-            if let Some(text) = listed.conflict("queue", keys, &ours.policy_of(queue), theirs) {
-                conflicts.queues.insert((listed.vhost, listed.name), text);
-            }
+            conflicts.extend(listed.conflict("queue", keys, &topology.policy_of(queue), snapshot));
         }
-        let path = "/api/exchanges?disable_stats=true&columns=vhost,name,policy";
-        for listed in source.list::<Listed>(path).await? {
-            if let Some(vhost) = ours.vhost(&listed.vhost)
-                && !listed.name.is_empty()
-                && vhost.exchange(&listed.name).is_some()
-            {
-                let here = vhost.policy_of_exchange(&listed.name);
-                conflicts.exchanges.extend(listed.conflict(
-                    "exchange",
-                    EXCHANGE_KEYS,
-                    &here,
-                    theirs,
-                ));
-            }
+    }
+    let path = "/api/exchanges?disable_stats=true&columns=vhost,name,policy";
+    for listed in source.list::<Listed>(path).await? {
+        if let Some(vhost) = topology.vhost(&listed.vhost)
+            && !listed.name.is_empty()
+            && vhost.exchange(&listed.name).is_some()
+        {
+            let here = vhost.policy_of_exchange(&listed.name);
+            conflicts.extend(listed.conflict("exchange", EXCHANGE_KEYS, &here, snapshot));
         }
-        Ok(conflicts)
     }
-
-    pub(crate) fn into_texts(self) -> impl Iterator<Item = String> {
-        self.queues.into_values().chain(self.exchanges)
-    }
+    Ok(conflicts)
 }
 
 impl Listed {
@@ -117,10 +96,9 @@ impl Listed {
             return None;
         }
         Some(format!(
-            "the {kind} '{} in {}' has {} at the source and {} in this broker, with other values for {}; both brokers need \
-             the same policies, with different priorities, and without keys that only one applies to this type of {kind}",
-            self.name,
-            self.vhost,
+            "the {kind} {} has {} at the source but would get {} here, with other values for {}. Give the policies distinct \
+             priorities, and remove keys that don't apply to this type of {kind}",
+            label(&self.vhost, &self.name),
             describe(&there),
             describe(here),
             different.join(", ")

@@ -1,20 +1,20 @@
-//! The definitions of the source's virtual hosts at one time.
+//! A snapshot of the source's definitions, loaded into a scratch topology so that it can be queried like our own.
 
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
 use serde_json::{Value as Json, json};
-use warren_core::topology::{SET_ASIDE_PREFIX, SOURCE_VHOST, SUBSCRIBERS, Topology};
+use warren_core::topology::{QUARANTINE_PREFIX, SOURCE_VHOST, SUBSCRIBERS, Topology};
 use warren_definitions::check::trial_topology;
 use warren_definitions::{Definitions, GENERATED_PREFIX, Skipped};
 use warren_json::size::parsed_bytes;
 use warren_platform::blocking;
 use warren_transfer::amqp_client::PRODUCT;
 
-use crate::links::Links;
+use crate::links::{Links, text};
 use crate::outage::Outage;
 use crate::source::{DELAYED_PREFIX, Source, parse};
-use crate::state::MOVER_PREFIX;
+use crate::state::USER_PREFIX;
 
 const EXPORT: &str = "/api/definitions";
 const EXCHANGES: &str = "/api/exchanges?disable_stats=true&columns=vhost,name,type,durable,auto_delete,internal,arguments";
@@ -112,7 +112,7 @@ impl Snapshot {
         select_users(&mut export, selected.is_empty());
         select_queues(&mut export);
         retain(&mut export, "policies", |it| {
-            !text(it, "name").starts_with(MOVER_PREFIX)
+            !text(it, "name").starts_with(USER_PREFIX)
         });
         let is_of_warren = export["product_name"] == PRODUCT;
         if !is_of_warren {
@@ -149,13 +149,6 @@ impl Snapshot {
         }
     }
 
-    /// Returns whether the source deletes this queue when it is unused.
-    pub(crate) fn expires(&self, vhost: &str, name: &str) -> bool {
-        self.topology
-            .queue(vhost, name)
-            .is_some_and(|it| self.topology.settings(it).expires.is_some())
-    }
-
     /// Returns the requests that create all objects.
     pub(crate) async fn definitions(&self, source: &Source) -> Result<Definitions> {
         let memory = source.reserve(parsed_bytes(&self.document))?;
@@ -165,16 +158,16 @@ impl Snapshot {
     }
 }
 
-/// Keeps the users of the selected virtual hosts, or all users. Movers are no users of the installation.
+/// Keeps the users of the selected virtual hosts, or all users. Migrations' temporary users are never copied.
 fn select_users(export: &mut Json, selects_all: bool) {
     retain(export, "permissions", |it| {
-        !text(it, "user").starts_with(MOVER_PREFIX)
+        !text(it, "user").starts_with(USER_PREFIX)
     });
     let permissions = entries(export, "permissions").chain(entries(export, "topic_permissions"));
     let permitted: BTreeSet<String> = permissions.map(|it| text(it, "user").to_owned()).collect();
     retain(export, "users", |user| {
         let name = text(user, "name");
-        permitted.contains(name) || selects_all && !name.starts_with(MOVER_PREFIX)
+        permitted.contains(name) || selects_all && !name.starts_with(USER_PREFIX)
     });
 }
 
@@ -183,10 +176,10 @@ fn select_queues(export: &mut Json) {
     retain(export, "queues", |it| {
         let name = text(it, "name");
         it["exclusive"] != true
-            && !name.starts_with(SET_ASIDE_PREFIX)
+            && !name.starts_with(QUARANTINE_PREFIX)
             && !name.starts_with(DELAYED_PREFIX)
     });
-    // The owner of a transient queue with a generated name declares another one. Bindings would fill the old one for ever.
+    // A client replaces its server-named transient queue when it reconnects, so bindings would fill the old one forever.
     let bound: BTreeSet<_> = entries(export, "queues")
         .filter(|it| it["durable"] != false || !text(it, "name").starts_with(GENERATED_PREFIX))
         .map(|it| key(it, "name"))
@@ -201,7 +194,7 @@ fn select_queues(export: &mut Json) {
     }
 }
 
-/// RabbitMQ exports the void value, with which a binding matches any value of a header, as a text.
+/// Repairs bindings that match any value of a header. RabbitMQ exports their void value as the string "undefined".
 fn restore_void_arguments(export: &mut Json) {
     let bindings = export["bindings"].as_array_mut().into_iter().flatten();
     for arguments in bindings.filter_map(|it| it.get_mut("arguments")?.as_object_mut()) {
@@ -212,11 +205,8 @@ fn restore_void_arguments(export: &mut Json) {
 }
 
 /// Returns the virtual hosts of each publisher and its subscriber, if only one of them is in `moving`. Both must have agreed,
-/// so that no team can hold back another.
-pub(crate) fn separated_subscriptions(
-    export: &Json,
-    moving: &BTreeSet<String>,
-) -> BTreeSet<(String, String)> {
+/// so that one tenant can't hold back another.
+fn separated_subscriptions(export: &Json, moving: &BTreeSet<String>) -> BTreeSet<(String, String)> {
     let mut permitted = BTreeSet::new();
     for policy in entries(export, "policies") {
         for subscriber in entries(&policy["definition"], SUBSCRIBERS).filter_map(Json::as_str) {
@@ -269,10 +259,6 @@ fn retain(export: &mut Json, list: &str, keeps: impl FnMut(&Json) -> bool) {
     if let Some(entries) = export[list].as_array_mut() {
         entries.retain(keeps);
     }
-}
-
-pub(crate) fn text<'a>(entry: &'a Json, field: &str) -> &'a str {
-    entry[field].as_str().unwrap_or_default()
 }
 
 /// Returns the virtual host of an entry, and the name in one of its fields.

@@ -1,4 +1,4 @@
-//! The management API of the source.
+//! A client for the source's management API.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,9 +23,12 @@ use warren_platform::https_client::{HttpsClient, HttpsError, PlainHttp};
 use warren_transfer::amqp_client::PRODUCT;
 
 use crate::limits::{MIGRATION_ENTRY_BYTES, MIGRATION_RESPONSE_SHARE};
-use crate::settings::Settings;
+use warren_transfer::shovel::Server;
 
-/// Time for one request. RabbitMQ needs long for the list of many queues.
+use crate::address::SourceAddress;
+use crate::state::{Permissions, State};
+
+/// Request timeout. RabbitMQ is slow to list many queues.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Memory for a response, as a multiple of its length: the received parts, their concatenation, and the copies of its names.
@@ -37,7 +40,7 @@ const CHANGE_RESPONSE_BYTES: u64 = 64 << 10;
 /// Pause before a request is repeated after a rate limit or an internal error.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The start of the name of the queue in which Warren keeps the messages of a delayed exchange.
+/// Prefix of the queues in which Warren keeps the messages of delayed exchanges.
 pub(crate) const DELAYED_PREFIX: &str = "amq.delayed.";
 
 /// RabbitMQ's states of a queue that does not work.
@@ -58,13 +61,14 @@ pub(crate) const CLOSE_REASON: &str = "the virtual host moves to another broker"
 pub(crate) struct Source {
     client: HttpsClient,
     alarms: Arc<Alarms>,
-    address: String,
-    authorization: String,
+    address: SourceAddress,
+    username: String,
+    password: String,
 }
 
-/// A response with the status of an error.
+/// An error response.
 #[derive(Debug, thiserror::Error)]
-#[error("the source responds to {request} with status {status}{reason}")]
+#[error("the source answered {request} with status {status}{reason}")]
 struct Refusal {
     request: String,
     status: StatusCode,
@@ -134,7 +138,9 @@ impl SourceConnection {
 pub(crate) struct Overview {
     pub(crate) product_name: String,
     pub(crate) product_version: String,
-    pub(crate) rabbitmq_version: String,
+    rabbitmq_version: String,
+    /// The setting of that name, if the source is a Warren.
+    pub(crate) rabbitmq_compatibility: Option<String>,
     /// The node that has answered.
     node: String,
     listeners: Vec<Listener>,
@@ -143,6 +149,12 @@ pub(crate) struct Overview {
 impl Overview {
     pub(crate) fn is_warren(&self) -> bool {
         self.product_name == PRODUCT
+    }
+
+    /// Returns whether the source is, or behaves like, this RabbitMQ version or a later one.
+    pub(crate) fn is_at_least(&self, version: [u32; 3]) -> bool {
+        let parts = self.rabbitmq_version.split(['.', '+', '-']);
+        parts.map_while(|it| it.parse::<u32>().ok()).ge(version)
     }
 }
 
@@ -155,31 +167,47 @@ struct Listener {
 }
 
 impl Source {
-    pub(crate) fn new(settings: &Settings, alarms: &Arc<Alarms>) -> Self {
-        let login = format!("{}:{}", settings.username, settings.password);
+    pub(crate) fn new(
+        address: &SourceAddress,
+        username: &str,
+        password: &str,
+        alarms: &Arc<Alarms>,
+    ) -> Self {
         Self {
             client: HttpsClient {
-                authorities: settings.authorities(),
+                authorities: address.authorities(),
                 plain_http: PlainHttp::Allowed,
                 timeout: TIMEOUT,
-                // Each request has its own limit.
+                // Each request sets its own limit.
                 max_response_bytes: 0,
             },
             alarms: Arc::clone(alarms),
-            address: settings.management_uri.trim_end_matches('/').to_owned(),
-            authorization: format!("Basic {}", BASE64_STANDARD.encode(login)),
+            address: address.clone(),
+            username: username.to_owned(),
+            password: password.to_owned(),
         }
     }
 
-    /// Checks that the address does not lead to this broker, whose process has the number `instance`.
+    /// Returns a client that logs in as the migration's temporary user.
+    pub(crate) fn of_migration(state: &State, alarms: &Arc<Alarms>) -> Self {
+        Self::new(&state.address, &state.user(), &state.password, alarms)
+    }
+
+    /// Returns the settings for an AMQP connection with the same credentials.
+    pub(crate) fn amqp_server(&self, uri: &str) -> Result<Server> {
+        self.address
+            .amqp_server(uri, &self.username, &self.password)
+    }
+
+    /// Checks that the address doesn't lead to this broker, which `instance` identifies.
     pub(crate) async fn check_is_other_broker(&self, instance: u128) -> Result<()> {
         let path = format!("/api/warren/migration?caller={instance:x}");
         match self.get(&path).await {
             Err(error) if has_status(&error, StatusCode::CONFLICT) => bail!(
-                "{} leads to this broker; name an address of the source that the switch does not change",
-                self.address
+                "{} leads to this broker. Use an address of the source that the cutover doesn't change",
+                self.address.management_uri
             ),
-            // RabbitMQ does not know the path.
+            // Any error response is fine, because RabbitMQ doesn't have this endpoint.
             Err(error) if !error.is::<Refusal>() => Err(error),
             _ => Ok(()),
         }
@@ -200,10 +228,44 @@ impl Source {
         self.object("/api/overview").await
     }
 
-    /// Returns all queues but the exclusive ones, which end with their connections.
+    /// Returns the permissions of all users.
+    pub(crate) async fn permissions(&self) -> Result<Vec<Permissions>> {
+        self.list("/api/permissions").await
+    }
+
+    /// Returns the names of all virtual hosts.
+    pub(crate) async fn vhosts(&self) -> Result<BTreeSet<String>> {
+        /// RabbitMQ lists a virtual host without a name while deleting it.
+        #[derive(Deserialize)]
+        struct Vhost {
+            name: Option<String>,
+        }
+        let listed: Vec<Vhost> = self
+            .list("/api/vhosts?disable_stats=true&columns=name")
+            .await?;
+        Ok(listed.into_iter().filter_map(|it| it.name).collect())
+    }
+
+    /// Returns the names of the shovels in the configuration file, or none if the shovel management plugin is disabled.
+    pub(crate) async fn static_shovels(&self) -> Result<Vec<String>> {
+        #[derive(Default, Deserialize)]
+        #[serde(default)]
+        struct Shovel {
+            name: String,
+            r#type: String,
+        }
+        let shovels: Vec<Shovel> = match self.list("/api/shovels").await {
+            Err(error) if error.is::<Refusal>() => Vec::new(),
+            result => result?,
+        };
+        let configured = shovels.into_iter().filter(|it| it.r#type == "static");
+        Ok(configured.map(|it| it.name).collect())
+    }
+
+    /// Returns all queues except exclusive ones, which end with their connections.
     ///
-    /// The count wakes each classic queue, and RabbitMQ 4 stores the dead letters in a queue only when it is idle. A crash would
-    /// lose them, so do not repeat this call each second while they cannot move.
+    /// Counting wakes every classic queue, and RabbitMQ 4 writes a queue's dead letters to disk only once it is idle. A crash
+    /// would lose them, so don't poll this while messages can't move.
     pub(crate) async fn queues(&self) -> Result<Vec<SourceQueue>> {
         let path = "/api/queues?disable_stats=true&enable_queue_totals=true&columns=vhost,name,type,state,messages,messages_unacknowledged,exclusive,auto_delete";
         let mut queues: Vec<SourceQueue> = self.list(path).await?;
@@ -227,9 +289,12 @@ impl Source {
         Ok(queues.iter().any(|it| it.name.starts_with(prefix)))
     }
 
-    /// Returns the address of the source's AMQP port. It has TLS exactly if the management API has.
+    /// Returns the source's AMQP endpoint. Unless the user has named one, it uses TLS exactly if the management API does.
     pub(crate) fn amqp_uri(&self, overview: &Overview) -> Result<String> {
-        let uri: Uri = self.address.parse()?;
+        if let Some(uri) = &self.address.amqp_uri {
+            return Ok(uri.clone());
+        }
+        let uri: Uri = self.address.management_uri.parse()?;
         let host = uri.host().unwrap_or_default();
         let (protocol, scheme) = match uri.scheme_str() {
             Some("https") => ("amqp/ssl", "amqps"),
@@ -242,7 +307,7 @@ impl Source {
             // Other nodes can have other ports.
             .min_by_key(|listener| listener.node != overview.node)
             .with_context(|| {
-                format!("the source reports no port for {scheme}; name its AMQP URI")
+                format!("the source reports no port for {scheme}. Set its AMQP URI")
             })?;
         Ok(format!("{scheme}://{host}:{}", listener.port))
     }
@@ -251,7 +316,7 @@ impl Source {
     pub(crate) fn reserve(&self, bytes: u64) -> Result<MemoryReservation> {
         self.alarms.try_reserve_response(bytes).with_context(|| {
             format!(
-                "this broker has no {bytes} bytes of memory for a response of the source; consume messages, or increase the memory limit"
+                "this broker cannot spare {bytes} bytes of memory for the source's response. Consume messages, or raise the memory limit"
             )
         })
     }
@@ -315,23 +380,27 @@ impl Source {
             max_response_bytes: usize::try_from(limit).unwrap_or(usize::MAX),
             ..self.client.clone()
         };
+        let credentials = BASE64_STANDARD.encode(format!("{}:{}", self.username, self.password));
         let request = Request::builder()
             .method(method)
-            .header(AUTHORIZATION, &self.authorization)
+            .header(AUTHORIZATION, format!("Basic {credentials}"))
             // RabbitMQ refuses to change a limit for a client that accepts only JSON.
             .header(ACCEPT, "*/*")
             .header(CONTENT_TYPE, "application/json")
             .header("x-reason", CLOSE_REASON)
             .body(Full::new(body))?;
-        let url = format!("{}{path}", self.address);
+        let url = format!(
+            "{}{path}",
+            self.address.management_uri.trim_end_matches('/')
+        );
         let path = path.split_once('?').map_or(path, |(path, _)| path);
         let response = match client.send(&url, request).await {
             Ok(response) => response,
             Err(HttpsError::Body(limit)) => bail!(
-                "the source's response to {path} is incomplete or longer than {limit} bytes; remove unused objects or \
+                "the source's response to {path} is incomplete or longer than {limit} bytes. Remove unused objects or \
                  connections there, or give this broker more memory"
             ),
-            Err(error) => bail!("the management API of the source is unusable: {error}"),
+            Err(error) => bail!("cannot reach the source's management API: {error}"),
         };
         let status = response.status();
         if status.is_success() {
@@ -345,14 +414,14 @@ impl Source {
     }
 }
 
-/// Returns the end of the text of a [`Refusal`].
+/// Returns the explanation that follows the status in a [`Refusal`].
 fn refusal_reason(status: StatusCode, body: &[u8]) -> String {
     #[derive(Deserialize)]
     struct Body {
         reason: String,
     }
     if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
-        return "; check the password, and name a user with the tag administrator".to_owned();
+        return ". Check the password, and that the user has the administrator tag".to_owned();
     }
     match serde_json::from_slice::<Body>(body) {
         Ok(body) => format!(": {:.300}", body.reason.replace(char::is_control, " ")),
@@ -386,7 +455,7 @@ fn response_limit(level: MemoryLevel) -> u64 {
 
 pub(crate) fn parse<T: DeserializeOwned>(path: &str, body: &[u8]) -> Result<T> {
     serde_json::from_slice(body)
-        .map_err(|error| anyhow!("the response to {path} is not RabbitMQ's: {error}"))
+        .map_err(|error| anyhow!("the response to {path} isn't in RabbitMQ's format: {error}"))
 }
 
 /// Parses a list, if a broker with `memory_limit` bytes has memory for its entries.
@@ -396,7 +465,7 @@ fn parse_list<T: DeserializeOwned>(path: &str, body: &[u8], memory_limit: u64) -
     let limit = memory_limit / MIGRATION_ENTRY_BYTES;
     if count > limit {
         return Err(anyhow!(
-            "the source's response to {path} has {count} entries, and this broker has memory for {limit}; increase the memory limit"
+            "the source's response to {path} has {count} entries, but this broker has memory for only {limit}. Raise the memory limit"
         ));
     }
     parse(path, body)

@@ -1,24 +1,20 @@
-//! Copies the users of the source with their permissions.
+//! Copies the source's users and their permissions.
 //!
-//! The migration changes only the users and the permissions that it has created. They follow the source, with two exceptions:
-//!
-//! - A password is copied again only after a change at the source. Otherwise a second switch would restore a password that an
-//!   administrator has replaced here.
-//! - A user that has got a virtual host outside of the migration is not deleted, because its applications use this broker.
+//! The migration changes only the users and permissions that it has created. These follow the source until the cutover, with one
+//! exception: a user who has since been given another virtual host here is never deleted, because applications may rely on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::Result;
-use sha2::{Digest, Sha256};
 use warren_core::topology::{
-    Action, Administration, PermissionsRecord, TopicPermissionsRecord, Topology, UserRecord,
+    Action, Administration, PermissionsRecord, TopicPermissionsRecord, Topology,
 };
 use warren_node::authentication::GUEST;
 
+use crate::names::{label, list, names};
 use crate::run::Run;
 use crate::snapshot::Snapshot;
-use crate::status::names;
 
 /// The rights of a user in a virtual host.
 #[derive(PartialEq)]
@@ -30,22 +26,27 @@ struct Rights<'a> {
 impl Run<'_> {
     /// Returns whether the migration may create and change the user with this name.
     pub(crate) fn copies_user(&self, name: &str) -> bool {
-        if self.is_user_of_source_platform(name) {
+        // Tenants bring only their ServiceAccounts. Other users come from the source's `spec.auth`, and nothing would ever
+        // revoke such a copy or rotate its password.
+        let address = &self.state.address;
+        let is_account_of =
+            |namespace| name.starts_with(&format!("system:serviceaccount:{namespace}:"));
+        if address.has_tenants() && !address.vhosts.iter().any(is_account_of) {
             return false;
         }
         let is_own = self.topology().user(name).is_some()
             || self.handles.importer.authentication.is_reserved(name);
         // Everybody knows the password of `guest`.
-        self.state.copied_users.contains(name) || !is_own && name != GUEST
+        self.state.copy.users.contains(name) || !is_own && name != GUEST
     }
 
     /// Returns each copied user with each of its virtual hosts that is not part of the migration.
-    pub(crate) fn access_outside_of_copy(&self) -> Vec<(Arc<str>, Arc<str>)> {
+    fn access_outside_of_copy(&self) -> Vec<(Arc<str>, Arc<str>)> {
         self.topology()
             .permissions()
             .filter(|it| {
-                self.state.copied_users.contains(&*it.user)
-                    && !self.state.vhosts.contains(&*it.vhost)
+                self.state.copy.users.contains(&*it.user)
+                    && !self.state.copy.vhosts.contains(&*it.vhost)
             })
             .map(|it| (Arc::clone(&it.user), Arc::clone(&it.vhost)))
             .collect()
@@ -59,17 +60,15 @@ impl Run<'_> {
             .filter(|it| self.copies_user(&it.name))
             .collect();
         self.state
-            .copied_users
+            .copy
+            .users
             .extend(users.iter().map(|it| it.name.to_string()));
         self.record_granted_access(source);
-        // Otherwise a new user or permission would count as one of this broker after a restart.
+        // Store first. After a crash, a copy would otherwise look like one of this broker's own users.
         self.store().await?;
         self.import_users(snapshot).await?;
         self.remove_permissions(source).await?;
         for user in users {
-            self.state
-                .copied_passwords
-                .insert(user.name.to_string(), password_digest(user));
             self.set_tags(&user.name, &user.tags).await?;
             let change = Administration::SetUserLimits {
                 user: user.name.to_string(),
@@ -80,6 +79,7 @@ impl Run<'_> {
         self.remove_former_users(snapshot).await?;
         let at_source = access(source);
         self.state
+            .copy
             .granted_access
             .retain(|it| at_source.contains_key(it));
         self.store().await
@@ -91,9 +91,9 @@ impl Run<'_> {
         let here = access(&topology);
         for pair in access(source).into_keys() {
             let (user, _) = &pair;
-            let is_own = topology.user(user).is_some() && !self.state.copied_users.contains(user);
+            let is_own = topology.user(user).is_some() && !self.state.copy.users.contains(user);
             if is_own && !here.contains_key(&pair) {
-                self.state.granted_access.insert(pair);
+                self.state.copy.granted_access.insert(pair);
             }
         }
     }
@@ -108,14 +108,14 @@ impl Run<'_> {
                 return false;
             };
             if topology.user(user).is_none() {
-                return self.state.copied_users.contains(user);
+                return self.state.copy.users.contains(user);
             }
             if sets_permissions(&request.action) {
                 return self.has_copied_access(user, &request.vhost);
             }
-            let digest = snapshot.topology.user(user).map(|it| password_digest(it));
-            self.state.copied_users.contains(user)
-                && digest.as_ref() != self.state.copied_passwords.get(user)
+            let password = |it: &Topology| it.user(user).map(|it| it.password.clone());
+            self.state.copy.users.contains(user)
+                && password(&topology) != password(&snapshot.topology)
         });
         definitions.check_restrictions()?;
         self.import(definitions).await
@@ -138,14 +138,13 @@ impl Run<'_> {
     /// Deletes the copied users that `snapshot` lacks. Those that stay lose their tags, which apply to the whole broker.
     async fn remove_former_users(&mut self, snapshot: &Snapshot) -> Result<()> {
         let staying = self.former_users_that_stay(snapshot);
-        for name in self.state.copied_users.clone() {
+        for name in self.state.copy.users.clone() {
             if staying.contains(name.as_str()) {
                 self.set_tags(&name, &[]).await?;
             } else if snapshot.topology.user(&name).is_none() {
                 self.administer("/", Administration::DeleteUser { name: name.clone() })
                     .await?;
-                self.state.copied_users.remove(&name);
-                self.state.copied_passwords.remove(&name);
+                self.state.copy.users.remove(&name);
             }
         }
         Ok(())
@@ -201,13 +200,13 @@ impl Run<'_> {
     }
 
     fn copies_permissions(&self, user: &str, vhost: &str) -> bool {
-        self.state.vhosts.contains(vhost) && self.has_copied_access(user, vhost)
+        self.state.copy.vhosts.contains(vhost) && self.has_copied_access(user, vhost)
     }
 
     /// Returns whether the permissions of a user follow the source while the virtual host is part of the migration.
     fn has_copied_access(&self, user: &str, vhost: &str) -> bool {
         let pair = (user.to_owned(), vhost.to_owned());
-        self.state.copied_users.contains(user) || self.state.granted_access.contains(&pair)
+        self.state.copy.users.contains(user) || self.state.copy.granted_access.contains(&pair)
     }
 
     /// Returns a warning for the copied users that can still connect although the source has revoked their access.
@@ -217,8 +216,8 @@ impl Run<'_> {
             return None;
         }
         Some(format!(
-            "the source no longer has the copied users {} in the virtual hosts that move. They stay without tags, because they \
-             have other virtual hosts in this broker; delete them here if they must not connect",
+            "the source no longer has the copied users {}. They stay here without tags, because they have access to other \
+             virtual hosts. Delete them if they must not connect",
             names(users)
         ))
     }
@@ -232,16 +231,16 @@ impl Run<'_> {
             let (user, vhost) = &pair;
             let stays = snapshot.vhosts.contains(vhost) && !self.has_copied_access(user, vhost);
             if stays && at_source.get(&pair) != Some(&rights) {
-                different.push(format!("{user} in {vhost}"));
+                different.push(label(vhost, user));
             }
         }
         if different.is_empty() {
             return None;
         }
         Some(format!(
-            "the users {} keep their permissions and topic permissions of this broker, and have other ones or none at the source; \
-             to follow the source, clear their permissions here before the switch",
-            names(different)
+            "the users {} keep their permissions in this broker, which differ from the source's. To copy those instead, clear \
+             the permissions here before the cutover",
+            list(different)
         ))
     }
 }
@@ -264,14 +263,6 @@ fn access(topology: &Topology) -> BTreeMap<(String, String), Rights<'_>> {
         }
     }
     access
-}
-
-/// Returns a number that changes with the password hash of a user.
-fn password_digest(user: &UserRecord) -> u64 {
-    let hash = user.password.as_ref().map_or(&[][..], |it| &it.bytes);
-    let mut first = [0; 8];
-    first.copy_from_slice(&Sha256::digest(hash)[..8]);
-    u64::from_be_bytes(first)
 }
 
 /// Returns the user that an action of definitions changes.

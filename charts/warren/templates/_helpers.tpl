@@ -64,10 +64,10 @@ These rules allow kinds and verbs. admission-policies.yaml limits the contents o
 */}}
 {{- define "warren.rules" -}}
 - apiGroups: [warrenmq.dev]
-  resources: [messagequeues, queues, queueaccesses]
+  resources: [messagequeues, queues, queueaccesses, migrations]
   verbs: [get, list, watch]
 - apiGroups: [warrenmq.dev]
-  resources: [queues, messagequeues/status, queues/status, queueaccesses/status]
+  resources: [queues, messagequeues/status, queues/status, queueaccesses/status, migrations/status]
   verbs: [patch]
 - apiGroups: [""]
   resources: [namespaces]

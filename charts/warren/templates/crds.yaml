@@ -2230,86 +2230,6 @@ spec:
                     - hostname
                     type: object
                 type: object
-              migrateFrom:
-                description: "Migrates queues from a running RabbitMQ to this broker. Default: none."
-                nullable: true
-                properties:
-                  amqpUri:
-                    description: |-
-                      The source's AMQP endpoint, such as amqps://old-rabbitmq:5671. Default: the port reported by
-                      the management API.
-                    maxLength: 512
-                    nullable: true
-                    type: string
-                    x-kubernetes-validations:
-                    - message: >-
-                        migrateFrom.amqpUri must be a host and a port without a login, for example
-                        amqp://old-rabbitmq:5672
-                      rule: self.matches('^amqps?://[^/@]+$')
-                  managementSecretRef:
-                    description: |-
-                      Secret in the same namespace with credentials for the source: uri (the management API, such
-                      as http://old-rabbitmq:15672), an administrator's username and password, and optionally
-                      ca.crt. The uri must not use a Service listed in service.aliases.
-                    nullable: true
-                    properties:
-                      name:
-                        description: Name of the Secret.
-                        maxLength: 253
-                        minLength: 1
-                        type: string
-                    required:
-                    - name
-                    type: object
-                  maxPauseSeconds:
-                    description: |-
-                      Maximum seconds to hold clients while the backlog transfers during Switch or Undo. After
-                      that, new messages can overtake old ones. Default: 60.
-                    format: int32
-                    minimum: 0.0
-                    nullable: true
-                    type: integer
-                  messageQueue:
-                    description: |-
-                      MessageQueue in the same namespace to move tenants from, instead of managementSecretRef.
-                      List their namespaces in vhosts. The cutover waits until their Queues, QueueAccesses and
-                      pods refer to this MessageQueue.
-                    maxLength: 52
-                    nullable: true
-                    pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
-                    type: string
-                  step:
-                    default: Plan
-                    description: |-
-                      Step to run. Plan is a dry run that reports blockers and warnings in status.migration.
-                      Prepare copies definitions. Switch locks clients out of the source, transfers the backlog
-                      and admits them here. Undo reverses that. Finish checks that the source is empty and
-                      discards its credentials. Default: Plan.
-                    enum:
-                    - Plan
-                    - Prepare
-                    - Switch
-                    - Undo
-                    - Finish
-                    type: string
-                  vhosts:
-                    description: "Virtual hosts to migrate. Default: all."
-                    items:
-                      maxLength: 255
-                      minLength: 1
-                      type: string
-                    maxItems: 256
-                    type: array
-                type: object
-                x-kubernetes-validations:
-                - message: >-
-                    migrateFrom needs either managementSecretRef, or messageQueue for a move of
-                    tenants
-                  rule: has(self.managementSecretRef) != has(self.messageQueue)
-                - message: >-
-                    migrateFrom.messageQueue needs the namespaces of the tenants in
-                    migrateFrom.vhosts
-                  rule: "!has(self.messageQueue) || has(self.vhosts) && self.vhosts.size() > 0"
               monitoring:
                 default:
                   alerts: true
@@ -2951,7 +2871,7 @@ spec:
                   aliases:
                     description: |-
                       Additional Service names in this namespace that point to the AMQP ports. Missing Services
-                      are created as ClusterIP. An existing Service is redirected at the migrateFrom cutover if
+                      are created as ClusterIP. An existing Service is redirected at a Migration's cutover if
                       its warrenmq.dev/redirect-to annotation names this MessageQueue. For TLS clients, also add
                       the name to tls.dnsNames.
                     items:
@@ -4060,8 +3980,8 @@ spec:
                   spec. PublishersBlocked: a broker alarm is blocking publishers. TLSReady: connections are
                   encrypted with the configured certificate. UsersReady and TopologyReady: the broker matches
                   spec.auth and spec.topology. ConsumersReady: load is reported for all consumers and their
-                  targets can be scaled. CutOver: this broker serves the virtual hosts in spec.migrateFrom and
-                  the source is empty. Paused: the warrenmq.dev/paused annotation is blocking all changes.
+                  targets can be scaled.
+                  Paused: the warrenmq.dev/paused annotation is blocking all changes.
                   UpgradePending: the broker pods were configured by a different operator version.
                   BackupReady: new messages are being uploaded to spec.backup. Restored: the broker was
                   bootstrapped from a backup.
@@ -4256,91 +4176,6 @@ spec:
                 x-kubernetes-list-map-keys:
                 - name
                 x-kubernetes-list-type: map
-              migration:
-                description: Progress of `spec.migrateFrom`.
-                nullable: true
-                properties:
-                  blockers:
-                    description: Issues to fix before the migration can go beyond Plan.
-                    items:
-                      type: string
-                    type: array
-                  phase:
-                    description: Migration progress. The serde aliases match the management API.
-                    enum:
-                    - Planned
-                    - Prepared
-                    - Closing
-                    - Moving
-                    - Draining
-                    - Switched
-                    - Returning
-                    - Reopening
-                    - Undone
-                    - Finished
-                    nullable: true
-                    type: string
-                  queues:
-                    description: Progress for each source queue, unfinished ones first. Lists at most 256.
-                    items:
-                      description: Migration progress for one queue.
-                      properties:
-                        messages:
-                          description: Messages left to transfer. Unset if the queue is unresponsive.
-                          format: int64
-                          nullable: true
-                          type: integer
-                        name:
-                          description: Queue name.
-                          type: string
-                        reason:
-                          description: Why the transfer is stuck.
-                          nullable: true
-                          type: string
-                        state:
-                          description: |-
-                            Waiting (before the cutover, or for unacknowledged or delayed messages), Moving, Moved,
-                            Failed (see reason) or SetAside (the other broker rejected some messages). Failed and
-                            SetAside are retried.
-                          enum:
-                          - Waiting
-                          - Moving
-                          - Moved
-                          - SetAside
-                          - Failed
-                          - Unknown
-                          type: string
-                        vhost:
-                          description: Virtual host that contains the queue.
-                          type: string
-                      required:
-                      - name
-                      - state
-                      - vhost
-                      type: object
-                    type: array
-                  tenants:
-                    description: Tenants being moved, when `spec.migrateFrom.messageQueue` is set.
-                    nullable: true
-                    properties:
-                      from:
-                        description: Name of the source MessageQueue.
-                        type: string
-                      namespaces:
-                        description: The tenants' namespaces.
-                        items:
-                          type: string
-                        type: array
-                    required:
-                    - from
-                    - namespaces
-                    type: object
-                  warnings:
-                    description: Differences that applications may notice.
-                    items:
-                      type: string
-                    type: array
-                type: object
               observedGeneration:
                 description: The spec generation that this status reflects.
                 format: int64
@@ -4771,8 +4606,7 @@ spec:
               messageQueue:
                 description: |-
                   MessageQueue that hosts the queue. Its `spec.allowedNamespaces` must select this namespace.
-                  If you change this, the queue stays put until the new MessageQueue migrates the namespace
-                  with `spec.migrateFrom`.
+                  If you change this, the queue stays put until a Migration moves the namespace.
                 properties:
                   name:
                     description: Name of the MessageQueue.
@@ -5188,8 +5022,7 @@ spec:
               messageQueue:
                 description: |-
                   MessageQueue to grant access to. Its `spec.allowedNamespaces` must select this namespace. A
-                  change takes effect when the new MessageQueue migrates the namespace with
-                  `spec.migrateFrom`.
+                  change takes effect when a Migration moves the namespace.
                 properties:
                   name:
                     description: Name of the MessageQueue.
@@ -5367,6 +5200,355 @@ spec:
         required:
         - spec
         title: QueueAccess
+        type: object
+    served: true
+    storage: true
+    subresources:
+      status: {}
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    helm.sh/resource-policy: keep
+  name: migrations.warrenmq.dev
+spec:
+  group: warrenmq.dev
+  names:
+    categories:
+    - warren
+    kind: Migration
+    plural: migrations
+    shortNames:
+    - wmig
+    singular: migration
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - description: The destination
+      jsonPath: .spec.messageQueue.name
+      name: MessageQueue
+      type: string
+    - description: The requested step
+      jsonPath: .spec.step
+      name: Step
+      type: string
+    - description: How far the migration has got
+      jsonPath: .status.phase
+      name: Phase
+      type: string
+    - description: True if the requested step is complete
+      jsonPath: .status.conditions[?(@.type=="Ready")].status
+      name: Ready
+      type: string
+    - description: Reason of the Ready condition
+      jsonPath: .status.conditions[?(@.type=="Ready")].reason
+      name: Reason
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    - description: What the migration is waiting for
+      jsonPath: .status.conditions[?(@.type=="Ready")].message
+      name: Detail
+      priority: 1
+      type: string
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: >-
+          Migration moves virtual hosts, with their users, definitions and messages, from
+          a running RabbitMQ or another MessageQueue into a MessageQueue. Once finished,
+          it has no further effect.
+        properties:
+          spec:
+            description: Desired state of a Migration.
+            properties:
+              accept:
+                description: >-
+                  Names of the risks in status.risks that you accept. Any other risk blocks the
+                  migration.
+                items:
+                  maxLength: 63
+                  minLength: 1
+                  type: string
+                maxItems: 32
+                type: array
+              maxPauseSeconds:
+                description: |-
+                  Maximum seconds to hold clients while the backlog transfers. After that, new messages can
+                  overtake old ones. Default: 60.
+                format: int32
+                minimum: 0.0
+                nullable: true
+                type: integer
+              messageQueue:
+                description: The destination. It runs one Migration at a time, oldest first. Immutable.
+                properties:
+                  name:
+                    description: Name of the MessageQueue.
+                    maxLength: 52
+                    pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                required:
+                - name
+                type: object
+                x-kubernetes-validations:
+                - message: "messageQueue is immutable: create another Migration"
+                  rule: self == oldSelf
+              source:
+                description: The broker to migrate from.
+                properties:
+                  amqpUri:
+                    description: |-
+                      The source's AMQP endpoint, such as amqps://old-rabbitmq:5671. Default: the port reported by
+                      the management API.
+                    maxLength: 512
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: >-
+                        source.amqpUri must be a host and a port without credentials, for example
+                        amqp://old-rabbitmq:5672
+                      rule: self.matches('^amqps?://[^/@]+$')
+                  messageQueue:
+                    description: |-
+                      MessageQueue to move tenants from. The cutover waits until their Queues, QueueAccesses and
+                      pods refer to the destination.
+                    nullable: true
+                    properties:
+                      name:
+                        description: Name of the MessageQueue.
+                        maxLength: 52
+                        pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  secretRef:
+                    description: |-
+                      Secret in the same namespace that describes a RabbitMQ: uri (the management API, such as
+                      http://old-rabbitmq:15672), an administrator's username and password, and optionally ca.crt.
+                      The uri must not use a Service listed in the destination's service.aliases.
+                    nullable: true
+                    properties:
+                      name:
+                        description: Name of the Secret.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - name
+                    type: object
+                type: object
+                x-kubernetes-validations:
+                - message: source needs either secretRef or, to move tenants, messageQueue
+                  rule: has(self.secretRef) != has(self.messageQueue)
+              step:
+                default: Plan
+                description: |-
+                  Step to run. Plan is a dry run that reports blockers, risks and warnings. Prepare copies the
+                  definitions. Cutover locks clients out of the source, transfers the backlog and admits them
+                  to the destination. Abort reopens the source, and is possible only until then. Finish checks
+                  that the source is empty and closes it for good. Default: Plan.
+                enum:
+                - Plan
+                - Prepare
+                - Cutover
+                - Abort
+                - Finish
+                type: string
+              vhosts:
+                description: "Virtual hosts to migrate. For tenants, these are their namespaces. Default: all."
+                items:
+                  maxLength: 255
+                  minLength: 1
+                  type: string
+                maxItems: 256
+                type: array
+            required:
+            - messageQueue
+            - source
+            type: object
+            x-kubernetes-validations:
+            - message: list the namespaces of the tenants to move in vhosts
+              rule: "!has(self.source.messageQueue) || has(self.vhosts) && self.vhosts.size() > 0"
+            - message: source.messageQueue must differ from messageQueue
+              rule: "!has(self.source.messageQueue) || self.source.messageQueue.name != self.messageQueue.name"
+          status:
+            default:
+              conditions:
+              - lastTransitionTime: "1970-01-01T00:00:00Z"
+                message: "waiting for the MessageQueue: check that it exists in this namespace and is ready"
+                reason: Pending
+                status: Unknown
+                type: Ready
+              observedGeneration: -1
+              phase: Pending
+            description: Observed state of a Migration.
+            nullable: true
+            properties:
+              blockers:
+                description: Issues to fix before the migration can go beyond Plan.
+                items:
+                  type: string
+                type: array
+              conditions:
+                description: "Current conditions. Ready: the step in spec.step is complete."
+                items:
+                  description: >-
+                    Condition contains details for one aspect of the current state of this API
+                    Resource.
+                  properties:
+                    lastTransitionTime:
+                      description: >-
+                        lastTransitionTime is the last time the condition transitioned from one status
+                        to another. This should be when the underlying condition changed.  If that is not
+                        known, then using the time when the API field changed is acceptable.
+                      format: date-time
+                      type: string
+                    message:
+                      description: >-
+                        message is a human readable message indicating details about the transition.
+                        This may be an empty string.
+                      type: string
+                    observedGeneration:
+                      description: >-
+                        observedGeneration represents the .metadata.generation that the condition was
+                        set based upon. For instance, if .metadata.generation is currently 12, but the
+                        .status.conditions[x].observedGeneration is 9, the condition is out of date with
+                        respect to the current state of the instance.
+                      format: int64
+                      type: integer
+                    reason:
+                      description: >-
+                        reason contains a programmatic identifier indicating the reason for the
+                        condition's last transition. Producers of specific condition types may define expected
+                        values and meanings for this field, and whether the values are considered a
+                        guaranteed API. The value should be a CamelCase string. This field may not be empty.
+                      type: string
+                    status:
+                      description: status of the condition, one of True, False, Unknown.
+                      type: string
+                    type:
+                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
+                      type: string
+                  required:
+                  - lastTransitionTime
+                  - message
+                  - reason
+                  - status
+                  - type
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - type
+                x-kubernetes-list-type: map
+              observedGeneration:
+                description: The spec generation that this status reflects, or -1 until first reconciled.
+                format: int64
+                nullable: true
+                type: integer
+              phase:
+                default: Pending
+                description: |-
+                  Current phase. Clients wait in Closing, Moving and Returning. The destination serves them in
+                  Draining, Drained and Finished, and the source in all other phases.
+                enum:
+                - Pending
+                - Planned
+                - Prepared
+                - Closing
+                - Moving
+                - Draining
+                - Drained
+                - Finished
+                - Returning
+                - Reopening
+                - Aborted
+                type: string
+              queues:
+                description: Progress for each source queue, unfinished ones first. Lists at most 256.
+                items:
+                  description: Migration progress for one queue.
+                  properties:
+                    messages:
+                      description: Messages left to transfer. Unset if the queue is unresponsive.
+                      format: int64
+                      nullable: true
+                      type: integer
+                    name:
+                      description: Queue name.
+                      type: string
+                    reason:
+                      description: Why the transfer is stuck.
+                      nullable: true
+                      type: string
+                    state:
+                      description: |-
+                        Waiting (before the cutover, or for unacknowledged or delayed messages), Moving, Moved,
+                        Failed (see reason) or Quarantined (the other broker rejected some messages). Failed and
+                        Quarantined are retried.
+                      enum:
+                      - Waiting
+                      - Moving
+                      - Moved
+                      - Quarantined
+                      - Failed
+                      - Unknown
+                      type: string
+                    vhost:
+                      description: Virtual host that contains the queue.
+                      type: string
+                  required:
+                  - name
+                  - state
+                  - vhost
+                  type: object
+                type: array
+              risks:
+                description: >-
+                  Ways in which messages could be lost or skipped. Remove each one, or add its
+                  name to spec.accept.
+                items:
+                  description: A way in which the migration could lose or skip messages.
+                  properties:
+                    description:
+                      description: What could be lost, how to avoid that, and which objects are affected.
+                      type: string
+                    name:
+                      description: The name to add to spec.accept.
+                      type: string
+                  required:
+                  - description
+                  - name
+                  type: object
+                type: array
+              tenants:
+                description: Tenants being moved, when the source is a MessageQueue.
+                nullable: true
+                properties:
+                  from:
+                    description: Name of the source MessageQueue.
+                    type: string
+                  namespaces:
+                    description: The tenants' namespaces.
+                    items:
+                      type: string
+                    type: array
+                required:
+                - from
+                - namespaces
+                type: object
+              warnings:
+                description: Differences that applications may notice.
+                items:
+                  type: string
+                type: array
+            type: object
+        required:
+        - spec
+        title: Migration
         type: object
     served: true
     storage: true

@@ -11,7 +11,7 @@ metadata:
     {{- include "warren.labels" . | nindent 4 }}
 rules:
   - apiGroups: [warrenmq.dev]
-    resources: [messagequeues, messagequeues/scale, messagequeues/status, queues, queues/status, queueaccesses, queueaccesses/status]
+    resources: [messagequeues, messagequeues/scale, messagequeues/status, queues, queues/status, queueaccesses, queueaccesses/status, migrations, migrations/status]
     verbs: [get, list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -24,6 +24,6 @@ metadata:
     {{- include "warren.labels" . | nindent 4 }}
 rules:
   - apiGroups: [warrenmq.dev]
-    resources: [messagequeues, messagequeues/scale, queues, queueaccesses]
+    resources: [messagequeues, messagequeues/scale, queues, queueaccesses, migrations]
     verbs: [create, update, patch, delete, deletecollection]
 {{- end }}

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::duration::seconds;
 use super::issuer::Issuer;
-use super::migration::SecretRef;
+use super::shared::SecretRef;
 use super::shared::without_defaults;
 
 /// Broker users and their permissions. The default user always exists and has full access.

@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::duration::seconds;
-use super::migration::SecretRef;
+use super::shared::SecretRef;
 
 /// Continuous backup of messages, users and topology to an object store.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Types for the operator's Kubernetes API group, `warrenmq.dev`.
 //!
 //! Start with [`MessageQueue`], which describes a broker. Tenants share one through
-//! [`NamespaceQueue`] (kind `Queue`) and [`QueueAccess`]. The CRDs in `crds/` and the Helm chart
+//! [`NamespaceQueue`] (kind `Queue`) and [`QueueAccess`], and a [`Migration`] moves virtual hosts into one. The CRDs in `crds/` and the Helm chart
 //! are generated from these types.
 //!
 //! Enum values are CamelCase, following Kubernetes conventions. Values defined by AMQP, RabbitMQ or
@@ -15,10 +15,10 @@
 //! | --- | --- |
 //! | `tenant_object` | what Queue and QueueAccess have in common |
 //! | `queue_access`, [`names`] | the QueueAccess kind; names of labels and generated objects |
-//! | `message_queue`, `queue` | the MessageQueue and Queue kinds |
+//! | `message_queue`, `queue`, `migration` | the MessageQueue, Queue and Migration kinds |
 //! | `topology` | `spec.topology` |
 //! | `auth`, `backup`, `config`, `tls`, `vhost_limits`, `queue_settings` | sections of a spec that use the types below |
-//! | `consumers`, `issuer`, `management`, `migration`, `monitoring`, `network_policy`, `object_problem`, `pod_additions` | the other sections of a spec or status |
+//! | `consumers`, `issuer`, `management`, `monitoring`, `network_policy`, `object_problem`, `pod_additions` | the other sections of a spec or status |
 //! | `shared`, [`duration`], [`quantity`] | common types; parsers for durations and quantities |
 
 mod auth;
@@ -58,8 +58,8 @@ pub use message_queue::{
     Resources, Role, Service, ServiceType, Storage, UpgradePolicy,
 };
 pub use migration::{
-    MigrateFrom, MigratedQueue, MigrationPhase, MigrationState, MigrationStatus, MigrationStep,
-    MovingTenants, SecretRef,
+    LocalMessageQueueRef, MigratedQueue, Migration, MigrationPhase, MigrationRisk, MigrationSource,
+    MigrationSpec, MigrationState, MigrationStatus, MigrationStep, MovingTenants,
 };
 pub use monitoring::Monitoring;
 pub use network_policy::NetworkAccess;
@@ -69,7 +69,7 @@ pub use queue::{MessageQueueRef, NamespaceExchange, NamespaceQueue, QueueStatus}
 pub use queue_access::{ForeignExchange, QueueAccess, QueueAccessSpec, QueueAccessStatus};
 pub use queue_settings::DEAD_LETTERS_SUFFIX;
 pub use queue_settings::{ExchangeBinding, QueueSettings, QueueType};
-pub use shared::{Arguments, DeletionPolicy};
+pub use shared::{Arguments, DeletionPolicy, SecretRef};
 pub use tenant_object::{Location, TenantObject};
 pub use tls::{IssuerRef, Lifetimes, Tls, TlsMode};
 pub use topology::{
@@ -89,7 +89,28 @@ pub fn crds() -> Vec<CustomResourceDefinition> {
         MessageQueue::crd(),
         for_git_ops(NamespaceQueue::crd()),
         for_git_ops(QueueAccess::crd()),
+        pending_by_default(for_git_ops(Migration::crd())),
     ]
+}
+
+/// Adds a default status. A Migration is reconciled along with its MessageQueue, so nothing else could report that this is missing.
+fn pending_by_default(mut definition: CustomResourceDefinition) -> CustomResourceDefinition {
+    let ready = serde_json::json!({
+        "type": "Ready",
+        "status": "Unknown",
+        "reason": "Pending",
+        "message": "waiting for the MessageQueue: check that it exists in this namespace and is ready",
+        "lastTransitionTime": "1970-01-01T00:00:00Z",
+    });
+    let pending =
+        serde_json::json!({"observedGeneration": -1, "phase": "Pending", "conditions": [ready]});
+    let versions = definition.spec.versions.iter_mut();
+    for root in versions.filter_map(|it| it.schema.as_mut()?.open_api_v3_schema.as_mut()) {
+        if let Some(status) = root.properties.as_mut().and_then(|it| it.get_mut("status")) {
+            status.default = Some(JSON(pending.clone()));
+        }
+    }
+    definition
 }
 
 /// Strips all spec defaults and adds a default status. Without `status.observedGeneration`, Flux

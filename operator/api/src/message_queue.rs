@@ -24,7 +24,6 @@ use super::backup::{Backup, BackupStatus, Restore, RestoreStatus, StandbyOf};
 use super::config::BrokerConfig;
 use super::consumers::{Consumer, ConsumerStatus, ConsumerTotals};
 use super::management::{Management, ManagementRoute};
-use super::migration::{MigrateFrom, MigrationStatus};
 use super::monitoring::Monitoring;
 use super::network_policy::NetworkAccess;
 use super::object_problem::ObjectProblem;
@@ -191,10 +190,6 @@ pub struct MessageQueueSpec {
     /// Quotas applied to each namespace in `allowedNamespaces`. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace_limits: Option<VhostLimits>,
-
-    /// Migrates queues from a running RabbitMQ to this broker. Default: none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub migrate_from: Option<MigrateFrom>,
 
     /// Continuously backs up messages, users and topology to an object store. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -384,7 +379,6 @@ impl Default for MessageQueueSpec {
             topology: Topology::default(),
             allowed_namespaces: None,
             namespace_limits: None,
-            migrate_from: None,
             backup: None,
             restore: None,
             standby_of: None,
@@ -582,7 +576,7 @@ pub struct Service {
     pub load_balancer_source_ranges: Vec<String>,
 
     /// Additional Service names in this namespace that point to the AMQP ports. Missing Services
-    /// are created as ClusterIP. An existing Service is redirected at the migrateFrom cutover if
+    /// are created as ClusterIP. An existing Service is redirected at a Migration's cutover if
     /// its warrenmq.dev/redirect-to annotation names this MessageQueue. For TLS clients, also add
     /// the name to tls.dnsNames.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -765,10 +759,6 @@ pub struct MessageQueueStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub topology: Vec<ObjectProblem>,
 
-    /// Progress of `spec.migrateFrom`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub migration: Option<MigrationStatus>,
-
     /// Status of the backup configured in `spec.backup`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,
@@ -783,8 +773,8 @@ pub struct MessageQueueStatus {
     /// spec. PublishersBlocked: a broker alarm is blocking publishers. TLSReady: connections are
     /// encrypted with the configured certificate. UsersReady and TopologyReady: the broker matches
     /// spec.auth and spec.topology. ConsumersReady: load is reported for all consumers and their
-    /// targets can be scaled. CutOver: this broker serves the virtual hosts in spec.migrateFrom and
-    /// the source is empty. Paused: the warrenmq.dev/paused annotation is blocking all changes.
+    /// targets can be scaled.
+    /// Paused: the warrenmq.dev/paused annotation is blocking all changes.
     /// UpgradePending: the broker pods were configured by a different operator version.
     /// BackupReady: new messages are being uploaded to spec.backup. Restored: the broker was
     /// bootstrapped from a backup.

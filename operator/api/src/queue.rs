@@ -124,8 +124,7 @@ use super::shared::{Arguments, DeletionPolicy};
 )]
 pub struct QueueSpec {
     /// MessageQueue that hosts the queue. Its `spec.allowedNamespaces` must select this namespace.
-    /// If you change this, the queue stays put until the new MessageQueue migrates the namespace
-    /// with `spec.migrateFrom`.
+    /// If you change this, the queue stays put until a Migration moves the namespace.
     pub message_queue: MessageQueueRef,
 
     /// Queue name in the broker. Immutable. Default: `metadata.name`.

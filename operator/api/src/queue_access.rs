@@ -71,8 +71,7 @@ use super::queue::{MessageQueueRef, QueueStatus};
 #[serde(rename_all = "camelCase")]
 pub struct QueueAccessSpec {
     /// MessageQueue to grant access to. Its `spec.allowedNamespaces` must select this namespace. A
-    /// change takes effect when the new MessageQueue migrates the namespace with
-    /// `spec.migrateFrom`.
+    /// change takes effect when a Migration moves the namespace.
     pub message_queue: MessageQueueRef,
 
     /// ServiceAccount in this namespace to grant access to. Grants from multiple QueueAccesses are

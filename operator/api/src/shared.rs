@@ -28,3 +28,11 @@ pub(crate) fn without_defaults(schema: &mut Schema) {
     })
     .transform(schema);
 }
+
+/// Reference to a Secret in the same namespace.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct SecretRef {
+    /// Name of the Secret.
+    #[schemars(length(min = 1, max = 253))]
+    pub name: String,
+}

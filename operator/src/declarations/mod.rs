@@ -10,7 +10,7 @@ pub mod backup;
 mod definitions;
 pub mod desired;
 pub mod inventory;
-pub(crate) mod migration;
+pub mod migration;
 pub mod object;
 pub mod password;
 pub(crate) mod queues;

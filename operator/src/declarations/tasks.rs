@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use super::backup::{BackupReport, BackupSpec};
-use super::migration::MigrationReport;
+use super::migration::{MigrationReport, WantedMigration};
 use super::read_limiter::{ReadLimiter, ReadQuota};
 use super::sync::SyncReport;
 use super::worker::{Channels, Worker};
@@ -22,8 +22,7 @@ use warren_client::credentials::NextPassword;
 use warren_client::{Alarm, BrokerProblem, Endpoint};
 use warren_crds::names::MessageQueueKey;
 use warren_crds::{
-    Auth, MessageQueue, MessageQueueMeta, MigrateFrom, MigrationPhase, ObjectProblem, Topology,
-    VhostLimits,
+    Auth, MessageQueue, MessageQueueMeta, MigrationPhase, ObjectProblem, Topology, VhostLimits,
 };
 
 /// Input of a task: the declarations and the broker's address.
@@ -47,15 +46,15 @@ pub struct DeclarationSpec {
     pub auth: Auth,
     /// Virtual hosts, exchanges, queues, bindings and policies.
     pub topology: Topology,
-    /// Another broker whose queues move to this one.
-    pub migrate_from: Option<MigrateFrom>,
+    /// The Migration into this MessageQueue that is running.
+    pub migration: Option<WantedMigration>,
     /// Namespaces whose tenants a migration may bring.
     pub allowed_namespaces: Option<LabelSelector>,
     /// Limits that these tenants get.
     pub namespace_limits: Option<VhostLimits>,
     /// Reason why the broker cannot use the TokenReview API, which these tenants need.
     pub login_problem: Option<String>,
-    /// Services that the switch of the migration redirects.
+    /// Services that a migration's cutover redirects.
     pub service_aliases: Vec<String>,
     /// Reason why the clients of one of them would not reach the brokers.
     pub alias_problem: Option<String>,
@@ -128,10 +127,13 @@ impl Task {
                 output.status = None;
             }
             // A finished migration must not satisfy the next one, not even until the broker answers.
-            if spec.migrate_from.is_some()
-                && known.migrate_from != spec.migrate_from
+            if let Some(wanted) = &spec.migration
                 && let Some(report) = &mut output.migration
-                && report.status.phase == Some(MigrationPhase::Finished)
+                && report
+                    .revision
+                    .as_ref()
+                    .is_none_or(|it| it.uid != wanted.revision.uid)
+                && report.status.phase == MigrationPhase::Finished
             {
                 *report = MigrationReport::default();
             }
@@ -191,7 +193,7 @@ impl DeclarationTasks {
             uid,
             auth,
             topology,
-            migrate_from,
+            migration,
             service_aliases,
             alias_problem,
             ..
@@ -201,7 +203,7 @@ impl DeclarationTasks {
                 uid,
                 auth,
                 topology,
-                migrate_from,
+                migration,
                 service_aliases,
                 alias_problem,
                 ..spec
@@ -307,7 +309,7 @@ mod tests {
             copied_config_maps: BTreeMap::new(),
             auth: serde_json::from_value(auth).unwrap(),
             topology: Topology::default(),
-            migrate_from: None,
+            migration: None,
             allowed_namespaces: None,
             namespace_limits: None,
             login_problem: None,
@@ -327,9 +329,14 @@ mod tests {
     }
 
     fn moving(tenant: &str) -> DeclarationSpec {
-        let from = json!({"messageQueue": "old", "vhosts": [tenant]});
+        let source = json!({"messageQueue": {"name": "old"}});
+        let migration =
+            json!({"messageQueue": {"name": "hello"}, "source": source, "vhosts": [tenant]});
+        let migration = json!({"metadata": {"uid": tenant}, "spec": migration});
         DeclarationSpec {
-            migrate_from: serde_json::from_value(from).unwrap(),
+            migration: Some(
+                (&serde_json::from_value::<warren_crds::Migration>(migration).unwrap()).into(),
+            ),
             ..spec("p", json!({}))
         }
     }
@@ -342,7 +349,7 @@ mod tests {
     ) -> SharedOutput {
         tasks.set(queue, moving("shop"));
         let output = tasks.output(queue).unwrap();
-        lock(&output).migration.get_or_insert_default().status.phase = Some(phase);
+        lock(&output).migration.get_or_insert_default().status.phase = phase;
         output
     }
 
@@ -360,7 +367,7 @@ mod tests {
         let (changed, mut reconciles) = unbounded_channel();
         let tasks = with_silent_api_server(changed);
         let queue = MessageQueueKey::new("a", "hello");
-        let output = start_in_phase(&tasks, &queue, MigrationPhase::Switched);
+        let output = start_in_phase(&tasks, &queue, MigrationPhase::Drained);
         let lost = DeclarationSpec {
             endpoint: None,
             ..spec("p", json!({}))

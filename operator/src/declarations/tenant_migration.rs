@@ -1,4 +1,4 @@
-//! `spec.migrateFrom.messageQueue`: the source and the conditions for a move of tenants between two MessageQueues.
+//! A Migration with `spec.source.messageQueue`: how to reach the source, and when its tenants are ready to move.
 //!
 //! A sidecar keeps the publishes and acknowledgements of its application while its broker refuses it, and loses them when the pod
 //! ends. So a broker closes only after the last pod with a sidecar for it has ended.
@@ -11,7 +11,6 @@ use kube::api::ListParams;
 use kube::core::{PartialObjectMeta, Selector, SelectorExt};
 use kube::{Api, Client, ResourceExt};
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
 
 use super::migration::{required_entry, secret_entry};
 use super::sync::namespace::copy_inventory;
@@ -19,9 +18,10 @@ use super::tasks::DeclarationSpec;
 use crate::platform::api_server::{REQUEST_TIMEOUT, error_message, with_timeout};
 use warren_client::credentials::Credentials;
 use warren_client::{BrokerApi, Endpoint, MANAGEMENT_PORT, MANAGEMENT_TLS_PORT};
+use warren_contract::migration::SourceSettings;
 use warren_crds::names::{CONNECT_LABEL, CONNECT_NAMESPACE_LABEL, MessageQueueKey};
 use warren_crds::{
-    Location, MessageQueue, MigrateFrom, NamespaceQueue, QueueAccess, Role, TenantObject,
+    Location, MessageQueue, MigrationSpec, NamespaceQueue, QueueAccess, Role, TenantObject,
     VhostLimits,
 };
 
@@ -35,7 +35,7 @@ pub(super) struct TenantMigration<'a> {
     pub(super) destination: &'a MessageQueueKey,
     /// The declarations of the destination.
     pub(super) spec: &'a DeclarationSpec,
-    pub(super) from: &'a MigrateFrom,
+    pub(super) migration: &'a MigrationSpec,
 }
 
 /// The access to the source with its default user.
@@ -48,7 +48,7 @@ struct SourceAccess {
 
 impl TenantMigration<'_> {
     /// Returns the source in the format of the management API, if the destination admits the tenants.
-    pub(super) async fn settings(&self) -> Result<Value, String> {
+    pub(super) async fn settings(&self) -> Result<SourceSettings, String> {
         self.check_admission().await?;
         let SourceAccess {
             endpoint, amqp_uri, ..
@@ -60,20 +60,20 @@ impl TenantMigration<'_> {
                 "the sidecars of the tenants need TLS; remove tls.mode Disabled".to_owned(),
             );
         }
-        Ok(json!({
-            "management_uri": endpoint.uri(),
-            "username": endpoint.credentials.username,
-            "password": endpoint.credentials.password,
-            "ca_certificates": endpoint.ca_certificates,
-            "amqp_uri": self.from.amqp_uri.as_ref().unwrap_or(&amqp_uri),
-            "vhosts": self.from.vhosts,
-            "message_queue": self.source.name,
-        }))
+        Ok(SourceSettings {
+            management_uri: endpoint.uri(),
+            username: endpoint.credentials.username,
+            password: endpoint.credentials.password,
+            ca_certificates: endpoint.ca_certificates,
+            amqp_uri: Some(self.migration.source.amqp_uri.clone().unwrap_or(amqp_uri)),
+            vhosts: self.migration.vhosts.iter().cloned().collect(),
+            message_queue: Some(self.source.name.clone()),
+        })
     }
 
     /// Checks that the move lowers no limit of the tenants. A backlog above `storedBytes` would stop the movers, and make the broker
     /// drop subscribed messages. The present use proves nothing, because the backlog grows while the pods restart.
-    pub(super) async fn check_limits(&self, is_undo: bool) -> Result<(), String> {
+    pub(super) async fn check_limits(&self) -> Result<(), String> {
         let source = self
             .source_queue()
             .await?
@@ -81,17 +81,12 @@ impl TenantMigration<'_> {
             .namespace_limits
             .unwrap_or_default();
         let destination = self.spec.namespace_limits.clone().unwrap_or_default();
-        let (next, lowered) = if is_undo {
-            (&self.source, lowered_limit(&destination, &source))
-        } else {
-            (self.destination, lowered_limit(&source, &destination))
-        };
-        match lowered {
+        match lowered_limit(&source, &destination) {
             None => Ok(()),
             Some((name, value)) => Err(format!(
                 "spec.namespaceLimits of MessageQueue {} sets {name} to {value}, which is less than the tenants have now; give both \
                  MessageQueues the same limits until the tenants have moved",
-                next.name
+                self.destination.name
             )),
         }
     }
@@ -104,9 +99,6 @@ impl TenantMigration<'_> {
 
     async fn read_source(&self) -> Result<SourceAccess, String> {
         let source = &self.source;
-        if source == self.destination {
-            return Err("spec.migrateFrom.messageQueue must name another MessageQueue".to_owned());
-        }
         let queue = self.source_queue().await?;
         let status = queue.status.clone().unwrap_or_default();
         let Some(binding) = status.binding else {
@@ -156,14 +148,14 @@ impl TenantMigration<'_> {
         let namespaces: Api<Namespace> = Api::all(self.client.clone());
         let allowed = self.spec.allowed_namespaces.clone();
         let selector = allowed.and_then(|it| Selector::try_from(it).ok());
-        for name in &self.from.vhosts {
+        for name in &self.migration.vhosts {
             let namespace = read(namespaces.get_metadata(name)).await?;
             if !selector
                 .as_ref()
                 .is_some_and(|it| it.matches(namespace.labels()))
             {
                 return Err(format!(
-                    "spec.allowedNamespaces does not select namespace {name}, so its applications could not connect after the switch"
+                    "spec.allowedNamespaces does not select namespace {name}, so its applications could not connect after the cutover"
                 ));
             }
             if self.spec.topology.vhosts.iter().any(|it| it.name == *name) {
@@ -176,8 +168,8 @@ impl TenantMigration<'_> {
     }
 
     /// Describes an object or a pod that still names the source. `None`: all tenants are ready for the destination.
-    pub(super) async fn awaited_at_source(&self) -> Result<Option<String>, String> {
-        for namespace in &self.from.vhosts {
+    pub(super) async fn awaited_change(&self) -> Result<Option<String>, String> {
+        for namespace in &self.migration.vhosts {
             let found = find_object(self.client, namespace, |object| {
                 *object.current() == self.source && object.named != *self.destination
             });
@@ -188,49 +180,29 @@ impl TenantMigration<'_> {
                 )));
             }
         }
-        self.awaited_pod(&self.source, self.destination).await
-    }
-
-    /// Describes a pod that still uses the destination. `None`: an undo interrupts no sidecar.
-    pub(super) async fn awaited_at_destination(&self) -> Result<Option<String>, String> {
-        self.awaited_pod(self.destination, &self.source).await
-    }
-
-    async fn awaited_pod(
-        &self,
-        old: &MessageQueueKey,
-        new: &MessageQueueKey,
-    ) -> Result<Option<String>, String> {
-        for namespace in &self.from.vhosts {
-            let found = find_pod(self.client, namespace, old).await;
+        for namespace in &self.migration.vhosts {
+            let found = find_pod(self.client, namespace, &self.source).await;
             if let Some(name) = found.map_err(|error| error_message(&error))? {
                 return Ok(Some(format!(
                     "pod {namespace}/{name} still uses MessageQueue {}; change the label {CONNECT_LABEL} of all pod templates to {}, \
                      and let the old pods end",
-                    old.name,
-                    new.qualified_name()
+                    self.source.name,
+                    self.destination.qualified_name()
                 )));
             }
         }
         Ok(None)
     }
 
-    /// Copies the lists of the objects that the operator has declared for the tenants, to the broker that serves next.
+    /// Copies the lists of the objects that the operator has declared for the tenants to the destination.
     /// `destination`: the client for the broker of this MessageQueue.
-    pub(super) async fn copy_inventories(
-        &self,
-        destination: &BrokerApi,
-        is_undo: bool,
-    ) -> Result<(), String> {
+    pub(super) async fn copy_inventories(&self, destination: &BrokerApi) -> Result<(), String> {
         let access = self.read_source().await?;
         let failed = |error| format!("cannot copy the list of declared objects: {error}");
         let source = BrokerApi::new(&access.endpoint).map_err(failed)?;
-        let mut from = (&source, access.uid.as_str());
-        let mut to = (destination, self.spec.uid.as_str());
-        if is_undo {
-            std::mem::swap(&mut from, &mut to);
-        }
-        for namespace in &self.from.vhosts {
+        let from = (&source, access.uid.as_str());
+        let to = (destination, self.spec.uid.as_str());
+        for namespace in &self.migration.vhosts {
             copy_inventory(namespace, from, to).await.map_err(failed)?;
         }
         Ok(())
@@ -339,6 +311,8 @@ async fn read<T>(request: impl Future<Output = Result<T, kube::Error>>) -> Resul
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

@@ -18,7 +18,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, ServiceAccount};
 use kube::api::{Patch, PatchParams};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, Client, Resource, ResourceExt};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
@@ -38,9 +38,10 @@ use crate::platform::api_server::{KubernetesObject, error_message, with_timeout}
 use crate::platform::backoff::jittered;
 use warren_client::credentials::Credentials;
 use warren_client::{Alarm, BrokerApi, BrokerError, BrokerProblem, Endpoint};
+use warren_contract::migration::SourceSettings;
 use warren_crds::names::{FIELD_MANAGER, MessageQueueKey};
 use warren_crds::{
-    Auth, MessageQueueMeta, MigrateFrom, MigrationPhase, MigrationStatus, MigrationStep,
+    Auth, MessageQueueMeta, MigrationPhase, MigrationSpec, MigrationStatus, MigrationStep,
     ObjectProblem, ObjectReason, SecretKey, SecretRef, Topology,
 };
 
@@ -94,7 +95,7 @@ pub(super) struct Worker {
     next_login: LoginAttempt,
     /// Time of the next check of the broker's alarms.
     next_alarm_check: Instant,
-    /// True if the specification has no migration, and the broker neither.
+    /// True if there is no Migration, and the broker has no leftovers of one.
     has_no_migration: bool,
     backup_reports: ReportLimiter,
     /// True if the last synchronization failed.
@@ -183,7 +184,7 @@ impl Worker {
             let Some(endpoint) = spec.endpoint.clone() else {
                 self.publish_alarms(BTreeSet::new());
                 self.publish_problems(Vec::new());
-                if spec.migrate_from.is_none() {
+                if spec.migration.is_none() {
                     // A lost broker's stale report would stop its tenants from returning to the source.
                     self.publish_migration(None);
                 }
@@ -456,13 +457,16 @@ impl Worker {
 
     /// Reads the alarms, the problems and the migration of the broker, if that is due. They stay the same while it does not respond.
     async fn check_alarms(&mut self, spec: &DeclarationSpec, endpoint: &Endpoint) {
-        let step = spec.migrate_from.as_ref().map(|from| from.step);
+        let step = spec.migration.as_ref().map(|it| it.spec.step);
         if Instant::now() >= self.next_alarm_check {
             self.next_alarm_check = Instant::now() + jittered(ALARM_PERIOD);
             if let Err(error) = self.read_alarms(endpoint).await {
                 debug!(object = %self.queue, %error, "cannot read the broker's alarms and problems");
             }
-        } else if !matches!(step, Some(MigrationStep::Switch | MigrationStep::Undo)) {
+        } else if !matches!(
+            step,
+            Some(MigrationStep::Cutover | MigrationStep::Abort | MigrationStep::Finish)
+        ) {
             return;
         }
         match self.check_migration(spec, endpoint).await {
@@ -520,7 +524,7 @@ impl Worker {
             return Ok(None);
         }
         let api = BrokerApi::new(endpoint)?;
-        let Some(from) = &spec.migrate_from else {
+        let Some(wanted) = &spec.migration else {
             let mut report = end_migration(&api).await?;
             if let Some(MigrationReport { status, .. }) = &report
                 && self.is_migration_over(status).await
@@ -530,27 +534,36 @@ impl Worker {
             self.has_no_migration = report.is_none();
             return Ok(report);
         };
-        let tenants = from.message_queue.as_ref().map(|name| TenantMigration {
-            client: &self.client,
-            source: MessageQueueKey::new(&self.queue.namespace, name),
-            destination: &self.queue,
-            spec,
-            from,
-        });
+        let migration = &wanted.spec;
+        let tenants = migration
+            .source
+            .message_queue
+            .as_ref()
+            .map(|source| TenantMigration {
+                client: &self.client,
+                source: MessageQueueKey::new(&self.queue.namespace, &source.name),
+                destination: &self.queue,
+                spec,
+                migration,
+            });
         let source = match &tenants {
             Some(tenants) => tenants.settings().await,
-            None => self.source_in_secret(from, &spec.service_aliases).await,
+            None => {
+                self.source_in_secret(migration, &spec.service_aliases)
+                    .await
+            }
         };
         let alias_problem = spec.alias_problem.as_deref();
-        continue_migration(&api, from, source, alias_problem, tenants.as_ref())
-            .await
-            .map(Some)
+        let mut report =
+            continue_migration(&api, migration, source, alias_problem, tenants.as_ref()).await?;
+        report.revision = Some(wanted.revision.clone());
+        Ok(Some(report))
     }
 
     /// Returns whether a migration is finished, and the objects of its tenants have recorded that. After a forced finish, they
     /// would otherwise stay with the lost source.
     async fn is_migration_over(&self, status: &MigrationStatus) -> bool {
-        if status.phase != Some(MigrationPhase::Finished) {
+        if status.phase != MigrationPhase::Finished {
             return false;
         }
         for namespace in status.tenants.iter().flat_map(|it| &it.namespaces) {
@@ -565,21 +578,22 @@ impl Worker {
         true
     }
 
-    /// Returns the source that `managementSecretRef` names, or the reason why it is unusable.
+    /// Returns the source that `spec.source.secretRef` names, or the reason why it is unusable.
     async fn source_in_secret(
         &self,
-        from: &MigrateFrom,
+        spec: &MigrationSpec,
         aliases: &[String],
-    ) -> Result<Value, String> {
-        let Some(SecretRef { name }) = &from.management_secret_ref else {
-            return Err("spec.migrateFrom needs managementSecretRef or messageQueue".to_owned());
+    ) -> Result<SourceSettings, String> {
+        let Some(SecretRef { name }) = &spec.source.secret_ref else {
+            return Err("spec.source needs secretRef or messageQueue".to_owned());
         };
         let secret = self
             .read_secret(name)
             .await
             .map_err(|error| format!("Secret {name} cannot be read: {}", error_message(&error)))?;
-        let source = migration::settings(from, name, secret.as_ref())?;
-        migration::check_addresses(source, aliases, &self.queue.namespace)
+        let source = migration::settings(spec, name, secret.as_ref())?;
+        migration::check_addresses(&source, aliases, &self.queue.namespace)?;
+        Ok(source)
     }
 
     /// Writes the state of the migration to the output. Requests a reconcile if it has changed.

@@ -15,6 +15,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tracing::info;
 
+use crate::declarations::migration::MigrationReport;
+use crate::message_queue::migrations;
 use crate::message_queue::resources::AMQP_PORT;
 use crate::message_queue::resources::owned::is_controlled_by;
 use crate::message_queue::resources::service::client_ports;
@@ -22,7 +24,7 @@ use crate::message_queue::status::{Problem, Reason};
 use crate::message_queue::validate::Plan;
 use crate::platform::api_server::{REQUEST_TIMEOUT, error_message, with_timeout};
 use warren_crds::names::{FIELD_MANAGER, MANAGED_BY_LABEL};
-use warren_crds::{MigrateFrom, MigrationPhase};
+use warren_crds::{Migration, MigrationPhase, MigrationSpec};
 
 /// Annotation by which a Service's owner allows a MessageQueue to borrow it. Required by the admission policies.
 const REDIRECT_TO: &str = "warrenmq.dev/redirect-to";
@@ -31,7 +33,7 @@ const REDIRECT_TO: &str = "warrenmq.dev/redirect-to";
 const ALIAS_OF: &str = "warrenmq.dev/alias-of";
 
 /// Annotation holding a borrowed Service's original [`Target`] until the migration finishes.
-const BEFORE_SWITCH: &str = "warrenmq.dev/before-switch";
+const BEFORE_CUTOVER: &str = "warrenmq.dev/before-cutover";
 
 /// Polling interval for aliases that we don't own, and therefore don't watch.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -53,9 +55,9 @@ struct Target {
 /// The progress of the migration, as far as it concerns Services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    BeforeSwitch,
-    Undone,
-    Switched,
+    BeforeCutover,
+    Aborted,
+    CutOver,
     Finished,
     /// Only some virtual hosts migrate, and the rest still need the source's Service. Aliases from earlier migrations are left
     /// alone.
@@ -64,19 +66,20 @@ enum Stage {
 }
 
 impl Stage {
-    fn of(from: Option<&MigrateFrom>, phase: Option<MigrationPhase>) -> Self {
+    /// `running`: the spec of the unfinished Migration, if there is one.
+    fn of(running: Option<&MigrationSpec>, phase: Option<MigrationPhase>) -> Self {
         use MigrationPhase::{
-            Closing, Draining, Finished, Moving, Reopening, Returning, Switched, Undone,
+            Aborted, Closing, Drained, Draining, Finished, Moving, Reopening, Returning,
         };
-        if from.is_some_and(|it| !it.vhosts.is_empty()) {
+        if running.is_some_and(|it| !it.vhosts.is_empty()) {
             return Self::Partial;
         }
         match phase {
-            Some(Closing | Moving | Draining | Switched) => Self::Switched,
+            Some(Closing | Moving | Draining | Drained) => Self::CutOver,
             Some(Finished) => Self::Finished,
-            None if from.is_none() => Self::NoMigration,
-            Some(Returning | Reopening | Undone) => Self::Undone,
-            _ => Self::BeforeSwitch,
+            None if running.is_none() => Self::NoMigration,
+            Some(Returning | Reopening | Aborted) => Self::Aborted,
+            _ => Self::BeforeCutover,
         }
     }
 }
@@ -96,21 +99,32 @@ struct Decision {
     problem: Option<&'static str>,
 }
 
-/// Creates, borrows, repairs or restores each alias, according to the migration `phase` that the broker reports.
-pub(super) async fn apply(client: &Client, plan: &Plan, phase: Option<MigrationPhase>) -> Aliases {
+/// Creates, borrows, repairs or restores each alias, according to the progress of the MessageQueue's Migrations.
+pub(super) async fn apply(
+    client: &Client,
+    plan: &Plan,
+    all: &[Migration],
+    report: Option<MigrationReport>,
+) -> Aliases {
+    let running = migrations::running(all).map(|it| &it.spec);
+    let phase = match migrations::progress(all, report) {
+        Some(status) => Some(status.phase),
+        None if running.is_none() && !all.is_empty() => Some(MigrationPhase::Finished),
+        None => None,
+    };
     let rules = Rules {
         queue: &plan.queue.name,
         brokers: Target {
             selector: plan.queue.selector(),
             ports: client_ports(plan),
         },
-        stage: Stage::of(plan.spec.migrate_from.as_ref(), phase),
+        stage: Stage::of(running, phase),
     };
     let api: Api<Service> = Api::namespaced(client.clone(), &plan.queue.namespace);
     let mut aliases = Aliases::default();
     let mut names = BTreeSet::from_iter(plan.spec.service.aliases.clone());
-    if rules.stage == Stage::Undone {
-        // A rollback may have removed the alias from the spec along with the Switch step, so look for borrowed Services too.
+    if rules.stage == Stage::Aborted {
+        // A rollback may have removed the alias from the spec too, so look for borrowed Services too.
         match with_timeout(REQUEST_TIMEOUT, api.list_metadata(&ListParams::default())).await {
             Ok(all) => names.extend(
                 all.iter()
@@ -188,11 +202,11 @@ impl Aliases {
 
 impl Rules<'_> {
     fn does_source_serve(&self) -> bool {
-        matches!(self.stage, Stage::BeforeSwitch | Stage::Undone)
+        matches!(self.stage, Stage::BeforeCutover | Stage::Aborted)
     }
 
     fn has_borrowed(&self, annotations: &BTreeMap<String, String>) -> bool {
-        annotations.contains_key(BEFORE_SWITCH)
+        annotations.contains_key(BEFORE_CUTOVER)
             && annotations
                 .get(ALIAS_OF)
                 .is_some_and(|queue| queue == self.queue)
@@ -208,17 +222,17 @@ impl Rules<'_> {
             return self.decide_foreign(found, &current);
         }
         let before: Option<Target> = annotations
-            .get(BEFORE_SWITCH)
+            .get(BEFORE_CUTOVER)
             .and_then(|it| serde_json::from_str(it).ok());
-        if self.stage == Stage::Undone && before.is_none() {
-            let problem = "was not taken from the source, so the undo cannot return it; if the source's clients use it, remove the alias, and apply the source's Service again";
+        if self.stage == Stage::Aborted && before.is_none() {
+            let problem = "was not taken from the source, so the abort cannot return it; if the source's clients use it, remove the alias, and apply the source's Service again";
             return Decision {
                 problem: Some(problem),
                 ..Decision::default()
             };
         }
-        if let (Stage::Undone, Some(before)) = (self.stage, &before) {
-            let annotations = json!({ALIAS_OF: null, BEFORE_SWITCH: null});
+        if let (Stage::Aborted, Some(before)) = (self.stage, &before) {
+            let annotations = json!({ALIAS_OF: null, BEFORE_CUTOVER: null});
             return Decision {
                 patch: Some(patch(found, before, &annotations)),
                 ..Decision::default()
@@ -228,7 +242,7 @@ impl Rules<'_> {
         let mut decision = Decision::default();
         if before.is_some() && self.stage == Stage::Finished {
             // Forget the original target, so that aborting a later migration doesn't restore it.
-            decision.patch = Some(patch(found, &wanted, &json!({BEFORE_SWITCH: null})));
+            decision.patch = Some(patch(found, &wanted, &json!({BEFORE_CUTOVER: null})));
         } else if current != wanted {
             decision.patch = Some(patch(found, &wanted, &json!({})));
         }
@@ -250,7 +264,7 @@ impl Rules<'_> {
                 ..Decision::default()
             };
         }
-        let annotations = json!({ALIAS_OF: self.queue, BEFORE_SWITCH: json!(current).to_string()});
+        let annotations = json!({ALIAS_OF: self.queue, BEFORE_CUTOVER: json!(current).to_string()});
         Decision {
             patch: Some(patch(
                 found,
@@ -272,11 +286,11 @@ impl Rules<'_> {
             Some("belongs to a MessageQueue; choose another name")
         } else if matches!(self.stage, Stage::NoMigration | Stage::Finished) {
             Some(
-                "exists already, and only the switch of a migration takes over a Service; delete the Service, or remove the alias",
+                "exists already, and only a Migration's cutover takes over a Service; delete the Service, or remove the alias",
             )
         } else if self.stage == Stage::Partial {
             Some(
-                "also serves the virtual hosts that stay at the source; remove the alias, or spec.migrateFrom.vhosts",
+                "also serves the virtual hosts that stay at the source; remove the alias, or the Migration's spec.vhosts",
             )
         } else if found
             .annotations()
@@ -391,7 +405,7 @@ mod tests {
 
     #[test]
     fn borrowed_service_keeps_its_node_port() {
-        let patch = rules(Stage::Switched)
+        let patch = rules(Stage::CutOver)
             .decide(&old(&json!({"annotations": {REDIRECT_TO: "hello"}})))
             .patch
             .unwrap();
@@ -405,7 +419,7 @@ mod tests {
     fn service_that_others_need_is_not_borrowed() {
         for (rules, metadata, expected) in [
             (rules(Stage::NoMigration), json!({}), "exists already"),
-            (rules(Stage::Switched), json!({}), "may not be redirected"),
+            (rules(Stage::CutOver), json!({}), "may not be redirected"),
             (rules(Stage::Partial), json!({}), "virtual hosts that stay"),
             (
                 rules(Stage::Finished),
@@ -413,12 +427,12 @@ mod tests {
                 "exists already",
             ),
             (
-                rules(Stage::Switched),
+                rules(Stage::CutOver),
                 json!({"annotations": {ALIAS_OF: "other"}}),
                 "belongs to a MessageQueue",
             ),
             (
-                rules(Stage::Switched),
+                rules(Stage::CutOver),
                 json!({"labels": {MANAGED_BY_LABEL: FIELD_MANAGER}}),
                 "belongs to a MessageQueue",
             ),
@@ -430,8 +444,8 @@ mod tests {
     }
 
     #[test]
-    fn missing_plain_port_is_reported_before_the_switch() {
-        let mut rules = rules(Stage::BeforeSwitch);
+    fn missing_plain_port_is_reported_before_the_cutover() {
+        let mut rules = rules(Stage::BeforeCutover);
         rules.brokers.ports[0].port = 5671;
         let decision = rules.decide(&old(&json!({"annotations": {REDIRECT_TO: "hello"}})));
         assert!(decision.is_dry_run);
@@ -440,9 +454,9 @@ mod tests {
 
     #[test]
     fn move_of_a_tenant_does_not_concern_an_earlier_alias() {
-        let from = json!({"messageQueue": "old", "vhosts": ["shop"]});
+        let from = json!({"messageQueue": {"name": "new"}, "source": {"messageQueue": {"name": "old"}}, "vhosts": ["shop"]});
         let from = serde_json::from_value(from).unwrap();
-        for phase in [MigrationPhase::Planned, MigrationPhase::Undone] {
+        for phase in [MigrationPhase::Planned, MigrationPhase::Aborted] {
             let rules = rules(Stage::of(Some(&from), Some(phase)));
             assert!(!rules.does_source_serve(), "{phase:?}");
         }
@@ -451,7 +465,7 @@ mod tests {
     #[test]
     fn alias_of_a_finished_migration_is_repaired_during_the_next_one() {
         let decision =
-            rules(Stage::BeforeSwitch).decide(&old(&json!({"annotations": {ALIAS_OF: "hello"}})));
+            rules(Stage::BeforeCutover).decide(&old(&json!({"annotations": {ALIAS_OF: "hello"}})));
         assert_eq!(decision.patch.unwrap()["spec"]["selector"]["new"], "yes");
         assert!(decision.problem.unwrap().contains("another tool"));
     }

@@ -12,11 +12,11 @@ use crate::message_queue::apply::applied_objects::AppliedObjects;
 use crate::message_queue::auth::issuer_ca;
 use crate::message_queue::auth::token_reviews::TokenReviews;
 use crate::message_queue::managing_operator::Requests;
+use crate::message_queue::migrations;
 use crate::message_queue::observe::Observed;
 use crate::message_queue::replication::restart::ordinal;
 use crate::message_queue::settings::Settings;
 use crate::message_queue::shared_brokers::SharedBrokers;
-use crate::message_queue::status::migration_status;
 use crate::message_queue::status::pods::is_ready;
 use crate::message_queue::validate::{Plan, PlannedTls};
 use crate::message_queue::watch::Watches;
@@ -89,7 +89,7 @@ impl Context {
             plan,
             observed,
             self.login_problem(observed),
-            migration_status(&observed.queue, report.as_ref()),
+            migrations::progress(&observed.migrations, report),
         );
     }
 
@@ -147,7 +147,7 @@ fn declaration_spec(
         ),
         auth: plan.spec.auth.clone(),
         topology: plan.spec.topology.clone(),
-        migrate_from: plan.spec.migrate_from.clone(),
+        migration: migrations::running(&observed.migrations).map(Into::into),
         alias_problem: plan.alias_problem.clone(),
         allowed_namespaces: plan.spec.allowed_namespaces.clone(),
         namespace_limits: plan.spec.namespace_limits.clone(),

@@ -35,8 +35,8 @@ use crate::platform::backoff::{Backoff, jittered};
 use crate::platform::scope::Scope;
 use crate::scaling::Claims;
 use crate::scaling::tasks::ScalingTasks;
-use warren_crds::MessageQueueMeta;
 use warren_crds::names::{MessageQueueKey, QUEUE_LABEL};
+use warren_crds::{MessageQueueMeta, Migration};
 
 /// Maximum concurrent reconciles per controller.
 const CONCURRENCY_MAX: u16 = 16;
@@ -116,6 +116,18 @@ pub async fn run(options: ControllerOptions, synced: impl FnOnce() + Send, shutd
                 .default_backoff()
                 .touched_objects(),
             labelled_queue,
+        )
+        .watches_stream(
+            watcher(scope.api::<Migration>(&client), all_objects())
+                .default_backoff()
+                .touched_objects(),
+            |migration| {
+                let queue = MessageQueueKey::new(
+                    &migration.namespace()?,
+                    &migration.spec.message_queue.name,
+                );
+                Some(queue.object_ref())
+            },
         )
         .reconcile_all_on(optional_apis::changes(apis.clone()))
         .reconcile_on(requests)

@@ -9,7 +9,7 @@
 //! 5. [`status`] and `events` report the result.
 //!
 //! `validate`, `resources` and `status` do no I/O, so they are unit-tested without a cluster. Operations that span several
-//! reconciles live in `aliases`, [`auth`], [`tls`], [`volumes`], `replication`, `upgrade` and [`managing_operator`].
+//! reconciles live in `aliases`, `migrations`, [`auth`], [`tls`], [`volumes`], `replication`, `upgrade` and [`managing_operator`].
 //!
 //! Through its [`context`], a reconcile also starts the background tasks in [`crate::declarations`] and [`crate::scaling`], and
 //! registers the broker for tenants in [`shared_brokers`].
@@ -21,6 +21,7 @@ pub mod context;
 pub mod controller;
 pub(crate) mod events;
 pub mod managing_operator;
+pub(crate) mod migrations;
 pub mod observe;
 mod placement;
 pub mod reconcile;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use futures::future::{BoxFuture, try_join_all};
-use futures::try_join;
+use futures::{TryFutureExt, try_join};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Secret};
 use k8s_openapi::api::events::v1::Event;
@@ -17,6 +17,7 @@ use kube::core::DeserializeGuard;
 use kube::{Api, Client, Resource, ResourceExt};
 use tracing::debug;
 
+use crate::declarations::migration::migrations_into;
 use crate::message_queue::auth::default_user::{self, DefaultUser, PasswordRequest};
 use crate::message_queue::auth::issuer_ca::{self, ConfigMaps};
 use crate::message_queue::replication::{ObservedReplication, known_replicas};
@@ -37,7 +38,7 @@ use crate::platform::api_server::{
 };
 use warren_client::credentials::{Credentials, NextPassword};
 use warren_crds::names::MessageQueueKey;
-use warren_crds::{Issuer, MessageQueue, Tls, TlsMode};
+use warren_crds::{Issuer, MessageQueue, Migration, Tls, TlsMode};
 
 /// MessageQueue annotation. Each new value triggers one CA rotation.
 pub(crate) const ROTATE_CA_ANNOTATION: &str = "warrenmq.dev/rotate-ca";
@@ -104,6 +105,8 @@ pub struct Observed {
     pub replication: Option<ObservedReplication>,
     /// ConfigMaps with the CA certificates of token issuers.
     pub issuer_config_maps: ConfigMaps,
+    /// The Migrations into this MessageQueue, oldest first.
+    pub migrations: Vec<Migration>,
     /// Installed optional APIs.
     pub apis: InstalledApis,
 }
@@ -212,12 +215,13 @@ pub(crate) async fn observe(
     let claim_name = queue_ref.volume_claim(0);
     let external_secret = external_secret(&queue.spec.tls, &queue_ref);
     let user_secret = queue.spec.auth.default_user_secret_ref.as_ref();
-    let (objects, volume_claim, secret, provided_user, issuer_config_maps) = try_join!(
+    let (objects, volume_claim, secret, provided_user, issuer_config_maps, migrations) = try_join!(
         Objects::read(&reader),
         reader.read(&claim_name),
         reader.read_if_named(external_secret.as_deref()),
         reader.read_if_named(user_secret.map(|it| it.name.as_str())),
         read_issuer_config_maps(&reader, &queue.spec.auth.oauth),
+        migrations_into(client, &queue_ref).map_err(|error| read_error::<Migration>("list", error)),
     )?;
     let provided_user = provided_user.as_ref().and_then(provided_credentials);
     let lacks_default_user = user_secret.is_some() && provided_user.is_none();
@@ -247,6 +251,7 @@ pub(crate) async fn observe(
         tls,
         replication,
         issuer_config_maps,
+        migrations,
         apis,
     })
 }

@@ -101,7 +101,7 @@ impl SharedBrokers {
                 .map(|it| it.name.clone())
                 .collect(),
             login_problem,
-            migration: migration.and_then(|it| it.phase.zip(it.tenants)),
+            migration: migration.and_then(|it| Some((it.phase, it.tenants?))),
         });
         self.brokers.send_if_modified(|brokers| {
             let is_new = brokers

@@ -105,7 +105,6 @@ fn settings_hash(plan: &Plan) -> String {
         // See `has_metrics_token`.
         allowed_namespaces: _,
         namespace_limits: _,
-        migrate_from: _,
         // See `restart_settings`.
         backup: _,
         restore: _,

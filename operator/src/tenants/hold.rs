@@ -72,7 +72,7 @@ fn serves(role: MigrationRole, input: &TenantInput) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use MigrationPhase::{Moving, Prepared, Reopening, Switched};
+    use MigrationPhase::{Drained, Moving, Prepared, Reopening};
     use serde_json::{Value, json};
 
     use super::*;
@@ -105,10 +105,10 @@ mod tests {
             ("source", Some(Prepared), false),
             ("source", Some(Moving), false),
             ("source", Some(Reopening), true),
-            ("copy", Some(Switched), false),
+            ("copy", Some(Drained), false),
             ("destination", None, false),
             ("destination", Some(Moving), false),
-            ("destination", Some(Switched), true),
+            ("destination", Some(Drained), true),
         ] {
             let mut input = TenantInput {
                 queues: vec![queue("here", "here", None)],

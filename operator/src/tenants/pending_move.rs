@@ -1,19 +1,19 @@
 //! Reports in the objects of a tenant why it has not moved to another MessageQueue.
 //!
-//! A tenant usually cannot read the MessageQueues. Without this report, it would change its pods while a blocker stops the switch,
+//! A tenant usually cannot read the Migration. Without this report, it would change its pods while a blocker stops the cutover,
 //! and have no broker.
 
 use std::collections::HashMap;
 
-use kube::{Api, Client};
+use kube::Client;
 
 use super::Tenant;
 use super::placement::Migration;
 use super::status::{Reason, Verdict};
+use crate::declarations::migration::migrations_into;
 use crate::declarations::tenant_migration::find_pod;
-use crate::message_queue::status::{CUT_OVER, Reason as MessageQueueReason, find};
-use crate::platform::api_server::{REQUEST_TIMEOUT, with_timeout};
-use warren_crds::{Location, MessageQueue};
+use crate::message_queue::migrations::{self, AWAITING_TENANTS, BLOCKED};
+use warren_crds::Location;
 
 /// The state of a tenant's unfinished migration. The default stands for no migration.
 #[derive(Default)]
@@ -36,15 +36,13 @@ impl PendingMove {
             refused_pod: find_pod(client, &tenant.namespace, migration.closed()).await?,
             ..Self::default()
         };
-        let destination = &migration.destination;
-        let api: Api<MessageQueue> = Api::namespaced(client.clone(), &destination.namespace);
-        let queue = with_timeout(REQUEST_TIMEOUT, api.get_opt(&destination.name)).await?;
-        let status = queue.and_then(|it| it.status).unwrap_or_default();
-        if let Some(condition) = find(&status, CUT_OVER) {
-            if MessageQueueReason::SourceUnusable.is_in(condition) {
-                pending.problem = Some(condition.message.clone());
-            } else if MessageQueueReason::AwaitingTenants.is_in(condition) {
-                pending.awaited = Some(condition.message.clone());
+        let all = migrations_into(client, &migration.destination).await?;
+        let status = migrations::running(&all).and_then(|it| it.status.as_ref());
+        for condition in status.iter().flat_map(|it| &it.conditions) {
+            match condition.reason.as_str() {
+                BLOCKED => pending.problem = Some(condition.message.clone()),
+                AWAITING_TENANTS => pending.awaited = Some(condition.message.clone()),
+                _ => {}
             }
         }
         Ok(pending)
@@ -88,9 +86,9 @@ impl PendingMove {
         message += &match (&self.problem, &self.awaited) {
             (Some(problem), _) => format!(". The migration does not advance: {problem}"),
             (None, Some(awaited)) => format!(". The migration waits: {awaited}"),
-            (None, None) => format!(
-                ". They move with the step Switch or Undo of a migration. Otherwise name {queue} again"
-            ),
+            (None, None) => {
+                format!(". They move at a Migration's cutover. Otherwise name {queue} again")
+            }
         };
         Some(Verdict::accepted(Reason::AwaitingMigration, message))
     }

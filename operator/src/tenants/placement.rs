@@ -22,7 +22,7 @@ impl Migration {
     pub(super) fn does_destination_serve(&self) -> bool {
         matches!(
             self.phase,
-            MigrationPhase::Draining | MigrationPhase::Switched | MigrationPhase::Finished
+            MigrationPhase::Draining | MigrationPhase::Drained | MigrationPhase::Finished
         )
     }
 
@@ -60,11 +60,11 @@ impl Migration {
         }
     }
 
-    /// Several MessageQueues can prepare a copy, but only one can switch. That one comes first.
+    /// Several MessageQueues can prepare a copy, but only one can cut over. That one comes first.
     fn rank(&self) -> (bool, bool, MessageQueueKey) {
         let is_waiting = matches!(
             self.phase,
-            MigrationPhase::Prepared | MigrationPhase::Undone
+            MigrationPhase::Prepared | MigrationPhase::Aborted
         );
         (self.is_finished(), is_waiting, self.destination.clone())
     }
@@ -137,7 +137,7 @@ impl Migrations {
 
 #[cfg(test)]
 mod tests {
-    use MigrationPhase::{Finished, Moving, Prepared, Reopening, Switched};
+    use MigrationPhase::{Drained, Finished, Moving, Prepared, Reopening};
 
     use super::*;
 
@@ -182,7 +182,7 @@ mod tests {
         for (phase, expected) in [
             (Prepared, "old [new]"),
             (Moving, "old [new]"),
-            (Switched, "new [old]"),
+            (Drained, "new [old]"),
             (Reopening, "old [new]"),
         ] {
             for named in ["old", "new"] {
@@ -193,7 +193,7 @@ mod tests {
             }
         }
         let unrelated = object("third", Some("third"), None);
-        assert_eq!(place(&[("new", Switched)], &unrelated), "third []");
+        assert_eq!(place(&[("new", Drained)], &unrelated), "third []");
     }
 
     #[test]
@@ -210,8 +210,8 @@ mod tests {
     }
 
     #[test]
-    fn migration_that_has_switched_precedes_a_prepared_one() {
-        let both = [("idle", Prepared), ("new", Switched)];
+    fn migration_that_has_cut_over_precedes_a_prepared_one() {
+        let both = [("idle", Prepared), ("new", Drained)];
         assert_eq!(place(&both, &object("new", Some("old"), None)), "new [old]");
     }
 }

@@ -259,7 +259,7 @@ impl StatusWriter {
         let Tenant { queue, namespace } = &self.tenant;
         let message = format!(
             "a migration is moving namespace {namespace}, so the operator changes no queue and scales no consumer in MessageQueue \
-             {queue}: check the MessageQueue that has spec.migrateFrom"
+             {queue}: check the Migrations in that MessageQueue's namespace"
         );
         let mut status = input.unchecked(Reason::Migrating, &message);
         if hold == Hold::Departed && object.named != *queue {

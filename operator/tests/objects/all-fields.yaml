@@ -482,7 +482,7 @@ metadata:
   annotations:
     warrenmq.dev/operator: warren/warren
     warrenmq.dev/release: "0.1.0"
-    warrenmq.dev/request: ea2deb40b2883f1a
+    warrenmq.dev/request: 348b1c9e4419e836
   labels:
     app.kubernetes.io/component: broker
     app.kubernetes.io/managed-by: warren-operator
@@ -511,7 +511,7 @@ spec:
     metadata:
       annotations:
         example.com/backup: "true"
-        warrenmq.dev/config-hash: 3a5060d990c9e7df
+        warrenmq.dev/config-hash: 6b687d8fde1b13d7
         warrenmq.dev/service-account-hash: 4a7f124822729731
       labels:
         app.kubernetes.io/component: broker

@@ -129,10 +129,10 @@ metadata:
     helm.sh/chart: warren-0.1.0
 rules:
   - apiGroups: [warrenmq.dev]
-    resources: [messagequeues, queues, queueaccesses]
+    resources: [messagequeues, queues, queueaccesses, migrations]
     verbs: [get, list, watch]
   - apiGroups: [warrenmq.dev]
-    resources: [queues, messagequeues/status, queues/status, queueaccesses/status]
+    resources: [queues, messagequeues/status, queues/status, queueaccesses/status, migrations/status]
     verbs: [patch]
   - apiGroups: [""]
     resources: [namespaces]
@@ -198,7 +198,7 @@ metadata:
     helm.sh/chart: warren-0.1.0
 rules:
   - apiGroups: [warrenmq.dev]
-    resources: [messagequeues, messagequeues/scale, messagequeues/status, queues, queues/status, queueaccesses, queueaccesses/status]
+    resources: [messagequeues, messagequeues/scale, messagequeues/status, queues, queues/status, queueaccesses, queueaccesses/status, migrations, migrations/status]
     verbs: [get, list, watch]
 ---
 # Source: warren/templates/userroles.yaml
@@ -217,7 +217,7 @@ metadata:
     helm.sh/chart: warren-0.1.0
 rules:
   - apiGroups: [warrenmq.dev]
-    resources: [messagequeues, messagequeues/scale, queues, queueaccesses]
+    resources: [messagequeues, messagequeues/scale, queues, queueaccesses, migrations]
     verbs: [create, update, patch, delete, deletecollection]
 
 ---

@@ -130,10 +130,10 @@ metadata:
     helm.sh/chart: warren-0.1.0
 rules:
   - apiGroups: [warrenmq.dev]
-    resources: [messagequeues, queues, queueaccesses]
+    resources: [messagequeues, queues, queueaccesses, migrations]
     verbs: [get, list, watch]
   - apiGroups: [warrenmq.dev]
-    resources: [queues, messagequeues/status, queues/status, queueaccesses/status]
+    resources: [queues, messagequeues/status, queues/status, queueaccesses/status, migrations/status]
     verbs: [patch]
   - apiGroups: [""]
     resources: [namespaces]

@@ -2,12 +2,12 @@
 
 mod scenarios;
 mod steps;
-mod teams;
+mod tenants;
 
 use std::process::Command;
 use std::thread;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use warren_testkit::command::output_of;
 use warren_testkit::machine::reserved_port::ReservedPort;
@@ -28,26 +28,21 @@ fn with_each_source(test: impl Fn(Addresses) -> Result<()>) -> Result<()> {
 #[test]
 fn broker_is_not_its_own_source() -> Result<()> {
     let (_directory, new) = broker()?;
-    let reason = refusal(
-        &new,
-        &json!({"step": "prepare", "source": Addresses::of(&new).as_source()}),
-    )?;
+    let reason = refusal(&new, &Addresses::of(&new).request("prepare"))?;
     ensure!(reason.contains("leads to this broker"), "{reason}");
     Ok(())
 }
 
 #[test]
-fn lost_source_prevents_an_undo_but_no_forced_finish() -> Result<()> {
+fn lost_source_prevents_a_finish_but_no_forced_one() -> Result<()> {
     let (_old_directory, source) = broker()?;
     let (_directory, new) = broker()?;
     fill_queue(source.address, "jobs", CLASSIC, (10, 10))?;
     Addresses::of(&source).prepare(&new)?;
-    step(&new, "switch")?;
+    step(&new, "cutover")?;
     source.kill()?;
-    for name in ["undo", "finish"] {
-        let reason = refusal(&new, &json!({"step": name}))?;
-        ensure!(reason.contains("management API of the source"), "{reason}");
-    }
+    let reason = refusal(&new, &json!({"step": "finish"}))?;
+    ensure!(reason.contains("cannot reach the source"), "{reason}");
     wait_for(&new, |status| {
         status["complete"] == false && status["serving"] == "destination"
     })?;
@@ -66,7 +61,7 @@ fn finish_warns_only_if_it_ends_before_it_has_closed_the_source() -> Result<()> 
             amqp: source.address,
         };
         old.prepare(&new)?;
-        step(&new, "switch")?;
+        step(&new, "cutover")?;
         if is_interrupted {
             link.stall_at("PUT /api/vhost-limits/");
             let api = Addresses::of(&new);
@@ -83,27 +78,11 @@ fn finish_warns_only_if_it_ends_before_it_has_closed_the_source() -> Result<()> 
         let warnings = status["warnings"].to_string();
         ensure!(status["phase"] == "finished", "{status}");
         ensure!(
-            warnings.contains("may keep max-connections 0") == is_interrupted,
+            warnings.contains("may still have max-connections 0") == is_interrupted,
             "{status}"
         );
     }
     Ok(())
-}
-
-#[test]
-fn pause_of_a_queue_ends_with_the_undo() -> Result<()> {
-    let (_old_directory, source) = broker()?;
-    let (_directory, new) = broker()?;
-    fill_queue(source.address, "jobs", CLASSIC, (10, 10))?;
-    Addresses::of(&source).prepare(&new)?;
-    step(&new, "switch")?;
-    new.put("/api/queues/%2F/jobs/pause", &json!({}))?;
-    step(&new, "undo")?;
-    let warnings = new.api(steps::MIGRATION)?["warnings"].to_string();
-    ensure!(warnings.contains("'jobs in /' were paused"), "{warnings}");
-    step(&new, "switch")?;
-    ensure!(new.api("/api/queues/%2F/jobs")?["state"] == "running");
-    check_numbers(&take_numbers(new.address, "jobs")?, 10).map(drop)
 }
 
 #[test]
@@ -116,18 +95,18 @@ fn clients_wait_no_longer_than_the_limit_for_a_queue_that_cannot_move() -> Resul
     Addresses::of(&source).prepare(&new)?;
     new.put(
         steps::MIGRATION,
-        &json!({"step": "switch", "max_pause_seconds": 0}),
+        &json!({"step": "cutover", "max_pause_seconds": 0}),
     )?;
     let status = wait_for(&new, |status| status["phase"] == "draining")?;
     ensure!(
         status["warnings"]
             .to_string()
-            .contains("overtake old ones in 'jobs in /'"),
+            .contains("overtake old ones in 'jobs' in '/'"),
         "{status}"
     );
     ensure!(take_numbers(new.address, "jobs")?.is_empty());
     new.put(limit, &json!({"value": -1}))?;
-    step(&new, "switch")?;
+    step(&new, "cutover")?;
     check_numbers(&take_numbers(new.address, "jobs")?, 10).map(drop)
 }
 
@@ -142,15 +121,16 @@ fn delayed_messages_keep_the_migration_open() -> Result<()> {
     )?;
     old.publish("later", "", json!({"headers": {"x-delay": 3_600_000}}))?;
     old.prepare(&new)?;
-    new.put(steps::MIGRATION, &json!({"step": "switch"}))?;
-    wait_for(&new, |status| status["phase"] == "switched")?;
+    new.put(steps::MIGRATION, &json!({"step": "cutover"}))?;
+    wait_for(&new, |status| status["phase"] == "drained")?;
     let reason = refusal(&new, &json!({"step": "finish"}))?;
-    ensure!(reason.contains("later in /: 1"), "{reason}");
+    ensure!(reason.contains("'later' in '/' (1)"), "{reason}");
     Ok(())
 }
 
 #[test]
 fn commands_perform_all_steps() -> Result<()> {
+    const ACCEPT: &str = "--accept=message-ttl";
     let (_old_directory, source) = broker()?;
     let directory = DataDirectory::new()?;
     let new = Broker::start(&directory)?;
@@ -158,32 +138,32 @@ fn commands_perform_all_steps() -> Result<()> {
     let from = format!("http://{}", source.management);
     let url = format!("--url=http://{}", new.management);
     for (command, succeeds, expected) in [
-        (&["status"][..], false, "the node has none"),
+        (&["status"][..], false, "there is no migration"),
         (
             &["plan", &from, "--vhost=missing"],
             false,
             "no virtual host 'missing'",
         ),
-        (&["plan", &from], true, "Time for the backlog"),
-        (&["prepare", &from], true, "Phase: prepared"),
-        (&["finish"], false, "the source still serves"),
-        (&["undo"], true, "Phase: undone"),
-        (&["finish"], true, "The copy is deleted"),
-        (&["prepare", &from], true, "Phase: prepared"),
-        (&["switch"], true, "the source is empty"),
+        (&["plan", &from], false, "add --accept message-ttl"),
+        (&["plan", &from, "--accept=ttl"], false, "`message-ttl`"),
+        (&["plan", &from, ACCEPT], true, "message-ttl (accepted)"),
         (
-            &["plan", &from],
+            &["prepare", &from],
             false,
-            "switch of these virtual hosts has begun",
+            "the risk 'message-ttl' is not accepted",
         ),
-        (
-            &["set-source", &format!("{from}/")],
-            true,
-            "Phase: switched",
-        ),
+        (&["prepare", &from, ACCEPT], true, "Phase: prepared"),
+        (&["finish"], false, "the source still serves"),
+        (&["abort"], true, "Phase: aborted"),
+        (&["cutover"], false, "warren migration prepare"),
+        (&["finish"], true, "The copy is deleted"),
+        (&["prepare", &from, ACCEPT], true, "Phase: prepared"),
+        (&["cutover"], true, "the source is empty"),
+        (&["abort"], false, "too late to abort"),
+        (&["plan", &from], false, "has already begun"),
+        (&["set-source", &format!("{from}/")], true, "Phase: drained"),
         (&["finish"], true, "Phase: finished"),
         (&["finish"], true, "Phase: finished"),
-        (&["undo"], false, "the migration is finished"),
         (&["plan", &from], false, "as after a finished migration"),
     ] {
         let output = Broker::command(&["migration"])?
@@ -209,7 +189,7 @@ fn new_login_for_the_source_keeps_the_selection_of_virtual_hosts() -> Result<()>
     for command in [
         &["prepare", &from, "--vhost=shop"][..],
         &["set-source", &from],
-        &["switch"],
+        &["cutover"],
         &["set-source", &from],
     ] {
         output_of(
@@ -224,15 +204,12 @@ fn new_login_for_the_source_keeps_the_selection_of_virtual_hosts() -> Result<()>
 }
 
 #[test]
-fn switch_does_not_begin_without_all_queues_of_the_source() -> Result<()> {
+fn cutover_does_not_begin_without_all_queues_of_the_source() -> Result<()> {
     let (_old_directory, source) = broker()?;
     let (_directory, new) = broker()?;
     fill_queue(source.address, "orders", CLASSIC, (1, 10))?;
     source.put("/api/vhost-limits/%2F/max-queues", &json!({"value": 0}))?;
-    let reason = refusal(
-        &new,
-        &json!({"step": "switch", "source": Addresses::of(&source).as_source()}),
-    )?;
+    let reason = refusal(&new, &Addresses::of(&source).request("cutover"))?;
     ensure!(reason.contains("queue limit"), "{reason}");
     check_numbers(&take_numbers(source.address, "orders")?, 1).map(drop)
 }
@@ -256,17 +233,17 @@ fn queue_that_the_source_deletes_with_its_messages_is_reported() -> Result<()> {
     let mut consumer = Connection::with_channel(source.address)?;
     consumer.consume("events", false, 1)?;
     Addresses::of(&source).prepare(&new)?;
-    step(&new, "switch")?;
+    step(&new, "cutover")?;
     let warnings = new.api(steps::MIGRATION)?["warnings"].to_string();
     ensure!(
-        warnings.contains("has deleted the queues 'events in /'"),
+        warnings.contains("has deleted the queues 'events' in '/'"),
         "{warnings}"
     );
     wait_until(HANG, || Ok(new.has_logged("has deleted the queues")))
 }
 
 #[test]
-fn federation_policy_is_reported_as_without_effect() -> Result<()> {
+fn federation_policy_is_a_risk_and_has_no_effect() -> Result<()> {
     let (_old_directory, source) = broker()?;
     let (_directory, new) = broker()?;
     source.put(
@@ -274,12 +251,118 @@ fn federation_policy_is_reported_as_without_effect() -> Result<()> {
         &json!({"pattern": "", "definition": {"federation-upstream-set": "all"}}),
     )?;
     Addresses::of(&source).prepare(&new)?;
-    for (path, expected) in [
-        (steps::MIGRATION, "bind a durable queue at the upstream"),
-        ("/api/vhosts/%2F", "federates nothing"),
-    ] {
-        let warnings = new.api(path)?["warnings"].to_string();
-        ensure!(warnings.contains(expected), "{warnings}");
+    assert_eq!(new.api(steps::MIGRATION)?["risks"][0]["name"], "federation");
+    let warnings = new.api("/api/vhosts/%2F")?["warnings"].to_string();
+    ensure!(warnings.contains("federates nothing"), "{warnings}");
+    Ok(())
+}
+
+#[test]
+fn password_of_the_administrator_is_never_stored() -> Result<()> {
+    const PASSWORD: &str = "correct-horse-battery-staple";
+    let (_old_directory, source) = broker()?;
+    let (directory, new) = broker()?;
+    source.put(
+        "/api/users/root",
+        &json!({"password": PASSWORD, "tags": "administrator"}),
+    )?;
+    fill_queue(source.address, "jobs", CLASSIC, (10, 10))?;
+    let mut request = Addresses::of(&source).request("prepare");
+    request["source"]["username"] = "root".into();
+    request["source"]["password"] = PASSWORD.into();
+    new.put(steps::MIGRATION, &request)?;
+    request["source"]["amqp_uri"] = format!("amqp://root:{PASSWORD}@{}", source.address).into();
+    let reason = refusal(&new, &request)?;
+    ensure!(
+        reason.contains("must not contain a user or password"),
+        "{reason}"
+    );
+    new.stop()?;
+    let is_stored = |text: &str| -> Result<bool> {
+        let grep = Command::new("grep")
+            .args(["-rqF", text])
+            .arg(directory.path())
+            .status()?;
+        Ok(grep.success())
+    };
+    ensure!(is_stored(&source.management.to_string())? && !is_stored(PASSWORD)?);
+
+    // The migration needs neither the password nor the administrator any more.
+    Addresses::of(&source).call("DELETE", "users/root", json!(null))?;
+    let new = Broker::start(&directory)?;
+    step(&new, "cutover")?;
+    step(&new, "finish")?;
+    let users = source.api("/api/users")?.to_string();
+    ensure!(!users.contains("warren-migration"), "{users}");
+    check_numbers(&take_numbers(new.address, "jobs")?, 10).map(drop)
+}
+
+#[test]
+fn clients_are_not_admitted_while_the_source_rejects_the_temporary_user() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_directory, new) = broker()?;
+    let old = Addresses::of(&source);
+    steps::move_without_admitting(old, &new)?;
+    old.call(
+        "DELETE",
+        &format!("users/{}", temporary_user(&source)?),
+        json!(null),
+    )?;
+    wait_for(&new, |status| status["access_revoked"] == true)?;
+    new.put(
+        steps::MIGRATION,
+        &json!({"step": "cutover", "max_pause_seconds": 0}),
+    )?;
+    // This request waits for the pass that the one above has started.
+    let reason = refusal(&new, &json!({"step": "finish"}))?;
+    ensure!(reason.contains("set-source"), "{reason}");
+    assert_eq!(new.api(steps::MIGRATION)?["serving"], "neither");
+    steps::unblock(&new)?;
+    new.put("/api/warren/migration/source", &old.as_source())?;
+    step(&new, "cutover")?;
+    step(&new, "finish")
+}
+
+fn temporary_user(source: &Broker) -> Result<String> {
+    let users = source.api("/api/users")?;
+    let names = users
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|it| it["name"].as_str());
+    let mut temporary = names.filter(|it| it.starts_with("warren-migration-"));
+    Ok(temporary.next().context("no temporary user")?.to_owned())
+}
+
+#[test]
+fn new_address_must_lead_to_the_same_source() -> Result<()> {
+    let (_old_directory, source) = broker()?;
+    let (_other_directory, other) = broker()?;
+    let (_directory, new) = broker()?;
+    Addresses::of(&source).prepare(&new)?;
+    step(&new, "cutover")?;
+    let result = new.put(
+        "/api/warren/migration/source",
+        &Addresses::of(&other).as_source(),
+    );
+    ensure!(result.is_err() && temporary_user(&other).is_err());
+    step(&new, "finish")
+}
+
+#[test]
+fn plan_compares_how_both_brokers_count_a_nack() -> Result<()> {
+    let old_directory = DataDirectory::new()?;
+    let source = Broker::start_with_config(&old_directory, "rabbitmq_compatibility = '4.3'")?;
+    let (_directory, new) = broker()?;
+    let limited = ("quorum", "x-delivery-limit", 10);
+    for (from, to, list) in [(&source, &new, "risks"), (&new, &source, "warnings")] {
+        fill_queue(from.address, "jobs", limited, (0, 0))?;
+        let settings = Addresses::of(from).as_source();
+        let plan = Addresses::of(to).call("POST", "warren/migration/plan", settings)?;
+        ensure!(
+            plan[list].to_string().contains("basic.nack counts"),
+            "{plan}"
+        );
     }
     Ok(())
 }
@@ -295,24 +378,10 @@ fn queues_that_deliver_nothing_do_not_keep_another_one_from_moving() -> Result<(
     }
     fill_queue(source.address, "jobs", CLASSIC, (10, 10))?;
     old.prepare(&new)?;
-    new.put(steps::MIGRATION, &json!({"step": "switch"}))?;
+    new.put(steps::MIGRATION, &json!({"step": "cutover"}))?;
     let status = wait_for(&new, |status| status["queues"][12]["state"] == "moved")?;
     ensure!(status.to_string().contains("it is paused"), "{status}");
     Ok(())
-}
-
-#[test]
-fn abandoned_undo_returns_the_messages_that_it_has_set_aside() -> Result<()> {
-    let old_directory = DataDirectory::new()?;
-    let source = Broker::start_with_config(&old_directory, "max_message_bytes = 1000")?;
-    let (_directory, new) = broker()?;
-    Addresses::of(&source).prepare(&new)?;
-    step(&new, "switch")?;
-    fill_queue(new.address, "jobs", CLASSIC, (1, 2_000))?;
-    steps::hold_undo(Addresses::of(&source), &new)?;
-    wait_for(&new, |status| status["queues"][2]["state"] == "set-aside")?;
-    step(&new, "switch")?;
-    check_numbers(&take_numbers(new.address, "jobs")?, 1).map(drop)
 }
 
 #[test]
@@ -335,7 +404,7 @@ fn message_that_waits_for_the_claim_of_a_sidecar_moves_before_clients_are_admitt
     drop(sidecar);
     new.put(
         steps::MIGRATION,
-        &json!({"step": "switch", "max_pause_seconds": 3_600}),
+        &json!({"step": "cutover", "max_pause_seconds": 3_600}),
     )?;
     wait_for(&new, |status| status["serving"] == "destination")?;
     check_numbers(&take_numbers(new.address, "q")?, 1).map(drop)
@@ -347,7 +416,7 @@ fn abandoned_migration_deletes_the_virtual_hosts_that_it_has_created() -> Result
     let (_directory, new) = broker()?;
     source.put("/api/vhosts/shop", &json!({}))?;
     Addresses::of(&source).prepare(&new)?;
-    step(&new, "undo")?;
+    step(&new, "abort")?;
     new.put(steps::MIGRATION, &json!({"step": "finish"}))?;
     let vhosts = new.api("/api/vhosts?columns=name")?;
     ensure!(vhosts == json!([{"name": "/"}]), "{vhosts}");
@@ -362,15 +431,16 @@ fn lost_queue_makes_the_commands_fail_until_the_finish() -> Result<()> {
     fill_queue(source.address, "jobs", CLASSIC, (10, 10))?;
     old.put("queues/%2F/jobs/pause", json!({}))?;
     old.prepare(&new)?;
-    new.put(steps::MIGRATION, &json!({"step": "switch"}))?;
+    new.put(steps::MIGRATION, &json!({"step": "cutover"}))?;
     wait_for(&new, |status| status["queues"][0]["state"] == "failed")?;
     old.call("DELETE", "queues/%2F/jobs", json!(null))?;
     let url = format!("--url=http://{}", new.management);
-    for (command, succeeds) in [("switch", false), ("status", false), ("finish", true)] {
+    for (command, succeeds) in [("cutover", false), ("status", false), ("finish", true)] {
         let output = Broker::command(&["migration", command, &url])?.output()?;
         let text = String::from_utf8(output.stdout)?;
         ensure!(
-            output.status.success() == succeeds && text.contains("deleted the queues 'jobs in /'"),
+            output.status.success() == succeeds
+                && text.contains("deleted the queues 'jobs' in '/'"),
             "{command}: {text}"
         );
     }
@@ -378,7 +448,7 @@ fn lost_queue_makes_the_commands_fail_until_the_finish() -> Result<()> {
 }
 
 #[test]
-fn alarm_of_the_source_prevents_a_switch_while_it_has_clients() -> Result<()> {
+fn alarm_of_the_source_prevents_a_cutover_while_it_has_clients() -> Result<()> {
     let old_directory = DataDirectory::new()?;
     let source = Broker::start_with_config(
         &old_directory,
@@ -388,7 +458,7 @@ fn alarm_of_the_source_prevents_a_switch_while_it_has_clients() -> Result<()> {
     let old = Addresses::of(&source);
     wait_until(HANG, || Ok(old.get("health/checks/alarms").is_err()))?;
     let client = Connection::with_channel(source.address)?;
-    let reason = refusal(&new, &json!({"step": "switch", "source": old.as_source()}))?;
+    let reason = refusal(&new, &old.request("cutover"))?;
     ensure!(
         reason.contains("the source has a memory or disk alarm"),
         "{reason}"
@@ -441,14 +511,14 @@ fn plan_names_users_that_cannot_connect() -> Result<()> {
 }
 
 #[test]
-fn finish_that_is_repeated_until_it_succeeds_lets_the_switch_complete() -> Result<()> {
+fn finish_that_is_repeated_until_it_succeeds_lets_the_cutover_complete() -> Result<()> {
     let (_old_directory, source) = broker()?;
     let (_directory, new) = broker()?;
     fill_queue(source.address, "jobs", CLASSIC, (10, 10))?;
     Addresses::of(&source).prepare(&new)?;
     new.put(
         steps::MIGRATION,
-        &json!({"step": "switch", "max_pause_seconds": 0}),
+        &json!({"step": "cutover", "max_pause_seconds": 0}),
     )?;
     wait_until(HANG, || {
         Ok(new
@@ -458,39 +528,20 @@ fn finish_that_is_repeated_until_it_succeeds_lets_the_switch_complete() -> Resul
     check_numbers(&take_numbers(new.address, "jobs")?, 10).map(drop)
 }
 
-/// Begins an undo that returns the messages of the queue `jobs`, and then stays in the phase `returning`.
-fn return_jobs(source: &Broker, new: &Broker) -> Result<()> {
-    Addresses::of(source).prepare(new)?;
-    step(new, "switch")?;
-    fill_queue(new.address, "jobs", CLASSIC, (1, 10))?;
-    steps::hold_undo(Addresses::of(source), new)
-}
-
 #[test]
-fn queue_that_the_source_deletes_with_returned_messages_is_a_loss() -> Result<()> {
+fn abort_can_be_finished_by_force_if_the_source_is_lost() -> Result<()> {
     let (_old_directory, source) = broker()?;
     let (_directory, new) = broker()?;
-    return_jobs(&source, &new)?;
-    Addresses::of(&source).call("DELETE", "queues/%2F/jobs", json!(null))?;
-    wait_for(&new, |status| {
-        status["losses"].to_string().contains("queues 'jobs in /',")
-    })
-    .map(drop)
-}
-
-#[test]
-fn forced_finish_of_an_undo_names_the_queues_that_have_returned() -> Result<()> {
-    let (_old_directory, source) = broker()?;
-    let (_directory, new) = broker()?;
-    return_jobs(&source, &new)?;
+    fill_queue(source.address, "jobs", CLASSIC, (10, 10))?;
+    steps::move_without_admitting(Addresses::of(&source), &new)?;
     source.kill()?;
+    steps::start(&new, "abort")?;
+    let reason = refusal(&new, &json!({"step": "cutover"}))?;
+    ensure!(reason.contains("still returning"), "{reason}");
     new.put(steps::MIGRATION, &json!({"step": "finish", "force": true}))?;
     let warnings = new.api(steps::MIGRATION)?["warnings"].to_string();
-    ensure!(
-        warnings.contains("had messages in the queues 'jobs in /'."),
-        "{warnings}"
-    );
-    Ok(())
+    ensure!(warnings.contains("during an abort"), "{warnings}");
+    check_numbers(&take_numbers(new.address, "jobs")?, 10).map(drop)
 }
 
 #[test]
@@ -517,8 +568,8 @@ fn movers_take_no_connection_from_the_limit_of_the_clients() -> Result<()> {
     // The rate keeps a mover connected for 100 seconds.
     let rate = "/api/vhost-limits/%2F/max-published-bytes-per-second";
     new.put(rate, &json!({"value": 10_000}))?;
-    let switch = json!({"step": "switch", "max_pause_seconds": 0});
-    new.put(steps::MIGRATION, &switch)?;
+    let cutover = json!({"step": "cutover", "max_pause_seconds": 0});
+    new.put(steps::MIGRATION, &cutover)?;
     wait_for(&new, |status| status["phase"] == "draining")?;
     let limit = "/api/vhost-limits/%2F/max-connections";
     new.put(limit, &json!({"value": 1}))?;
@@ -532,25 +583,22 @@ fn movers_take_no_connection_from_the_limit_of_the_clients() -> Result<()> {
 }
 
 #[test]
-fn shovels_that_stay_behind_are_named_by_an_undo_and_prevent_its_finish() -> Result<()> {
+fn shovels_into_the_copy_prevent_its_deletion() -> Result<()> {
     let (_old_directory, source) = broker()?;
     let (_directory, new) = broker()?;
     Addresses::of(&source).prepare(&new)?;
-    step(&new, "switch")?;
     new.put("/api/vhosts/other", &json!({}))?;
     let shovels = [
-        ("parameters/shovel/%2F/relay", "'relay in /'"),
-        ("parameters/shovel/other/relay", "'relay in other'"),
+        ("parameters/shovel/%2F/relay", "'relay' in '/'"),
+        ("parameters/shovel/other/relay", "'relay' in 'other'"),
     ];
     let shovel = json!({"src-uri": "amqp:///other", "src-queue": "in", "dest-uri": "amqp://", "dest-exchange": "amq.topic"});
     for (path, _) in shovels {
         Addresses::of(&new).put(path, json!({"value": shovel}))?;
     }
-    step(&new, "undo")?;
-    let warnings = new.api(steps::MIGRATION)?["warnings"].to_string();
+    step(&new, "abort")?;
     let finish = json!({"step": "finish"});
     for (path, label) in shovels {
-        ensure!(warnings.contains(label), "{warnings}");
         let reason = refusal(&new, &finish)?;
         ensure!(reason.contains(label), "{reason}");
         Addresses::of(&new).call("DELETE", path, json!(null))?;
@@ -559,7 +607,7 @@ fn shovels_that_stay_behind_are_named_by_an_undo_and_prevent_its_finish() -> Res
 }
 
 #[test]
-fn broker_with_a_volume_from_before_its_switch_reports_the_lockout() -> Result<()> {
+fn broker_with_a_volume_from_before_its_cutover_reports_the_lockout() -> Result<()> {
     let (_old_directory, source) = broker()?;
     let (directory, new) = broker()?;
     Addresses::of(&source).prepare(&new)?;
@@ -572,11 +620,11 @@ fn broker_with_a_volume_from_before_its_switch_reports_the_lockout() -> Result<(
             .arg(snapshot.path()),
     )?;
     let new = Broker::start(&directory)?;
-    step(&new, "switch")?;
+    step(&new, "cutover")?;
     new.kill()?;
     let restored = Broker::start(&snapshot)?;
     wait_for(&restored, |status| status["problem"].is_string())?;
-    for name in ["switch", "undo"] {
+    for name in ["cutover", "abort"] {
         let reason = refusal(&restored, &json!({"step": name}))?;
         ensure!(reason.contains("this broker has forgotten"), "{reason}");
     }
@@ -584,33 +632,7 @@ fn broker_with_a_volume_from_before_its_switch_reports_the_lockout() -> Result<(
 }
 
 #[test]
-fn shovel_leaves_its_source_between_an_undo_and_the_next_switch() -> Result<()> {
-    let (_site_directory, site) = broker()?;
-    let (_old_directory, source) = broker()?;
-    let (_directory, new) = broker()?;
-    fill_queue(site.address, "jobs", CLASSIC, (0, 0))?;
-    let mut client = Connection::with_channel(site.address)?;
-    let mut wait_for_consumers = |count| {
-        wait_until(HANG, || {
-            Ok(client.declare_queue("jobs", true, true)?.1 == count)
-        })
-    };
-    Addresses::of(&source).prepare(&new)?;
-    step(&new, "switch")?;
-    let shovel = json!({
-        "src-uri": format!("amqp://{}", site.address), "src-queue": "jobs",
-        "dest-uri": "amqp://", "dest-queue": "jobs", "reconnect-delay": 1,
-    });
-    new.put("/api/parameters/shovel/%2F/site", &json!({"value": shovel}))?;
-    wait_for_consumers(1)?;
-    step(&new, "undo")?;
-    wait_for_consumers(0)?;
-    step(&new, "switch")?;
-    wait_for_consumers(1)
-}
-
-#[test]
-fn message_that_is_too_large_for_the_memory_is_set_aside() -> Result<()> {
+fn message_that_is_too_large_for_the_memory_is_quarantinedd() -> Result<()> {
     let config = "max_message_bytes = 134217728";
     let (old_directory, directory) = (DataDirectory::new()?, DataDirectory::new()?);
     let source = Broker::start_with_config(&old_directory, config)?;
@@ -625,12 +647,12 @@ fn message_that_is_too_large_for_the_memory_is_set_aside() -> Result<()> {
     publisher.wait_for_confirms_after(0, 1)?;
     steps::publish_numbers(source.address, "jobs", 5..10, 10)?;
     Addresses::of(&source).prepare(&new)?;
-    new.put(steps::MIGRATION, &json!({"step": "switch"}))?;
+    new.put(steps::MIGRATION, &json!({"step": "cutover"}))?;
     wait_for(&new, |status| {
-        status["phase"] == "switched"
+        status["phase"] == "drained"
             && status["queues"]
                 .to_string()
-                .contains("raise its memory limit")
+                .contains("Raise its memory limit")
     })?;
     assert_eq!(check_numbers(&take_numbers(new.address, "jobs")?, 10)?, 0);
     Ok(())
@@ -647,37 +669,7 @@ fn movers_cannot_be_given_the_user_of_a_certificate() -> Result<()> {
     )
     .into();
     let reason = refusal(&new, &json!({"step": "prepare", "source": settings}))?;
-    ensure!(reason.contains("need their own user"), "{reason}");
-    Ok(())
-}
-
-#[test]
-fn abandoned_undo_names_the_queues_whose_order_changes() -> Result<()> {
-    let (_old_directory, source) = broker()?;
-    let (_directory, new) = broker()?;
-    return_jobs(&source, &new)?;
-    step(&new, "switch")?;
-    let warnings = new.api(steps::MIGRATION)?["warnings"].to_string();
-    ensure!(
-        warnings.contains("abandoned; in the queues 'jobs in /'"),
-        "{warnings}"
-    );
-    Ok(())
-}
-
-#[test]
-fn switch_that_was_decided_during_an_undo_is_refused_after_its_end() -> Result<()> {
-    let (_old_directory, source) = broker()?;
-    let (_directory, new) = broker()?;
-    let old = Addresses::of(&source);
-    old.prepare(&new)?;
-    step(&new, "switch")?;
-    steps::hold_undo(old, &new)?;
-    let revision = steps::release_undo(&new)?["revision"].clone();
-    old.call("DELETE", "queues/%2F/changed", json!(null))?;
-    wait_for(&new, |status| status["complete"] == true)?;
-    let reason = refusal(&new, &json!({"step": "switch", "revision": revision}))?;
-    ensure!(reason.contains("decide again"), "{reason}");
+    ensure!(reason.contains("needs its own user"), "{reason}");
     Ok(())
 }
 
@@ -713,7 +705,7 @@ fn stream_that_the_source_empties_in_the_middle_of_its_copy_is_a_loss() -> Resul
         &json!({"value": 10_000}),
     )?;
     old.prepare(&new)?;
-    new.put(steps::MIGRATION, &json!({"step": "switch"}))?;
+    new.put(steps::MIGRATION, &json!({"step": "cutover"}))?;
     wait_for(&new, |status| status["queues"][0]["state"] == "moving")?;
     // No pass may find the source without the stream.
     new.kill()?;
@@ -725,7 +717,7 @@ fn stream_that_the_source_empties_in_the_middle_of_its_copy_is_a_loss() -> Resul
     wait_for(&Broker::start(&directory)?, |status| {
         status["losses"]
             .to_string()
-            .contains("rest of the stream 'events in /'")
+            .contains("rest of the stream 'events' in '/'")
     })
     .map(drop)
 }

@@ -8,8 +8,9 @@ use warren_testkit::{Broker, Connection, DataDirectory, HANG, to_queue, wait_unt
 
 use super::steps::{
     Addresses, CLASSIC, KINDS, MIGRATION, STREAM, check_backlog, check_numbers, check_stream,
-    fill_queue, hold_switch, hold_undo, publish_numbers, refusal, release_switch, release_undo,
-    step, take_numbers, wait_for,
+    fill_queue, go_back, hold_cutover, hold_transfer, move_without_admitting, prepare_blocked,
+    publish_numbers, refusal, release_cutover, start, step, take_numbers, unblock, wait_for,
+    wait_until_blocked,
 };
 use super::with_each_source;
 
@@ -57,7 +58,7 @@ fn fetch(broker: Addresses, queue: &str) -> Result<Value> {
 }
 
 #[test]
-fn preparation_follows_the_source_and_leaves_it_unchanged() -> Result<()> {
+fn preparation_follows_the_source_and_adds_only_a_user_there() -> Result<()> {
     migrate(|old, broker| {
         let new = Addresses::of(broker);
         new.put(
@@ -79,7 +80,10 @@ fn preparation_follows_the_source_and_leaves_it_unchanged() -> Result<()> {
         bind(old, "inner", "jobs", "former")?;
         let before = old.get("definitions")?;
         old.prepare(broker)?;
-        assert_eq!(old.get("definitions")?, before);
+        let mut after = old.get("definitions")?;
+        let users = after["users"].as_array_mut().context("a list")?;
+        users.retain(|it| !it["name"].to_string().contains("warren-migration-"));
+        assert_eq!(after, before);
         assert_eq!(
             new.get("definitions")?
                 .to_string()
@@ -117,10 +121,7 @@ fn preparation_follows_the_source_and_leaves_it_unchanged() -> Result<()> {
 fn virtual_host_in_use_is_not_replaced() -> Result<()> {
     migrate(|old, broker| {
         fill_queue(broker.address, "own", CLASSIC, (1, 10))?;
-        let reason = refusal(
-            broker,
-            &json!({"step": "prepare", "source": old.as_source()}),
-        )?;
+        let reason = refusal(broker, &old.request("prepare"))?;
         ensure!(reason.contains("a migration replaces it"), "{reason}");
         check_numbers(&take_numbers(broker.address, "own")?, 1).map(drop)
     })
@@ -135,13 +136,10 @@ fn wrong_amqp_port_is_found_before_clients_lose_their_broker() -> Result<()> {
             amqp: other.address,
             ..old
         };
-        let reason = refusal(
-            broker,
-            &json!({"step": "switch", "source": wrong.as_source()}),
-        )?;
+        let reason = refusal(broker, &wrong.request("cutover"))?;
         ensure!(reason.contains("AMQP URI"), "{reason}");
         ensure!(
-            !old.get("definitions")?
+            !old.get("permissions")?
                 .to_string()
                 .contains("warren-migration")
         );
@@ -158,10 +156,6 @@ fn only_the_selected_virtual_host_changes_its_broker() -> Result<()> {
         add_user(old, "shared", &["shop", "%2F"])?;
         add_user(old, "stays", &["%2F"])?;
         old.put("user-limits/moves/max-connections", json!({"value": 7}))?;
-        let before = [
-            old.get("user-limits/moves")?,
-            old.get("permissions/shop/shared")?,
-        ];
         let mut staying = Connection::open_as(old.amqp, "shared", "secret", "/")?;
         let mut leaving = Connection::open_as(old.amqp, "shared", "secret", "shop")?;
         let mut source = old.as_source();
@@ -169,7 +163,7 @@ fn only_the_selected_virtual_host_changes_its_broker() -> Result<()> {
         broker.put(MIGRATION, &json!({"step": "prepare", "source": source}))?;
         Connection::open(new.amqp)?.close()?;
 
-        step(broker, "switch")?;
+        step(broker, "cutover")?;
         assert_eq!(leaving.closed_with()?.0, 320);
         staying.declare_queue("jobs", true, false)?;
         ensure!(admits(old, "shared", "/") && new.get("users/stays").is_err());
@@ -180,20 +174,8 @@ fn only_the_selected_virtual_host_changes_its_broker() -> Result<()> {
             );
         }
 
-        step(broker, "undo")?;
-        for user in ["moves", "shared"] {
-            ensure!(
-                admits(old, user, "shop") && !admits(new, user, "shop"),
-                "{user}"
-            );
-        }
-        assert_eq!(
-            [
-                old.get("user-limits/moves")?,
-                old.get("permissions/shop/shared")?
-            ],
-            before
-        );
+        step(broker, "finish")?;
+        ensure!(admits(old, "shared", "/") && !admits(old, "shared", "shop"));
         ensure!(
             !old.get("definitions")?
                 .to_string()
@@ -204,7 +186,111 @@ fn only_the_selected_virtual_host_changes_its_broker() -> Result<()> {
 }
 
 #[test]
-fn backlog_moves_there_and_back_and_there_through_cuts_and_kills() -> Result<()> {
+fn abort_restores_the_source_exactly() -> Result<()> {
+    migrate(|old, broker| {
+        old.put("vhosts/stays", json!({}))?;
+        add_user(old, "limited", &["%2F"])?;
+        add_user(old, "shared", &["%2F", "stays"])?;
+        old.put("user-limits/limited/max-connections", json!({"value": 7}))?;
+        fill_queue(old.amqp, "jobs", CLASSIC, (10, 10))?;
+        prepare_blocked(old, broker)?;
+        let mut request = old.request("prepare");
+        request["source"]["vhosts"] = json!(["/", "held"]);
+        broker.put(MIGRATION, &request)?;
+        let settings = || {
+            anyhow::Ok([
+                old.get("user-limits/limited")?,
+                old.get("permissions/%2F/shared")?,
+            ])
+        };
+        let before = settings()?;
+        start(broker, "cutover")?;
+        wait_until_blocked(broker)?;
+        ensure!(!admits(old, "limited", "/") && !admits(old, "shared", "/"));
+
+        step(broker, "abort")?;
+        for user in ["limited", "shared"] {
+            ensure!(
+                admits(old, user, "/") && !admits(Addresses::of(broker), user, "/"),
+                "{user}"
+            );
+        }
+        assert_eq!(settings()?, before);
+        wait_until(HANG, || {
+            Ok(!old
+                .get("definitions")?
+                .to_string()
+                .contains("warren-migration"))
+        })?;
+        broker.put(MIGRATION, &json!({"step": "finish"}))?;
+        assert_eq!(broker.api("/api/queues")?, json!([]));
+        check_numbers(&take_numbers(old.amqp, "jobs")?, 10).map(drop)
+    })
+}
+
+#[test]
+fn risk_blocks_every_step_until_it_is_accepted_by_name() -> Result<()> {
+    migrate(|old, broker| {
+        fill_queue(old.amqp, "events", STREAM, (1, 10))?;
+        let mut request =
+            json!({"step": "prepare", "source": old.as_source(), "accept": ["message-ttl"]});
+        let reason = refusal(broker, &request)?;
+        ensure!(
+            reason.contains("'stream-offsets' is not accepted"),
+            "{reason}"
+        );
+        ensure!(Addresses::of(broker).get("warren/migration")?.is_null());
+        ensure!(!old.get("users")?.to_string().contains("warren-migration"));
+        request["accept"] = json!(["stream-offsets"]);
+        broker.put(MIGRATION, &request)?;
+
+        fill_queue(old.amqp, "later", ("classic", "x-max-length", 5), (0, 0))?;
+        let reason = refusal(broker, &json!({"step": "cutover"}))?;
+        ensure!(
+            reason.contains("'length-limits' is not accepted"),
+            "{reason}"
+        );
+        Connection::open(old.amqp)?.close()?;
+        let accept = ["stream-offsets", "length-limits"];
+        broker.put(MIGRATION, &json!({"step": "cutover", "accept": accept}))
+    })
+}
+
+#[test]
+fn way_back_covers_a_half_moved_backlog_and_new_definitions() -> Result<()> {
+    migrate(|old, broker| {
+        let new = Addresses::of(broker);
+        add_user(old, "app", &["%2F"])?;
+        fill_queue(old.amqp, "jobs", CLASSIC, (1_000, 1_000))?;
+        old.prepare(broker)?;
+        // At this rate, the transfer takes more than a minute.
+        let rate = "/api/vhost-limits/%2F/max-published-bytes-per-second";
+        broker.put(rate, &json!({"value": 10_000}))?;
+        broker.put(
+            MIGRATION,
+            &json!({"step": "cutover", "max_pause_seconds": 0}),
+        )?;
+        wait_for(broker, |status| status["phase"] == "draining")?;
+        let reason = refusal(broker, &json!({"step": "abort"}))?;
+        ensure!(reason.contains("too late"), "{reason}");
+        fill_queue(new.amqp, "mails", CLASSIC, (5, 10))?;
+        bind(new, "amq.topic", "mails", "mail.#")?;
+        let moved = new.get("queues/%2F/jobs")?["messages"].as_u64();
+        ensure!(moved.is_some_and(|it| 0 < it && it < 1_000), "{moved:?}");
+
+        go_back(old, broker)?;
+        ensure!(admits(old, "app", "/"));
+        old.get("bindings/%2F/e/amq.topic/q/mails/mail.%2523")?;
+        check_numbers(&take_numbers(old.amqp, "mails")?, 5)?;
+        // Returned messages go behind those that never left.
+        let mut jobs = take_numbers(old.amqp, "jobs")?;
+        jobs.sort_unstable();
+        check_numbers(&jobs, 1_000).map(drop)
+    })
+}
+
+#[test]
+fn backlog_survives_cuts_and_kills_in_a_cutover_its_abort_and_the_next_cutover() -> Result<()> {
     const PART: u64 = 3_000;
     with_each_source(|old| {
         let directory = DataDirectory::new()?;
@@ -213,50 +299,75 @@ fn backlog_moves_there_and_back_and_there_through_cuts_and_kills() -> Result<()>
             fill_queue(old.amqp, &number.to_string(), kind, (PART, 100))?;
         }
         let link = Switch::new(old.amqp)?;
-        Addresses {
+        let source = Addresses {
             amqp: link.address,
             ..old
-        }
-        .prepare(&broker)?;
+        };
+        prepare_blocked(source, &broker)?;
         let mut warnings = String::new();
-        for (round, name) in (1..).zip(["switch", "undo", "switch"]) {
-            let start = link.forwarded_bytes();
-            broker.put(
-                MIGRATION,
-                &json!({"step": name, "max_pause_seconds": HANG.as_secs()}),
-            )?;
-            wait_until(HANG, || Ok(link.forwarded_bytes() > start + PART * 100))?;
+        for (name, is_blocked) in [("cutover", true), ("abort", false), ("cutover", false)] {
+            let before = link.forwarded_bytes();
+            start(&broker, name)?;
+            wait_until(HANG, || Ok(link.forwarded_bytes() > before + PART * 100))?;
             link.cut();
-            wait_until(HANG, || Ok(link.forwarded_bytes() > start + PART * 300))?;
+            wait_until(HANG, || Ok(link.forwarded_bytes() > before + PART * 300))?;
             broker.kill()?;
             broker = Broker::start(&directory)?;
-            let status = wait_for(&broker, |status| status["complete"] == true)?;
+            let status = if is_blocked {
+                wait_until_blocked(&broker)?
+            } else {
+                wait_for(&broker, |status| status["complete"] == true)?
+            };
             ensure!(!status.to_string().contains("disappeared"), "{status}");
             warnings += &status["warnings"].to_string();
-            let serving = if name == "undo" {
-                old.amqp
-            } else {
-                broker.address
-            };
-            for number in 0..KINDS.len() {
-                publish_numbers(
-                    serving,
-                    &number.to_string(),
-                    round * PART..(round + 1) * PART,
-                    100,
-                )?;
+            if name == "abort" {
+                for number in 0..KINDS.len() {
+                    publish_numbers(old.amqp, &number.to_string(), PART..2 * PART, 100)?;
+                }
+                unblock(&broker)?;
+                source.prepare(&broker)?;
             }
         }
         step(&broker, "finish")?;
         for (number, kind) in KINDS.into_iter().enumerate() {
             let queue = number.to_string();
             if kind == STREAM {
-                check_stream(&broker, &queue, 4 * PART)?;
+                check_stream(&broker, &queue, 2 * PART)?;
             } else {
-                check_backlog(&broker, &queue, 4 * PART, &warnings)?;
+                check_backlog(&broker, &queue, 2 * PART, &warnings)?;
             }
         }
         Ok(())
+    })
+}
+
+#[test]
+fn abort_returns_dead_letters_that_a_copied_stream_has_received() -> Result<()> {
+    migrate(|old, broker| {
+        fill_queue(old.amqp, "events", STREAM, (20, 10))?;
+        let arguments =
+            json!({"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "events"});
+        old.put(
+            "queues/%2F/jobs",
+            json!({"durable": true, "arguments": arguments}),
+        )?;
+        publish_numbers(old.amqp, "jobs", 20..25, 10)?;
+        prepare_blocked(old, broker)?;
+        // Only the copy gets a TTL, after its last sync and before the first message.
+        hold_transfer(broker)?;
+        start(broker, "cutover")?;
+        wait_for(broker, |status| status["phase"] == "moving")?;
+        let policy = json!({"pattern": "jobs", "definition": {"message-ttl": 1}});
+        broker.put("/api/policies/%2F/expire", &policy)?;
+        release_cutover(broker)?;
+        wait_until(HANG, || {
+            Ok(broker.api("/api/queues/%2F/events")?["messages"] == 25)
+        })?;
+        step(broker, "abort")?;
+        unblock(broker)?;
+        old.prepare(broker)?;
+        step(broker, "cutover")?;
+        check_stream(broker, "events", 25)
     })
 }
 
@@ -285,7 +396,7 @@ fn held_transient_and_ownerless_messages_move_and_survive_a_restart() -> Result<
         client.consume("subscriber", true, 0)?;
         client.consume("held", false, 5)?;
         old.prepare(&broker)?;
-        step(&broker, "switch")?;
+        step(&broker, "cutover")?;
         broker.kill()?;
         let broker = Broker::start(&directory)?;
         ensure!(Addresses::of(&broker).get("queues/%2F/subscriber").is_err());
@@ -318,7 +429,7 @@ fn queues_expire_only_after_the_finish() -> Result<()> {
         let new = Addresses::of(broker);
         fill_queue(old.amqp, "jobs", CLASSIC, (10, 10))?;
         old.prepare(broker)?;
-        step(broker, "switch")?;
+        step(broker, "cutover")?;
         new.put(
             "policies/%2F/short",
             json!({"pattern": "", "definition": {"expires": 1}}),
@@ -351,7 +462,7 @@ fn retry_loop_continues_to_count() -> Result<()> {
         publish_numbers(old.amqp, "jobs", 0..1, 1)?;
         reject_once(old)?;
         old.prepare(broker)?;
-        step(broker, "switch")?;
+        step(broker, "cutover")?;
         let new = Addresses::of(broker);
         reject_once(new)?;
         let messages = fetch(new, "jobs")?;
@@ -385,91 +496,26 @@ fn reject_once(broker: Addresses) -> Result<()> {
 }
 
 #[test]
-fn undo_returns_new_objects_and_the_addresses_of_messages() -> Result<()> {
-    migrate(|old, broker| {
-        let new = Addresses::of(broker);
-        fill_queue(old.amqp, "audit", CLASSIC, (0, 0))?;
-        bind(old, "amq.topic", "audit", "#")?;
-        old.prepare(broker)?;
-        step(broker, "switch")?;
-        new.call(
-            "DELETE",
-            "bindings/%2F/e/amq.topic/q/audit/%2523",
-            Value::Null,
-        )?;
-        new.put(
-            "exchanges/%2F/events",
-            json!({"type": "topic", "durable": true}),
-        )?;
-        new.put(
-            "policies/%2F/long",
-            json!({"pattern": "", "definition": {"max-length": 99}}),
-        )?;
-        fill_queue(new.amqp, "billing", CLASSIC, (0, 0))?;
-        bind(new, "events", "billing", "order.*")?;
-        bind(new, "events", "audit", "order.refunded")?;
-        new.publish("events", "order.paid", json!({"user_id": "guest"}))?;
-        new.publish(
-            "events",
-            "order.refunded",
-            json!({"headers": {"CC": ["audit"]}}),
-        )?;
-        step(broker, "undo")?;
-
-        old.get("policies/%2F/long")?;
-        old.publish("amq.topic", "unbound", json!({}))?;
-        assert_eq!(fetch(old, "audit")?.as_array().map(Vec::len), Some(1));
-        let messages = fetch(old, "billing")?;
-        assert_eq!(messages.as_array().map(Vec::len), Some(2));
-        assert_eq!(messages[0]["exchange"], "events");
-        assert_eq!(messages[0]["routing_key"], "order.paid");
-        assert_eq!(messages[0]["properties"]["user_id"], "guest");
-        assert_eq!(messages[1]["routing_key"], "order.refunded");
-        Ok(())
-    })
-}
-
-#[test]
-fn undo_names_the_auto_delete_queues_that_end_with_messages() -> Result<()> {
-    migrate(|old, broker| {
-        old.prepare(broker)?;
-        step(broker, "switch")?;
-        let new = Addresses::of(broker);
-        new.put(
-            "queues/%2F/live",
-            json!({"durable": true, "auto_delete": true}),
-        )?;
-        new.publish("amq.default", "live", json!({}))?;
-        let mut consumer = Connection::with_channel(new.amqp)?;
-        consumer.consume("live", false, 0)?;
-        consumer.receive_message()?;
-        step(broker, "undo")?;
-        let warnings = broker.api(MIGRATION)?["warnings"].to_string();
-        ensure!(warnings.contains("'live in /: 1'"), "{warnings}");
-        Ok(())
-    })
-}
-
-#[test]
 fn returned_message_has_its_routing_key_and_an_address_for_a_retry() -> Result<()> {
     migrate(|old, broker| {
         for queue in ["jobs", "audit"] {
             fill_queue(old.amqp, queue, CLASSIC, (0, 0))?;
             bind(old, "amq.topic", queue, "#")?;
         }
-        old.prepare(broker)?;
-        step(broker, "switch")?;
         let keys = ["import", "audit", "jobs"];
         for key in keys {
-            Addresses::of(broker).publish("amq.topic", key, json!({}))?;
+            old.publish("amq.topic", key, json!({"user_id": "guest"}))?;
         }
-        step(broker, "undo")?;
+        move_without_admitting(old, broker)?;
+        step(broker, "abort")?;
         let warnings = broker.api(MIGRATION)?["warnings"].to_string();
+        assert_eq!(fetch(old, "audit")?.as_array().map(Vec::len), Some(3));
         let messages = fetch(old, "jobs")?;
+        assert_eq!(messages[0]["properties"]["user_id"], "guest");
         for (index, key) in keys.into_iter().enumerate() {
             assert_eq!(messages[index]["routing_key"], key);
             let exchange = messages[index]["exchange"].as_str().context("a name")?;
-            assert_eq!(warnings.contains("warren-undo."), exchange != "amq.topic");
+            assert_eq!(warnings.contains("warren-return."), exchange != "amq.topic");
             old.publish(exchange, key, json!({}))?;
             assert_eq!(fetch(old, "jobs")?[0]["routing_key"], key);
         }
@@ -488,10 +534,9 @@ fn returned_message_keeps_the_routing_key_of_its_dead_letter() -> Result<()> {
         for queue in ["waiting", "audit"] {
             bind(old, "amq.topic", queue, "#")?;
         }
-        old.prepare(broker)?;
-        step(broker, "switch")?;
-        Addresses::of(broker).publish("amq.topic", "jobs", json!({}))?;
-        step(broker, "undo")?;
+        old.publish("amq.topic", "jobs", json!({}))?;
+        move_without_admitting(old, broker)?;
+        step(broker, "abort")?;
         let mut client = Connection::with_channel(old.amqp)?;
         let message = client.get_to_acknowledge("waiting")?.context("a message")?;
         let reject = basic::Reject {
@@ -503,13 +548,12 @@ fn returned_message_keeps_the_routing_key_of_its_dead_letter() -> Result<()> {
             HANG,
             || Ok(client.declare_queue("jobs", true, true)?.0 == 1),
         )?;
-        client.close()?;
-        step(broker, "switch")
+        client.close()
     })
 }
 
 #[test]
-fn refused_message_is_set_aside_without_reaching_its_delivery_limit() -> Result<()> {
+fn refused_message_is_quarantined_without_reaching_its_delivery_limit() -> Result<()> {
     with_each_source(|old| {
         let directory = DataDirectory::new()?;
         let broker = Broker::start_with_config(&directory, "max_message_bytes = 1000")?;
@@ -525,25 +569,20 @@ fn refused_message_is_set_aside_without_reaching_its_delivery_limit() -> Result<
         )?;
         publish_numbers(old.amqp, "jobs", 100..102, 60_000)?;
         publish_numbers(old.amqp, "jobs", 20..100, 10)?;
-        old.prepare(&broker)?;
-        for is_last in [false, true] {
-            broker.put(MIGRATION, &json!({"step": "switch"}))?;
-            wait_for(&broker, |status| status["phase"] == "switched")?;
-            let reason = refusal(&broker, &json!({"step": "finish"}))?;
-            ensure!(
-                reason.contains("warren-set-aside.") && reason.contains("60000 bytes"),
-                "{reason}"
-            );
-            if !is_last {
-                step(&broker, "undo")?;
-                assert_eq!(
-                    Connection::with_channel(old.amqp)?
-                        .declare_queue("jobs", true, true)?
-                        .0,
-                    102
-                );
-            }
-        }
+        move_without_admitting(old, &broker)?;
+        step(&broker, "abort")?;
+        let (returned, _) =
+            Connection::with_channel(old.amqp)?.declare_queue("jobs", true, true)?;
+        assert_eq!(returned, 102);
+
+        unblock(&broker)?;
+        broker.put(MIGRATION, &old.request("cutover"))?;
+        wait_for(&broker, |status| status["phase"] == "drained")?;
+        let reason = refusal(&broker, &json!({"step": "finish"}))?;
+        ensure!(
+            reason.contains("warren-quarantine.") && reason.contains("60000 bytes"),
+            "{reason}"
+        );
         broker.stop()?;
         let broker = Broker::start(&directory)?;
         wait_for(&broker, |status| status["complete"] == true)?;
@@ -572,12 +611,12 @@ fn message_with_refused_headers_holds_up_no_other() -> Result<()> {
         old.publish("amq.default", "jobs", headers)?;
         publish_numbers(old.amqp, "jobs", 5..10, 10)?;
         old.prepare(&broker)?;
-        broker.put(MIGRATION, &json!({"step": "switch"}))?;
-        wait_for(&broker, |status| status["phase"] == "switched")?;
+        broker.put(MIGRATION, &json!({"step": "cutover"}))?;
+        wait_for(&broker, |status| status["phase"] == "drained")?;
         check_numbers(&take_numbers(broker.address, "jobs")?, 10)?;
         let reason = refusal(&broker, &json!({"step": "finish"}))?;
         ensure!(
-            reason.contains("warren-set-aside.") && reason.contains("more than 4096"),
+            reason.contains("warren-quarantine.") && reason.contains("more than 4096"),
             "{reason}"
         );
         Ok(())
@@ -585,22 +624,22 @@ fn message_with_refused_headers_holds_up_no_other() -> Result<()> {
 }
 
 #[test]
-fn empty_set_aside_queue_is_a_loss_only_if_it_had_a_message() -> Result<()> {
+fn empty_quarantine_queue_is_a_loss_only_if_it_had_a_message() -> Result<()> {
     with_each_source(|old| {
         let directory = DataDirectory::new()?;
         let broker = Broker::start_with_config(&directory, "max_message_bytes = 1000")?;
         fill_queue(old.amqp, "jobs", CLASSIC, (1, 2_000))?;
         old.prepare(&broker)?;
-        broker.put(MIGRATION, &json!({"step": "switch"}))?;
-        let is_set_aside = |status: &Value| status["queues"][1]["state"] == "set-aside";
-        let status = wait_for(&broker, is_set_aside)?;
+        broker.put(MIGRATION, &json!({"step": "cutover"}))?;
+        let is_quarantined = |status: &Value| status["queues"][1]["state"] == "quarantined";
+        let status = wait_for(&broker, is_quarantined)?;
         let filled = status["queues"][1]["name"].as_str().context("no name")?;
 
         // A mover leaves such a queue if its link fails between the declaration and the publish.
         let unused = filled.replace("jobs", "mails");
         old.put(&format!("queues/%2F/{unused}"), json!({"durable": true}))?;
         let status = wait_for(&broker, |status| {
-            status.to_string().contains("mails in /' was empty")
+            status.to_string().contains("mails' in '/' was empty")
         })?;
         ensure!(status["losses"] == json!([]), "{status}");
 
@@ -610,7 +649,7 @@ fn empty_set_aside_queue_is_a_loss_only_if_it_had_a_message() -> Result<()> {
         wait_for(&broker, |status| {
             status["losses"]
                 .to_string()
-                .contains("jobs in /' was empty")
+                .contains("jobs' in '/' was empty")
         })
         .map(drop)
     })
@@ -626,58 +665,23 @@ fn repetitions_push_no_message_out_of_a_nearly_full_queue() -> Result<()> {
             (2_900, 1_000),
         )?;
         let link = Switch::new(old.amqp)?;
-        Addresses {
+        let source = Addresses {
             amqp: link.address,
             ..old
-        }
-        .prepare(broker)?;
-        for name in ["switch", "undo"] {
-            let start = link.forwarded_bytes();
-            broker.put(
-                MIGRATION,
-                &json!({"step": name, "max_pause_seconds": HANG.as_secs()}),
-            )?;
-            wait_until(HANG, || Ok(link.forwarded_bytes() > start + 1_000_000))?;
+        };
+        prepare_blocked(source, broker)?;
+        let start_and_cut = |name| {
+            let before = link.forwarded_bytes();
+            start(broker, name)?;
+            wait_until(HANG, || Ok(link.forwarded_bytes() > before + 1_000_000))?;
             link.cut();
-            wait_for(broker, |status| status["complete"] == true)?;
-        }
+            anyhow::Ok(())
+        };
+        start_and_cut("cutover")?;
+        wait_until_blocked(broker)?;
+        start_and_cut("abort")?;
+        wait_for(broker, |status| status["complete"] == true)?;
         check_numbers(&take_numbers(old.amqp, "jobs")?, 2_900).map(drop)
-    })
-}
-
-#[test]
-fn queues_do_not_expire_at_the_source_while_an_undo_keeps_their_consumers_out() -> Result<()> {
-    const EXPIRES_MS: i32 = 20_000;
-    migrate(|old, broker| {
-        old.prepare(broker)?;
-        step(broker, "switch")?;
-        for (queue, kind, messages) in [("jobs", "classic", 10), ("empty", "quorum", 0)] {
-            fill_queue(
-                broker.address,
-                queue,
-                (kind, "x-expires", EXPIRES_MS),
-                (messages, 10),
-            )?;
-        }
-        hold_undo(old, broker)?;
-        // The undo would declare an expired queue again.
-        Addresses::of(broker).call("DELETE", "queues/%2F/empty", Value::Null)?;
-        // A queue in another virtual host shows when the time is over.
-        old.put("vhosts/other", json!({}))?;
-        old.put(
-            "permissions/other/guest",
-            json!({"configure": ".*", "write": ".*", "read": ".*"}),
-        )?;
-        old.put(
-            "queues/other/clock",
-            json!({"durable": true, "arguments": {"x-expires": EXPIRES_MS}}),
-        )?;
-        wait_until(HANG, || {
-            Ok(old.get("queues/other?disable_stats=true")? == json!([]))
-        })?;
-        release_undo(broker)?;
-        old.get("queues/%2F/empty")?;
-        check_numbers(&take_numbers(old.amqp, "jobs")?, 10).map(drop)
     })
 }
 
@@ -695,17 +699,17 @@ fn messages_that_disappear_at_the_source_after_a_failure_are_a_loss() -> Result<
             ..old
         }
         .prepare(broker)?;
-        hold_switch(broker)?;
+        hold_cutover(broker)?;
         link.lead_to(&[]);
         wait_for(broker, |status| status["problem"].is_string())?;
         drop_messages(old, "jobs")?;
         drop_messages(old, "retries")?;
         link.lead_to(&[old.amqp]);
-        release_switch(broker)?;
+        release_cutover(broker)?;
         let status = wait_for(broker, |status| status["complete"] == true)?;
         // A queue with a time to live has another explanation.
         for (list, queue) in [("losses", "jobs"), ("warnings", "retries")] {
-            let expected = format!("of '{queue} in /' have disappeared");
+            let expected = format!("of '{queue}' in '/' disappeared");
             ensure!(status[list].to_string().contains(&expected), "{status}");
         }
         ensure!(
@@ -717,41 +721,15 @@ fn messages_that_disappear_at_the_source_after_a_failure_are_a_loss() -> Result<
             Ok(problems.to_string().contains("migration_loss"))
         };
         wait_until(HANG, has_problem)?;
-        step(broker, "undo")?;
-        assert_eq!(broker.api(MIGRATION)?["losses"], status["losses"]);
-        ensure!(has_problem()?);
-        for name in ["switch", "finish"] {
-            step(broker, name)?;
-            let status = broker.api(MIGRATION)?;
-            assert_eq!(status["losses"], json!([]));
-            let warnings = status["warnings"].to_string();
-            ensure!(
-                warnings.contains("of 'jobs in /' have disappeared"),
-                "{status}"
-            );
-        }
-        wait_until(HANG, || Ok(!has_problem()?))
-    })
-}
-
-#[test]
-fn returned_messages_that_disappear_at_the_source_are_counted() -> Result<()> {
-    migrate(|old, broker| {
-        old.put("queues/%2F/jobs", json!({"durable": true}))?;
-        publish_numbers(old.amqp, "jobs", 0..10, 10)?;
-        old.prepare(broker)?;
-        step(broker, "switch")?;
-        hold_undo(old, broker)?;
-        // The undo copies the policy to the source.
-        drop_messages(Addresses::of(broker), "jobs")?;
-        wait_until(HANG, || Ok(old.get("policies/%2F/jobs").is_ok()))?;
-        drop_messages(old, "jobs")?;
-        let status = release_undo(broker)?.to_string();
+        step(broker, "finish")?;
+        let status = broker.api(MIGRATION)?;
+        assert_eq!(status["losses"], json!([]));
+        let warnings = status["warnings"].to_string();
         ensure!(
-            status.contains("at least 10 messages of 'jobs in /'"),
+            warnings.contains("of 'jobs' in '/' disappeared"),
             "{status}"
         );
-        Ok(())
+        wait_until(HANG, || Ok(!has_problem()?))
     })
 }
 
@@ -771,50 +749,22 @@ fn drop_messages(broker: Addresses, queue: &str) -> Result<()> {
 }
 
 #[test]
-fn queue_that_an_undo_declares_again_without_bindings_is_reported() -> Result<()> {
+fn messages_wait_until_the_source_has_their_queue_again() -> Result<()> {
     migrate(|old, broker| {
-        old.prepare(broker)?;
-        step(broker, "switch")?;
-        hold_undo(old, broker)?;
-        release_undo(broker)?;
-        let reason = refusal(broker, &json!({"step": "switch"}))?;
-        ensure!(reason.contains("messages still return"), "{reason}");
-        old.call("DELETE", "queues/%2F/changed", Value::Null)?;
-        let status = wait_for(broker, |status| status["complete"] == true)?;
-        ensure!(
-            status["warnings"]
+        fill_queue(old.amqp, "jobs", CLASSIC, (10, 10))?;
+        move_without_admitting(old, broker)?;
+        old.call("DELETE", "queues/%2F/jobs", Value::Null)?;
+        broker.put(MIGRATION, &json!({"step": "abort", "max_pause_seconds": 0}))?;
+        let status = wait_for(broker, |status| status["serving"] == "source")?;
+        ensure!(status["complete"] == false, "{status}");
+        wait_for(broker, |status| {
+            status["queues"]
                 .to_string()
-                .contains("lacked the queue 'changed in /'"),
-            "{status}"
-        );
-        check_numbers(&take_numbers(old.amqp, "changed")?, 1).map(drop)
-    })
-}
-
-#[test]
-fn undo_is_refused_while_objects_have_other_settings_at_the_source() -> Result<()> {
-    migrate(|old, broker| {
-        let new = Addresses::of(broker);
-        let events = "exchanges/%2F/events";
-        let jobs = "queues/%2F/jobs";
-        old.put(events, json!({"type": "direct", "durable": true}))?;
-        old.put(jobs, json!({"durable": true}))?;
-        old.prepare(broker)?;
-        step(broker, "switch")?;
-        new.call("DELETE", events, Value::Null)?;
-        new.call("DELETE", jobs, Value::Null)?;
-        new.put(events, json!({"type": "topic", "durable": true}))?;
-        fill_queue(new.amqp, "jobs", CLASSIC, (0, 0))?;
-        bind(new, "events", "jobs", "job.#")?;
-        for (path, object) in [(events, "exchange events"), (jobs, "queue jobs")] {
-            let reason = refusal(broker, &json!({"step": "undo"}))?;
-            ensure!(reason.contains(object), "{reason}");
-            Connection::open(new.amqp)?.close()?;
-            old.call("DELETE", path, Value::Null)?;
-        }
-        step(broker, "undo")?;
-        old.publish("events", "job.new", json!({}))?;
-        check_numbers(&take_numbers(old.amqp, "jobs")?, 1).map(drop)
+                .contains("Declare it there again")
+        })?;
+        fill_queue(old.amqp, "jobs", CLASSIC, (0, 0))?;
+        wait_for(broker, |status| status["complete"] == true)?;
+        check_numbers(&take_numbers(old.amqp, "jobs")?, 10).map(drop)
     })
 }
 
@@ -830,7 +780,7 @@ fn users_of_this_broker_lose_the_access_that_the_source_revokes() -> Result<()> 
         old.prepare(broker)?;
         old.call("DELETE", "permissions/%2F/revoked", Value::Null)?;
         old.call("DELETE", "users/deleted", Value::Null)?;
-        step(broker, "switch")?;
+        step(broker, "cutover")?;
         for (user, has_access) in [
             ("revoked", false),
             ("deleted", false),
@@ -859,39 +809,13 @@ fn users_of_this_broker_keep_their_own_permissions() -> Result<()> {
         assert_eq!(new.get(path)?, before);
         let warnings = broker.api(MIGRATION)?["warnings"].to_string();
         ensure!(
-            warnings.contains("users 'narrow in /', 'revoked in /' keep their permissions"),
+            warnings.contains("users 'narrow' in '/', 'revoked' in '/' keep their permissions"),
             "{warnings}"
         );
 
         new.call("DELETE", path, Value::Null)?;
-        step(broker, "switch")?;
+        step(broker, "cutover")?;
         assert_eq!(new.get(path)?["read"], ".*");
-        Ok(())
-    })
-}
-
-#[test]
-fn second_switch_restores_no_replaced_password() -> Result<()> {
-    migrate(|old, broker| {
-        let new = Addresses::of(broker);
-        let users = [("changed-here", new), ("changed-at-source", old)];
-        for (user, _) in users {
-            add_user(old, user, &["%2F"])?;
-        }
-        old.prepare(broker)?;
-        step(broker, "switch")?;
-        for (user, place) in users {
-            let login = json!({"password": "rotated", "tags": "monitoring"});
-            place.put(&format!("users/{user}"), login)?;
-        }
-        step(broker, "undo")?;
-        step(broker, "switch")?;
-        for (user, _) in users {
-            ensure!(!admits(new, user, "/"), "{user}");
-            Connection::open_as(new.amqp, user, "rotated", "/")?.close()?;
-            let path = format!("users/{user}");
-            assert_eq!(new.get(&path)?["tags"], old.get(&path)?["tags"], "{user}");
-        }
         Ok(())
     })
 }
@@ -931,54 +855,29 @@ fn new_user_with_the_name_of_a_deleted_copy_belongs_to_this_broker() -> Result<(
         let login = json!({"password": "former", "tags": "administrator"});
         old.put("users/ops", login)?;
         old.prepare(broker)?;
-        step(broker, "switch")?;
+        // After an abort, no pass copies the user again before it is replaced.
+        step(broker, "abort")?;
         new.call("DELETE", "users/ops", Value::Null)?;
         add_user(new, "ops", &[])?;
-        step(broker, "undo")?;
-        step(broker, "switch")?;
+        old.prepare(broker)?;
         assert_eq!(new.get("users/ops")?["tags"], json!([]));
         let warnings = broker.api(MIGRATION)?["warnings"].to_string();
         ensure!(warnings.contains("its own user 'ops'"), "{warnings}");
 
-        step(broker, "undo")?;
+        step(broker, "abort")?;
         broker.put(MIGRATION, &json!({"step": "finish"}))?;
         new.get("users/ops").map(drop)
     })
 }
 
 #[test]
-fn undo_names_the_policies_that_the_source_loses() -> Result<()> {
-    migrate(|old, broker| {
-        let policy = |name, length| json!({"pattern": name, "definition": {"max-length": length}});
-        old.put("policies/%2F/kept", policy("kept", 1))?;
-        old.put("policies/%2F/raised", policy("raised", 1))?;
-        old.prepare(broker)?;
-        step(broker, "switch")?;
-        old.put("policies/%2F/raised", policy("raised", 77))?;
-        old.put("policies/%2F/added", policy("added", 1))?;
-        step(broker, "undo")?;
-        let warnings = broker.api(MIGRATION)?["warnings"].to_string();
-        for expected in [
-            "replaced the source's policy 'raised'",
-            ":77}",
-            "deleted the source's policy 'added'",
-        ] {
-            ensure!(warnings.contains(expected), "{warnings}");
-        }
-        ensure!(!warnings.contains("'kept'"), "{warnings}");
-        Ok(())
-    })
-}
-
-#[test]
-fn undo_admits_the_other_users_after_one_was_deleted() -> Result<()> {
+fn abort_admits_the_other_users_after_one_was_deleted() -> Result<()> {
     migrate(|old, broker| {
         add_user(old, "former", &["%2F"])?;
         add_user(old, "shop", &["%2F"])?;
-        old.prepare(broker)?;
-        step(broker, "switch")?;
+        move_without_admitting(old, broker)?;
         old.call("DELETE", "users/former", Value::Null)?;
-        step(broker, "undo")?;
+        step(broker, "abort")?;
         ensure!(admits(old, "shop", "/"));
         Ok(())
     })
@@ -991,7 +890,7 @@ fn locked_user_can_use_a_virtual_host_that_it_gets_later() -> Result<()> {
             add_user(old, user, &["%2F"])?;
         }
         old.prepare(broker)?;
-        step(broker, "switch")?;
+        step(broker, "cutover")?;
         let all = json!({"configure": ".*", "write": ".*", "read": ".*"});
         old.put("vhosts/other", json!({}))?;
         old.put("permissions/other/early", all.clone())?;
@@ -1005,63 +904,17 @@ fn locked_user_can_use_a_virtual_host_that_it_gets_later() -> Result<()> {
 }
 
 #[test]
-fn stream_that_the_source_has_deleted_returns_with_its_history() -> Result<()> {
+fn virtual_hosts_that_are_new_after_the_cutover_are_reported() -> Result<()> {
     migrate(|old, broker| {
-        fill_queue(old.amqp, "events", STREAM, (20, 10))?;
         old.prepare(broker)?;
-        step(broker, "switch")?;
-        publish_numbers(broker.address, "events", 20..30, 10)?;
-        old.call("DELETE", "queues/%2F/events", Value::Null)?;
-        step(broker, "undo")?;
-        step(broker, "switch")?;
-        check_stream(broker, "events", 30)
-    })
-}
-
-#[test]
-fn virtual_hosts_that_are_new_after_the_switch_are_reported() -> Result<()> {
-    migrate(|old, broker| {
-        let new = Addresses::of(broker);
-        add_user(old, "app", &["%2F"])?;
-        old.prepare(broker)?;
-        step(broker, "switch")?;
+        step(broker, "cutover")?;
         add_vhost_with_job(old, "later")?;
         wait_for(broker, |status| {
             status["problem"]
                 .to_string()
                 .contains("'later' is new at the source")
         })?;
-        refusal(broker, &json!({"step": "finish"}))?;
-
-        new.put("vhosts/own", json!({}))?;
-        add_user(new, "app", &["own"])?;
-        step(broker, "undo")?;
-        let warnings = broker.api(MIGRATION)?["warnings"].to_string();
-        ensure!(warnings.contains("'own', which stays"), "{warnings}");
-        broker.put(MIGRATION, &json!({"step": "finish"}))?;
-        ensure!(admits(new, "app", "own") && !admits(new, "app", "/"));
-        Ok(())
-    })
-}
-
-#[test]
-fn stream_that_the_source_has_declared_again_returns_with_its_history() -> Result<()> {
-    migrate(|old, broker| {
-        fill_queue(old.amqp, "events", STREAM, (20, 10))?;
-        old.prepare(broker)?;
-        step(broker, "switch")?;
-        publish_numbers(broker.address, "events", 20..30, 10)?;
-        old.call("DELETE", "queues/%2F/events", Value::Null)?;
-        let (kind, argument, value) = STREAM;
-        old.put(
-            "queues/%2F/events",
-            json!({"durable": true, "arguments": {"x-queue-type": kind, argument: value}}),
-        )?;
-        step(broker, "undo")?;
-        let warnings = broker.api(MIGRATION)?["warnings"].to_string();
-        ensure!(warnings.contains("its whole history"), "{warnings}");
-        step(broker, "switch")?;
-        check_stream(broker, "events", 30)
+        refusal(broker, &json!({"step": "finish"})).map(drop)
     })
 }
 
@@ -1078,39 +931,16 @@ fn add_vhost_with_job(old: Addresses, name: &str) -> Result<()> {
 }
 
 #[test]
-fn stream_that_the_source_deletes_before_any_client_has_moved_returns() -> Result<()> {
-    migrate(|old, broker| {
-        fill_queue(old.amqp, "events", STREAM, (20, 10))?;
-        add_vhost_with_job(old, "held")?;
-        old.prepare(broker)?;
-        let rate_limit = "/api/vhost-limits/held/max-published-bytes-per-second";
-        broker.put(rate_limit, &json!({"value": 0}))?;
-        broker.put(
-            MIGRATION,
-            &json!({"step": "switch", "max_pause_seconds": 3_600}),
-        )?;
-        wait_for(broker, |status| {
-            status["queues"].to_string().contains("failed")
-        })?;
-        old.call("DELETE", "queues/%2F/events", Value::Null)?;
-        step(broker, "undo")?;
-        broker.put(rate_limit, &json!({"value": -1}))?;
-        step(broker, "switch")?;
-        check_stream(broker, "events", 20)
-    })
-}
-
-#[test]
 fn virtual_host_that_the_source_deletes_stops_no_other() -> Result<()> {
     migrate(|old, broker| {
         // This name sorts before `/`.
         old.put("vhosts/-junk", json!({}))?;
         fill_queue(old.amqp, "jobs", CLASSIC, (20, 10))?;
         old.prepare(broker)?;
-        hold_switch(broker)?;
+        hold_cutover(broker)?;
         old.call("DELETE", "vhosts/-junk", Value::Null)?;
-        release_switch(broker)?;
-        step(broker, "switch")?;
+        release_cutover(broker)?;
+        step(broker, "cutover")?;
         step(broker, "finish")?;
         let warnings = broker.api(MIGRATION)?["warnings"].to_string();
         ensure!(
@@ -1119,94 +949,5 @@ fn virtual_host_that_the_source_deletes_stops_no_other() -> Result<()> {
         );
         ensure!(Connection::with_channel(old.amqp).is_err());
         check_backlog(broker, "jobs", 20, "")
-    })
-}
-
-#[test]
-fn undo_needs_each_virtual_host_on_both_brokers_or_on_none() -> Result<()> {
-    migrate(|old, broker| {
-        add_vhost_with_job(old, "junk")?;
-        add_vhost_with_job(old, "shop")?;
-        old.prepare(broker)?;
-        step(broker, "switch")?;
-        old.call("DELETE", "vhosts/junk", Value::Null)?;
-        old.call("DELETE", "vhosts/shop", Value::Null)?;
-        Addresses::of(broker).call("DELETE", "vhosts/junk", Value::Null)?;
-        let reason = refusal(broker, &json!({"step": "undo"}))?;
-        ensure!(
-            reason.contains("has deleted virtual host 'shop'"),
-            "{reason}"
-        );
-
-        old.put("vhosts/shop", json!({}))?;
-        step(broker, "undo")?;
-        let warnings = broker.api(MIGRATION)?["warnings"].to_string();
-        ensure!(
-            warnings.contains("users 'shop in shop' have no permissions"),
-            "{warnings}"
-        );
-        add_user(old, "shop", &["shop"])?;
-        let mut client = Connection::open_as(old.amqp, "shop", "secret", "shop")?;
-        ensure!(client.declare_queue("jobs", true, true)?.0 == 1);
-        broker.put(MIGRATION, &json!({"step": "finish"}))
-    })
-}
-
-#[test]
-fn stream_that_the_source_deletes_during_an_undo_returns_again() -> Result<()> {
-    migrate(|old, broker| {
-        fill_queue(old.amqp, "events", STREAM, (20, 10))?;
-        old.prepare(broker)?;
-        step(broker, "switch")?;
-        publish_numbers(broker.address, "events", 20..30, 10)?;
-        hold_undo(old, broker)?;
-        old.call("DELETE", "queues/%2F/events", Value::Null)?;
-        old.call("DELETE", "queues/%2F/changed", Value::Null)?;
-        step(broker, "undo")?;
-        let losses = &broker.api(MIGRATION)?["losses"];
-        ensure!(*losses == json!([]), "{losses}");
-        step(broker, "switch")?;
-        check_stream(broker, "events", 30)
-    })
-}
-
-#[test]
-fn undo_leaves_a_virtual_host_unchanged_that_this_broker_has_deleted() -> Result<()> {
-    migrate(|old, broker| {
-        fill_queue(old.amqp, "jobs", CLASSIC, (0, 0))?;
-        bind(old, "amq.direct", "jobs", "key")?;
-        old.put(
-            "policies/%2F/limit",
-            json!({"pattern": "^jobs$", "definition": {"max-length": 5}}),
-        )?;
-        old.prepare(broker)?;
-        step(broker, "switch")?;
-        Addresses::of(broker).call("DELETE", "vhosts/%2F", Value::Null)?;
-        step(broker, "undo")?;
-        old.get("policies/%2F/limit")?;
-        old.get("bindings/%2F/e/amq.direct/q/jobs/key")?;
-        let warnings = broker.api(MIGRATION)?["warnings"].to_string();
-        ensure!(warnings.contains("this broker has deleted"), "{warnings}");
-        Ok(())
-    })
-}
-
-#[test]
-fn undo_gives_the_remaining_backlog_of_the_source_no_new_limit() -> Result<()> {
-    migrate(|old, broker| {
-        fill_queue(old.amqp, "jobs", CLASSIC, (20, 10))?;
-        old.prepare(broker)?;
-        hold_switch(broker)?;
-        let new = Addresses::of(broker);
-        let definition = json!({"max-length": 5, "overflow": "reject-publish"});
-        new.put(
-            "policies/%2F/limit",
-            json!({"pattern": "^jobs$", "definition": definition}),
-        )?;
-        let reason = refusal(broker, &json!({"step": "undo"}))?;
-        ensure!(reason.contains("the policy 'limit' differs"), "{reason}");
-        new.call("DELETE", "policies/%2F/limit", Value::Null)?;
-        step(broker, "undo")?;
-        check_numbers(&take_numbers(old.amqp, "jobs")?, 20).map(drop)
     })
 }

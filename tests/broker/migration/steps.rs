@@ -7,11 +7,27 @@ use std::ops::Range;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use warren_amqp::{Header, Table, TableBuilder, ToServer, basic};
+use warren_testkit::command::output_of;
 use warren_testkit::{Broker, Connection, HANG, Message, request_as, to_queue, wait_until};
 
 pub(super) const MIGRATION: &str = "/api/warren/migration";
 
+const HELD_RATE_LIMIT: &str = "/api/vhost-limits/held/max-published-bytes-per-second";
+
 const RATE_LIMIT: &str = "/api/vhost-limits/%2F/max-published-bytes-per-second";
+
+const RISKS: [&str; 10] = [
+    "auto-delete-queues",
+    "delivery-limits",
+    "expiring-queues",
+    "federation",
+    "length-limits",
+    "message-ttl",
+    "static-shovels",
+    "stream-offsets",
+    "stream-retention",
+    "transient-queues",
+];
 
 /// The type of a queue, with the name and the value of an argument.
 pub(super) type Kind = (&'static str, &'static str, i32);
@@ -52,12 +68,14 @@ impl Addresses {
         })
     }
 
+    /// Returns a request that begins a migration from this broker, and accepts the risks of the tests' queues.
+    pub(super) fn request(self, step: &str) -> Value {
+        json!({"step": step, "source": self.as_source(), "accept": RISKS})
+    }
+
     /// Prepares a migration from this broker.
     pub(super) fn prepare(self, new: &Broker) -> Result<()> {
-        new.put(
-            MIGRATION,
-            &json!({"step": "prepare", "source": self.as_source()}),
-        )
+        new.put(MIGRATION, &self.request("prepare"))
     }
 
     pub(super) fn call(self, method: &str, path: &str, body: Value) -> Result<Value> {
@@ -236,7 +254,7 @@ pub(super) fn check_backlog(
     warnings: &str,
 ) -> Result<()> {
     let mut numbers = take_numbers(broker.address, queue)?;
-    if warnings.contains(&format!("'{queue} in /' may be out of order")) {
+    if warnings.contains(&format!("'{queue}' in '/' may be out of order")) {
         let mut highest = None;
         for &(number, is_flagged) in &numbers {
             ensure!(
@@ -251,12 +269,12 @@ pub(super) fn check_backlog(
     Ok(())
 }
 
-/// Begins a switch that counts the messages of the source, and moves none until [`release_switch`].
-pub(super) fn hold_switch(new: &Broker) -> Result<()> {
-    new.put(RATE_LIMIT, &json!({"value": 0}))?;
+/// Begins a cutover that counts the messages of the source, and moves none until [`release_cutover`].
+pub(super) fn hold_cutover(new: &Broker) -> Result<()> {
+    hold_transfer(new)?;
     new.put(
         MIGRATION,
-        &json!({"step": "switch", "max_pause_seconds": 0}),
+        &json!({"step": "cutover", "max_pause_seconds": 0}),
     )?;
     wait_for(new, |status| {
         status["phase"] == "draining" && status["queues"][0]["state"] == "failed"
@@ -264,35 +282,79 @@ pub(super) fn hold_switch(new: &Broker) -> Result<()> {
     .map(drop)
 }
 
-pub(super) fn release_switch(new: &Broker) -> Result<()> {
+/// Keeps the messages of the virtual host `/` from moving until [`release_cutover`].
+pub(super) fn hold_transfer(new: &Broker) -> Result<()> {
+    new.put(RATE_LIMIT, &json!({"value": 0}))
+}
+
+pub(super) fn release_cutover(new: &Broker) -> Result<()> {
     new.put(RATE_LIMIT, &json!({"value": -1}))
 }
 
-/// Begins an undo that returns or sets aside all messages, and stays in the phase `returning` for a queue with other arguments.
-pub(super) fn hold_undo(old: Addresses, new: &Broker) -> Result<()> {
-    old.put("queues/%2F/changed", json!({"durable": true}))?;
-    // An undo checks all other queues before it begins.
-    new.put(
-        "/api/queues/%2F/changed",
-        &json!({"durable": true, "auto_delete": true}),
+/// Prepares a migration whose cutover keeps clients waiting, because one message in the virtual host `held` can't move.
+pub(super) fn prepare_blocked(old: Addresses, new: &Broker) -> Result<()> {
+    old.put("vhosts/held", json!({}))?;
+    old.put(
+        "permissions/held/guest",
+        json!({"configure": ".*", "write": ".*", "read": ".*"}),
     )?;
-    publish_numbers(new.address, "changed", 0..1, 10)?;
-    new.put(
-        MIGRATION,
-        &json!({"step": "undo", "max_pause_seconds": 3_600}),
-    )?;
-    wait_for(new, |status| {
-        let queues = status["queues"].as_array().into_iter().flatten();
-        let states = queues.map(|it| &it["state"]);
-        states
-            .filter(|it| *it != "moved" && *it != "set-aside")
-            .eq(["failed"])
-    })
-    .map(drop)
+    old.put("queues/held/blocker", json!({"durable": true}))?;
+    let message = json!({"routing_key": "blocker", "properties": {"delivery_mode": 2}, "payload": "0", "payload_encoding": "string"});
+    old.call("POST", "exchanges/held/amq.default/publish", message)?;
+    old.prepare(new)?;
+    new.put(HELD_RATE_LIMIT, &json!({"value": 0}))
 }
 
-/// Lets the source admit its clients after [`hold_undo`], and returns the status.
-pub(super) fn release_undo(new: &Broker) -> Result<Value> {
-    new.put(MIGRATION, &json!({"step": "undo", "max_pause_seconds": 0}))?;
-    wait_for(new, |status| status["serving"] == "source")
+/// Lets the message of [`prepare_blocked`] move.
+pub(super) fn unblock(new: &Broker) -> Result<()> {
+    new.put(HELD_RATE_LIMIT, &json!({"value": -1}))
+}
+
+/// Starts a step that never admits clients early.
+pub(super) fn start(new: &Broker, name: &str) -> Result<()> {
+    new.put(
+        MIGRATION,
+        &json!({"step": name, "max_pause_seconds": 3_600}),
+    )
+}
+
+/// Waits until only the message of [`prepare_blocked`] is left to move.
+pub(super) fn wait_until_blocked(new: &Broker) -> Result<Value> {
+    wait_for(new, |status| {
+        let queues = status["queues"].as_array().into_iter().flatten();
+        let open = queues.filter(|it| it["state"] != "moved" && it["state"] != "quarantined");
+        open.map(|it| (&it["name"], &it["state"]))
+            .eq([(&json!("blocker"), &json!("failed"))])
+    })
+}
+
+/// Moves the whole backlog of a migration, but stops before clients are admitted.
+pub(super) fn move_without_admitting(old: Addresses, new: &Broker) -> Result<()> {
+    prepare_blocked(old, new)?;
+    start(new, "cutover")?;
+    wait_until_blocked(new).map(drop)
+}
+
+/// Follows "Going back" in the migration guide for the virtual host `/`, once its applications have left `new`.
+pub(super) fn go_back(old: Addresses, new: &Broker) -> Result<()> {
+    let warren = |arguments: &[&str]| -> Result<String> {
+        let url = format!("--url=http://{}", new.management);
+        output_of(Broker::command(arguments)?.arg(url))
+    };
+    warren(&["migration", "finish", "--force"])?;
+    old.call("DELETE", "vhost-limits/%2F/max-connections", Value::Null)?;
+    old.call("POST", "definitions/%2F", new.api("/api/definitions/%2F")?)?;
+    let queues = new.api("/api/queues/%2F?columns=name,type,messages,exclusive")?;
+    for queue in queues.as_array().into_iter().flatten() {
+        if queue["messages"] != 0 && queue["type"] != "stream" && queue["exclusive"] != true {
+            let name = queue["name"].as_str().context("a queue has a name")?;
+            warren(&[
+                "move",
+                name,
+                "--to",
+                &format!("amqp://guest:guest@{}", old.amqp),
+            ])?;
+        }
+    }
+    Ok(())
 }

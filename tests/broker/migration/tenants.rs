@@ -1,6 +1,6 @@
-//! The virtual hosts of teams move between two Warrens, with the requests that the operator sends.
+//! The virtual hosts of tenants move between two Warrens, with the requests that the operator sends.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use warren_testkit::{Broker, Connection, DataDirectory, HANG, request_as, to_queue, wait_until};
 
@@ -20,31 +20,31 @@ fn start(directory: &DataDirectory) -> Result<Broker> {
     Broker::start_with_config(directory, &config)
 }
 
-/// Declares the virtual host of a team with the queue `jobs` and a user.
-fn add_team(broker: &Broker, team: &str) -> Result<()> {
+/// Declares the virtual host of a tenant with the queue `jobs` and a user.
+fn add_tenant(broker: &Broker, tenant: &str) -> Result<()> {
     let vhost = json!({"tags": ["predeclared"]});
-    broker.put(&format!("/api/vhosts/{team}"), &vhost)?;
+    broker.put(&format!("/api/vhosts/{tenant}"), &vhost)?;
     let user = json!({"password": "secret", "tags": ""});
-    broker.put(&format!("/api/users/{}", account(team)), &user)?;
-    permit(broker, team, &account(team))?;
+    broker.put(&format!("/api/users/{}", account(tenant)), &user)?;
+    permit(broker, tenant, &account(tenant))?;
     broker.put(
-        &format!("/api/queues/{team}/jobs"),
+        &format!("/api/queues/{tenant}/jobs"),
         &json!({"durable": true}),
     )
 }
 
-/// Returns the user of a team's ServiceAccount.
-fn account(team: &str) -> String {
-    format!("system:serviceaccount:{team}:app")
+/// Returns the user of a tenant's ServiceAccount.
+fn account(tenant: &str) -> String {
+    format!("system:serviceaccount:{tenant}:app")
 }
 
-fn connect(broker: &Broker, team: &str) -> Result<Connection> {
-    Connection::open_as(broker.address, &account(team), "secret", team)
+fn connect(broker: &Broker, tenant: &str) -> Result<Connection> {
+    Connection::open_as(broker.address, &account(tenant), "secret", tenant)
 }
 
-fn permit(broker: &Broker, team: &str, user: &str) -> Result<()> {
+fn permit(broker: &Broker, tenant: &str, user: &str) -> Result<()> {
     let all = json!({"configure": ".*", "write": ".*", "read": ".*"});
-    broker.put(&format!("/api/permissions/{team}/{user}"), &all)
+    broker.put(&format!("/api/permissions/{tenant}/{user}"), &all)
 }
 
 /// Declares the half of `billing` for a subscription to the exchange `orders` of `shop`.
@@ -61,15 +61,15 @@ fn permit_subscription(broker: &Broker) -> Result<()> {
     broker.put("/api/policies/shop/subscribers", &policy)
 }
 
-fn source(old: &Broker, teams: &[&str]) -> Value {
+fn source(old: &Broker, tenants: &[&str]) -> Value {
     let mut source = Addresses::of(old).as_source();
     source["message_queue"] = "old".into();
-    source["vhosts"] = json!(teams);
+    source["vhosts"] = json!(tenants);
     source
 }
 
-fn prepare(old: &Broker, new: &Broker, teams: &[&str]) -> Result<()> {
-    let request = json!({"step": "prepare", "source": source(old, teams)});
+fn prepare(old: &Broker, new: &Broker, tenants: &[&str]) -> Result<()> {
+    let request = json!({"step": "prepare", "source": source(old, tenants)});
     new.put(MIGRATION, &request)
 }
 
@@ -97,18 +97,17 @@ fn jobs(broker: &Broker) -> Result<Value> {
 }
 
 #[test]
-fn both_brokers_report_their_role_until_the_finish_deletes_the_team_at_the_source() -> Result<()> {
+fn both_brokers_report_their_role_until_the_finish_deletes_the_tenant_at_the_source() -> Result<()>
+{
     let (_old_directory, old) = broker()?;
     let (_directory, new) = broker()?;
-    add_team(&old, "shop")?;
-    add_team(&old, "billing")?;
+    add_tenant(&old, "shop")?;
+    add_tenant(&old, "billing")?;
     publish_jobs(&old, 3, 10)?;
     prepare(&old, &new, &["shop"])?;
     for (name, at_source, here) in [
         ("prepare", Value::Null, "copy"),
-        ("switch", json!("source"), "destination"),
-        ("undo", Value::Null, "copy"),
-        ("switch", json!("source"), "destination"),
+        ("cutover", json!("source"), "destination"),
     ] {
         step(&new, name)?;
         ensure!(role(&old)? == at_source && role(&new)? == here, "{name}");
@@ -126,13 +125,13 @@ fn both_brokers_report_their_role_until_the_finish_deletes_the_team_at_the_sourc
 }
 
 #[test]
-fn team_moves_back_and_then_again_from_the_same_source() -> Result<()> {
+fn tenant_moves_back_and_then_again_from_the_same_source() -> Result<()> {
     let (_old_directory, old) = broker()?;
     let (_directory, new) = broker()?;
-    add_team(&old, "shop")?;
+    add_tenant(&old, "shop")?;
     publish_jobs(&old, 3, 10)?;
     for (from, to) in [(&old, &new), (&new, &old), (&old, &new)] {
-        for name in ["prepare", "switch", "finish"] {
+        for name in ["prepare", "cutover", "finish"] {
             let request =
                 json!({"step": name, "source": source(from, &["shop"]), "managed_by": "operator"});
             to.put(MIGRATION, &request)?;
@@ -152,15 +151,15 @@ fn team_moves_back_and_then_again_from_the_same_source() -> Result<()> {
 fn plan_refuses_to_separate_a_subscriber_from_its_publisher() -> Result<()> {
     let (_old_directory, old) = broker()?;
     let (_directory, new) = broker()?;
-    add_team(&old, "shop")?;
-    add_team(&old, "billing")?;
+    add_tenant(&old, "shop")?;
+    add_tenant(&old, "billing")?;
     subscribe(&old)?;
     // The publisher has not agreed.
     let found = blockers(&new, &source(&old, &["shop"]))?;
     ensure!(found == "[]", "{found}");
     permit_subscription(&old)?;
-    for team in ["shop", "billing"] {
-        let found = blockers(&new, &source(&old, &[team]))?;
+    for tenant in ["shop", "billing"] {
+        let found = blockers(&new, &source(&old, &[tenant]))?;
         ensure!(found.contains("'billing' subscribes to 'shop'"), "{found}");
     }
     ensure!(blockers(&new, &source(&old, &["shop", "billing"]))? == "[]");
@@ -171,17 +170,17 @@ fn plan_refuses_to_separate_a_subscriber_from_its_publisher() -> Result<()> {
 fn plan_names_senders_paused_queues_and_virtual_hosts_of_the_wrong_kind() -> Result<()> {
     let (_old_directory, old) = broker()?;
     let (_directory, new) = broker()?;
-    add_team(&old, "shop")?;
-    add_team(&old, "billing")?;
+    add_tenant(&old, "shop")?;
+    add_tenant(&old, "billing")?;
     permit(&old, "shop", &account("billing"))?;
     old.put("/api/queues/shop/jobs/pause", &json!({}))?;
     let without_operator = Addresses::of(&old).as_source();
     for (source, expected) in [
         (source(&old, &["shop"]), "billing:app' has permissions"),
         (source(&old, &["billing"]), "billing:app' has permissions"),
-        (source(&old, &["shop"]), "'jobs in shop' are paused"),
-        (source(&old, &["/"]), "belongs to no team"),
-        (without_operator, "'shop' belongs to a team"),
+        (source(&old, &["shop"]), "'jobs' in 'shop' are paused"),
+        (source(&old, &["/"]), "belongs to no tenant"),
+        (without_operator, "'shop' belongs to a tenant"),
     ] {
         let found = blockers(&new, &source)?;
         ensure!(found.contains(expected), "{found}");
@@ -190,15 +189,15 @@ fn plan_names_senders_paused_queues_and_virtual_hosts_of_the_wrong_kind() -> Res
 }
 
 #[test]
-fn team_above_its_limit_of_stored_bytes_moves_completely_and_keeps_the_limit() -> Result<()> {
+fn tenant_above_its_limit_of_stored_bytes_moves_completely_and_keeps_the_limit() -> Result<()> {
     let (_old_directory, old) = broker()?;
     let (_directory, new) = broker()?;
-    add_team(&old, "shop")?;
+    add_tenant(&old, "shop")?;
     publish_jobs(&old, 300, 100_000)?;
     let limit = json!({"value": 1_000_000});
     old.put("/api/vhost-limits/shop/max-stored-bytes", &limit)?;
     prepare(&old, &new, &["shop"])?;
-    step(&new, "switch")?;
+    step(&new, "cutover")?;
     ensure!(jobs(&new)? == 300);
     wait_until(HANG, || {
         Ok(new.api("/api/vhosts/shop")?["publishers_blocked"] == true)
@@ -206,67 +205,17 @@ fn team_above_its_limit_of_stored_bytes_moves_completely_and_keeps_the_limit() -
 }
 
 #[test]
-fn policy_of_a_team_does_not_make_its_virtual_host_a_source() -> Result<()> {
+fn policy_of_a_tenant_does_not_make_its_virtual_host_a_source() -> Result<()> {
     let (_directory, old) = broker()?;
-    add_team(&old, "shop")?;
+    add_tenant(&old, "shop")?;
     let policy = json!({"pattern": "^jobs$", "definition": {"max-length": 1}});
     old.put("/api/policies/shop/warren-migration-0", &policy)?;
     ensure!(role(&old)?.is_null());
     Ok(())
 }
 
-#[test]
-fn undo_refuses_to_cut_a_subscription_that_has_begun_since_the_switch() -> Result<()> {
-    let (_old_directory, old) = broker()?;
-    let (_directory, new) = broker()?;
-    add_team(&old, "shop")?;
-    add_team(&new, "billing")?;
-    prepare(&old, &new, &["shop"])?;
-    step(&new, "switch")?;
-    subscribe(&new)?;
-    permit_subscription(&new)?;
-    wait_for(&new, |status| status["undo_blocker"].is_string())?;
-    let reason = refusal(&new, &json!({"step": "undo"}))?;
-    ensure!(
-        reason.contains("'billing' subscribes to 'shop'"),
-        "{reason}"
-    );
-    Ok(())
-}
-
-#[test]
-fn exchange_with_a_new_type_blocks_an_undo_until_the_source_deletes_its_own() -> Result<()> {
-    let (_old_directory, old) = broker()?;
-    let (_directory, new) = broker()?;
-    let path = "exchanges/shop/orders";
-    add_team(&old, "shop")?;
-    Addresses::of(&old).put(path, json!({"type": "direct"}))?;
-    prepare(&old, &new, &["shop"])?;
-    step(&new, "switch")?;
-    Addresses::of(&new).call("DELETE", path, Value::Null)?;
-    Addresses::of(&new).put(path, json!({"type": "topic"}))?;
-    wait_for(&new, |status| {
-        status["undo_blocker"]
-            .to_string()
-            .contains("'exchange orders in shop'")
-    })?;
-    Addresses::of(&old).call("DELETE", path, Value::Null)?;
-    wait_for(&new, |status| status["undo_blocker"].is_null())?;
-    step(&new, "undo")?;
-    ensure!(Addresses::of(&old).get(path)?["type"] == "topic");
-    Ok(())
-}
-
 fn end_lockout_by_hand(old: &Broker) -> Result<()> {
-    let users = old.api("/api/users")?;
-    let mut names = users
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(|it| it["name"].as_str());
-    let mover = names
-        .find(|it| it.starts_with("warren-migration-"))
-        .context("no mover")?;
+    let mover = super::temporary_user(old)?;
     for path in [
         &format!("users/{mover}"),
         &format!("user-limits/{}/max-connections", account("shop")),
@@ -277,68 +226,39 @@ fn end_lockout_by_hand(old: &Broker) -> Result<()> {
 }
 
 #[test]
-fn broker_that_was_lost_during_an_undo_closes_no_client_of_the_source() -> Result<()> {
-    let (_old_directory, old) = broker()?;
-    let (directory, new) = broker()?;
-    add_team(&old, "shop")?;
-    publish_jobs(&old, 3, 10)?;
-    prepare(&old, &new, &["shop"])?;
-    step(&new, "switch")?;
-    // A queue with other arguments keeps the undo from completing.
-    let source = Addresses::of(&old);
-    source.call("DELETE", "queues/shop/jobs", Value::Null)?;
-    source.put(
-        "queues/shop/jobs",
-        json!({"durable": true, "arguments": {"x-max-length": 1}}),
-    )?;
-    new.put(
-        MIGRATION,
-        &json!({"step": "undo", "max_pause_seconds": 3_600}),
-    )?;
-    wait_for(&new, |status| status["queues"][0]["state"] == "failed")?;
-    new.kill()?;
-    end_lockout_by_hand(&old)?;
-    let mut client = connect(&old, "shop")?;
-    source.call("DELETE", "queues/shop/jobs", Value::Null)?;
-    let new = start(&directory)?;
-    wait_for(&new, |status| status["phase"] == "undone")?;
-    ensure!(client.declare_queue("jobs", true, true)?.0 == 3);
-    Ok(())
-}
-
-#[test]
 fn source_whose_lockout_an_administrator_has_ended_is_not_locked_again() -> Result<()> {
     let (_old_directory, old) = broker()?;
     let (directory, new) = broker()?;
-    add_team(&old, "shop")?;
+    add_tenant(&old, "shop")?;
     publish_jobs(&old, 3, 10)?;
     prepare(&old, &new, &["shop"])?;
-    step(&new, "switch")?;
+    step(&new, "cutover")?;
     new.kill()?;
     end_lockout_by_hand(&old)?;
     let new = start(&directory)?;
     wait_for(&new, |status| {
-        status["problem"].to_string().contains("no longer admits")
-            && status["lockout_ended"] == true
+        status["problem"]
+            .to_string()
+            .contains("may be serving clients again")
+            && status["access_revoked"] == true
     })?;
     publish_jobs(&old, 1, 10)?;
-    let mut client = connect(&old, "shop")?;
-    let policy = json!({"pattern": "^jobs$", "definition": {"max-length": 99}});
-    old.put("/api/policies/shop/newer", &policy)?;
-    // The address changes with each leader of the source.
+    // The operator repeats its request with each new leader of the source.
     let mut source = source(&old, &["shop"]);
     source["management_uri"] = format!("http://{}/", old.management).into();
-    new.put(MIGRATION, &json!({"step": "undo", "source": source}))?;
-    wait_for(&new, |status| status["phase"] == "undone")?;
-    ensure!(client.declare_queue("jobs", true, true)?.0 == 4);
-    Addresses::of(&old).get("policies/shop/newer").map(drop)
+    new.put(
+        MIGRATION,
+        &json!({"step": "cutover", "source": source, "managed_by": "operator"}),
+    )?;
+    ensure!(super::temporary_user(&old).is_err());
+    connect(&old, "shop")?.close()
 }
 
 #[test]
-fn user_that_is_no_service_account_of_the_team_is_not_copied() -> Result<()> {
+fn user_that_is_no_service_account_of_the_tenant_is_not_copied() -> Result<()> {
     let (_old_directory, old) = broker()?;
     let (_directory, new) = broker()?;
-    add_team(&old, "shop")?;
+    add_tenant(&old, "shop")?;
     let user = json!({"password": "secret", "tags": "administrator"});
     old.put("/api/users/support", &user)?;
     permit(&old, "shop", "support")?;
@@ -350,10 +270,10 @@ fn user_that_is_no_service_account_of_the_team_is_not_copied() -> Result<()> {
 }
 
 #[test]
-fn plan_refuses_a_destination_that_still_locks_out_a_user_of_the_team() -> Result<()> {
+fn plan_refuses_a_destination_that_still_locks_out_a_user_of_the_tenant() -> Result<()> {
     let (_old_directory, old) = broker()?;
     let (_directory, new) = broker()?;
-    add_team(&old, "shop")?;
+    add_tenant(&old, "shop")?;
     new.put(
         &format!("/api/users/{}", account("shop")),
         &json!({"password": "secret", "tags": ""}),
@@ -371,27 +291,12 @@ fn plan_refuses_a_destination_that_still_locks_out_a_user_of_the_team() -> Resul
 }
 
 #[test]
-fn team_that_has_outgrown_its_earlier_limits_returns_completely() -> Result<()> {
-    let (_old_directory, old) = broker()?;
-    let (_directory, new) = broker()?;
-    add_team(&old, "shop")?;
-    let limit = "/api/vhost-limits/shop/max-queues";
-    old.put(limit, &json!({"value": 1}))?;
-    prepare(&old, &new, &["shop"])?;
-    step(&new, "switch")?;
-    new.put(limit, &json!({"value": 2}))?;
-    new.put("/api/queues/shop/more", &json!({"durable": true}))?;
-    step(&new, "undo")?;
-    Addresses::of(&old).get("queues/shop/more").map(drop)
-}
-
-#[test]
 fn forced_finish_leaves_the_migration_to_the_operator() -> Result<()> {
     let (_old_directory, old) = broker()?;
     let (_directory, new) = broker()?;
-    add_team(&old, "shop")?;
+    add_tenant(&old, "shop")?;
     let request =
-        json!({"step": "switch", "source": source(&old, &["shop"]), "managed_by": "operator"});
+        json!({"step": "cutover", "source": source(&old, &["shop"]), "managed_by": "operator"});
     new.put(MIGRATION, &request)?;
     old.kill()?;
     new.put(MIGRATION, &json!({"step": "finish", "force": true}))?;

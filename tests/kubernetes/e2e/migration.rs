@@ -1,4 +1,4 @@
-//! `spec.migrateFrom`, from the first message at the old broker to a program that still uses its name.
+//! A Migration, from the first message at the old broker to a program that still uses its name.
 //!
 //! The old broker is a pod with Warren's image, which has RabbitMQ's API. `tests/compatibility/differential` migrates from RabbitMQ itself.
 
@@ -18,10 +18,12 @@ const OLD: &str = "old-rabbitmq";
 /// The Secret with the address that programs use, before and after the migration.
 const BINDING: &str = "old-rabbitmq-user";
 
-/// A Service of the old broker that the switch does not change.
+/// A Service of the old broker that the cutover does not change.
 const FOR_MOVERS: &str = "old-rabbitmq-nodes";
 
 const NEW: &str = "migrated";
+
+const MIGRATION: &str = "migration/first";
 
 pub(crate) fn check(kubernetes: &Kubernetes, release: &Release) -> Result<()> {
     let shop = Orders(kubernetes);
@@ -34,13 +36,29 @@ pub(crate) fn check(kubernetes: &Kubernetes, release: &Release) -> Result<()> {
         shop.kubectl(&exec.chain(command.split(' ')).collect::<Vec<_>>())?;
     }
     run(kubernetes, "publish")?;
+    shop.kubectl(&[
+        "exec",
+        OLD,
+        "--",
+        "warren",
+        "create",
+        "queue",
+        "events",
+        "--type=stream",
+    ])?;
 
     let spec = json!({
         "storage": {"size": "1Gi"},
         "tls": {"plainPort": true},
         "service": {"aliases": [OLD]},
-        "migrateFrom": {"managementSecretRef": {"name": OLD}},
     });
+    let migration = |name: &str| {
+        let spec = json!({"messageQueue": {"name": NEW}, "source": {"secretRef": {"name": OLD}}});
+        let metadata = json!({"name": name, "namespace": NAMESPACE});
+        json!({"apiVersion": "warrenmq.dev/v1alpha1", "kind": "Migration", "metadata": metadata, "spec": spec}).to_string()
+    };
+    kubernetes.apply(&migration("first"))?;
+    assert_eq!(shop.field(MIGRATION, "{.status.phase}")?, "Pending");
     kubernetes.apply(&manifest(NEW, spec))?;
     let queue = format!("mq/{NEW}");
     let service = format!("service/{OLD}");
@@ -50,28 +68,47 @@ pub(crate) fn check(kubernetes: &Kubernetes, release: &Release) -> Result<()> {
         &format!("warrenmq.dev/redirect-to={NEW}"),
     ])?;
     let before = shop.field(&service, "{.spec}")?;
-    for (step, phase, is_redirected) in [
-        ("Plan", "Planned", false),
-        ("Prepare", "Prepared", false),
-        ("Switch", "Switched", true),
-        ("Undo", "Undone", false),
-        ("Switch", "Switched", true),
-        ("Finish", "Finished", true),
-    ] {
-        let patch = json!({"spec": {"migrateFrom": {"step": step}}}).to_string();
-        shop.kubectl(&["patch", &queue, "--type=merge", "-p", &patch])?;
-        shop.wait_for(
-            &format!("jsonpath={{.status.migration.phase}}={phase}"),
-            &queue,
-        )?;
+    kubernetes.apply(&migration("second"))?;
+    shop.wait_for(
+        "jsonpath={.status.conditions[0].reason}=Queued",
+        "migration/second",
+    )?;
+    shop.kubectl(&["delete", "migration/second"])?;
+    let patch = |spec: Value| {
+        let patch = json!({ "spec": spec }).to_string();
+        shop.kubectl(&["patch", MIGRATION, "--type=merge", "-p", &patch])
+    };
+    shop.wait_for("jsonpath={.status.risks[0].name}=stream-offsets", MIGRATION)?;
+    assert_eq!(
+        shop.field(MIGRATION, "{.status.conditions[0].reason}")?,
+        "Blocked"
+    );
+    patch(json!({"accept": ["stream-offsets"]}))?;
+
+    let exec = |command: &str| {
+        let pod = format!("{NEW}-0");
+        let exec = ["exec", &pod, "--", "rabbitmqctl"].into_iter();
+        shop.kubectl(&exec.chain(command.split(' ')).collect::<Vec<_>>())
+    };
+    let reach = |step: &str, phase: &str, is_redirected: bool| {
+        patch(json!({ "step": step }))?;
+        shop.wait_for(&format!("jsonpath={{.status.phase}}={phase}"), MIGRATION)?;
         wait_until(HANG, || {
             Ok((shop.field(&service, "{.spec}")? != before) == is_redirected)
         })
-        .with_context(|| format!("{step}: {:?}", shop.field(&queue, "{.status.conditions}")))?;
-    }
-    shop.wait_for("condition=CutOver", &queue)?;
-    let end = json!({"spec": {"migrateFrom": null}}).to_string();
-    shop.kubectl(&["patch", &queue, "--type=merge", "-p", &end])?;
+        .with_context(|| format!("{step}: {:?}", shop.field(MIGRATION, "{.status}")))
+    };
+    shop.wait_for("condition=Ready", MIGRATION)?;
+    reach("Prepare", "Prepared", false)?;
+    // The rate limit stops the transfer, so that there is time to abort.
+    exec(r#"set_vhost_limits {"max-published-bytes-per-second":0}"#)?;
+    patch(json!({"maxPauseSeconds": 3_600}))?;
+    reach("Cutover", "Moving", true)?;
+    reach("Abort", "Aborted", false)?;
+    exec("clear_vhost_limits")?;
+    reach("Cutover", "Drained", true)?;
+    shop.wait_for("condition=Ready", MIGRATION)?;
+    reach("Finish", "Finished", true)?;
 
     // A GitOps tool applies the old manifest, and Helm then deletes it.
     let old_selector =
@@ -88,7 +125,8 @@ pub(crate) fn check(kubernetes: &Kubernetes, release: &Release) -> Result<()> {
     shop.kubectl(&["delete", "pod", OLD, TIMEOUT])?;
     let output = run(kubernetes, "consume")?;
     ensure!(output == ["got 100 messages in order"], "{output:?}");
-    shop.kubectl(&["delete", &queue, TIMEOUT]).map(drop)
+    shop.kubectl(&["delete", &queue, MIGRATION, TIMEOUT])
+        .map(drop)
 }
 
 /// Runs a program that knows only the name, user and password of the old broker.

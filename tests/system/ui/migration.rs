@@ -8,7 +8,7 @@ use super::UiSession;
 
 const MIGRATION: &str = "/api/warren/migration";
 
-const CHANGED: &str = "read its status, and decide again";
+const CHANGED: &str = "has changed in the meantime";
 
 /// Ctrl+A in the key codes of WebDriver.
 const SELECT_ALL: &str = "\u{e009}a\u{e000}";
@@ -55,14 +55,14 @@ fn virtual_host_migrates_from_another_broker() -> Result<()> {
     complete_step(&ui, "Prepare")?;
     ui.browser
         .wait_for("has copied the definitions and users of shop")?;
-    complete_step(&ui, "Switch")?;
+    complete_step(&ui, "Cutover")?;
     complete_step(&ui, "Finish")?;
     ui.broker.api("/api/queues/shop/orders")?;
     ui.check_appearance()
 }
 
 #[test]
-fn maximum_pause_changes_during_the_switch() -> Result<()> {
+fn maximum_pause_changes_during_the_cutover() -> Result<()> {
     let directory = DataDirectory::new()?;
     let (source, ui) = plan(&directory)?;
     let message = json!({"routing_key": "orders", "properties": {}, "payload": "1", "payload_encoding": "string"});
@@ -79,17 +79,20 @@ fn maximum_pause_changes_during_the_switch() -> Result<()> {
     // The limit stops the movers.
     let limit = "/api/vhost-limits/shop/max-published-bytes-per-second";
     ui.broker.put(limit, &json!({"value": 0}))?;
-    ui.submit("Switch", &[("Maximum pause", &format!("{SELECT_ALL}3600"))])?;
+    ui.submit(
+        "Cutover",
+        &[("Maximum pause", &format!("{SELECT_ALL}3600"))],
+    )?;
     ui.browser
         .wait_for("Clients wait while the backlog moves.")?;
-    ui.browser.click("Repeat the switch")?;
+    ui.browser.click("Repeat the cutover")?;
     ui.browser.wait_at("//dialog//input[@value = '3600']")?;
     ui.complete(&[("Maximum pause", &format!("{SELECT_ALL}0"))])?;
     ui.browser.wait_for("This broker serves the clients.")
 }
 
 #[test]
-fn switch_of_a_whole_broker_announces_its_new_virtual_hosts() -> Result<()> {
+fn cutover_of_a_whole_broker_announces_its_new_virtual_hosts() -> Result<()> {
     let directory = DataDirectory::new()?;
     let (source, ui) = plan(&directory)?;
     // The broker of the UI has a client in this virtual host.
@@ -108,19 +111,18 @@ fn switch_of_a_whole_broker_announces_its_new_virtual_hosts() -> Result<()> {
     });
     ui.broker
         .put(MIGRATION, &json!({"step": "prepare", "source": all}))?;
-    ui.broker.put(MIGRATION, &json!({"step": "undo"}))?;
-    ui.browser.wait_for("The step undo is complete.")?;
-    ui.browser.click("Switch")?;
+    ui.browser.wait_for("The step prepare is complete.")?;
+    ui.browser.click("Cutover")?;
     ui.browser
-        .wait_for("also those that it has got since the last copy")
+        .wait_for("including any created since the last sync")
 }
 
 #[test]
-fn open_dialog_does_not_switch_other_virtual_hosts() -> Result<()> {
+fn open_dialog_does_not_cutover_other_virtual_hosts() -> Result<()> {
     let directory = DataDirectory::new()?;
     let (source, ui) = plan(&directory)?;
     complete_step(&ui, "Prepare")?;
-    ui.browser.click("Switch")?;
+    ui.browser.click("Cutover")?;
     let other = json!({
         "management_uri": format!("http://{}", source.management),
         "username": "guest",
@@ -131,46 +133,51 @@ fn open_dialog_does_not_switch_other_virtual_hosts() -> Result<()> {
         .put(MIGRATION, &json!({"step": "prepare", "source": other}))?;
     ui.confirm(&[])?;
     ui.browser.wait_for(CHANGED)?;
-    assert_eq!(ui.broker.api(MIGRATION)?["step"], "prepare");
+    assert_eq!(ui.broker.api(MIGRATION)?["phase"], "prepared");
     Ok(())
 }
 
 #[test]
-fn dialog_that_deletes_the_copy_does_not_finish_a_switch() -> Result<()> {
-    let directory = DataDirectory::new()?;
-    let (_source, ui) = plan(&directory)?;
-    complete_step(&ui, "Prepare")?;
-    complete_step(&ui, "Undo")?;
-    ui.browser.click("Finish")?;
-    ui.broker.put(MIGRATION, &json!({"step": "switch"}))?;
-    wait_until(HANG, || Ok(ui.broker.api(MIGRATION)?["complete"] == true))?;
-    ui.confirm(&[])?;
-    ui.browser.wait_for(CHANGED)?;
-    assert_eq!(ui.broker.api(MIGRATION)?["step"], "switch");
-    Ok(())
-}
-
-#[test]
-fn migration_continues_with_a_new_password_of_the_source() -> Result<()> {
+fn risk_is_accepted_with_a_checkbox() -> Result<()> {
     let directory = DataDirectory::new()?;
     let (source, ui) = plan(&directory)?;
     complete_step(&ui, "Prepare")?;
-    complete_step(&ui, "Switch")?;
-    let user = json!({"password": "rotated", "tags": "administrator"});
-    source.put("/api/users/guest", &user)?;
-    let login = [("Administrator", "guest"), ("Password", "rotated")];
-    ui.submit("Change the login", &login)?;
+    let stream = json!({"durable": true, "arguments": {"x-queue-type": "stream"}});
+    source.put("/api/queues/shop/events", &stream)?;
+    ui.browser.wait_for("'stream-offsets' is not accepted")?;
+    ui.browser.click("Cutover")?;
+    ui.browser
+        .click_at("//dialog//input[@value = 'stream-offsets']")?;
+    ui.confirm(&[])?;
+    ui.browser.wait_for("The step cutover is complete.")
+}
+
+#[test]
+fn migration_continues_after_the_source_has_lost_its_temporary_user() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let (source, ui) = plan(&directory)?;
+    complete_step(&ui, "Prepare")?;
+    complete_step(&ui, "Cutover")?;
+    let users = source.api("/api/users?sort=name&sort_reverse=true")?;
+    let path = format!(
+        "/api/users/{}",
+        users[0]["name"].as_str().unwrap_or_default()
+    );
+    request_as("guest:guest", source.management, "DELETE", &path, None)?;
+    ui.browser.wait_for("may be serving clients again")?;
+    let login = [("Administrator", "guest"), ("Password", "guest")];
+    ui.submit("Update the source", &login)?;
     wait_until(HANG, || Ok(ui.broker.api(MIGRATION)?["complete"] == true))?;
     complete_step(&ui, "Finish")
 }
 
 #[test]
-fn finish_after_an_undo_does_not_delete_its_own_user() -> Result<()> {
+fn finish_after_an_abort_does_not_delete_its_own_user() -> Result<()> {
     let directory = DataDirectory::new()?;
     let (_source, ui) = plan(&directory)?;
     complete_step(&ui, "Prepare")?;
-    complete_step(&ui, "Undo")?;
-    ui.browser.wait_for("the copy does not follow changes")?;
+    complete_step(&ui, "Abort")?;
+    ui.browser.wait_for("the copy is no longer updated")?;
     let finish = json!({"step": "finish"});
     let (status, answer) = request_as(
         "admin:secret",
@@ -189,7 +196,7 @@ fn import_of_a_locked_source_needs_a_confirmation() -> Result<()> {
     let directory = DataDirectory::new()?;
     let (source, ui) = plan(&directory)?;
     complete_step(&ui, "Prepare")?;
-    complete_step(&ui, "Switch")?;
+    complete_step(&ui, "Cutover")?;
     complete_step(&ui, "Finish")?;
     let file = tempfile::NamedTempFile::with_suffix(".json")?;
     std::fs::write(file.path(), source.api("/api/definitions")?.to_string())?;

@@ -219,7 +219,12 @@ pub(crate) const WALLS: &[Wall] = &[
     },
     Wall {
         package: "warren-operator",
-        allowed: &["warren-autoscaler", "warren-client", "warren-crds"],
+        allowed: &[
+            "warren-autoscaler",
+            "warren-client",
+            "warren-contract",
+            "warren-crds",
+        ],
         reason: "operator and broker share only the management API and the configuration file",
     },
     Wall {

@@ -178,7 +178,7 @@ pub fn full_backup(client: &ManagementClient) -> anyhow::Result<()> {
 /// Fails if the latest recovery point cannot be restored without losing data.
 fn check_records(backup: &Value, purpose: &str) -> Result<(), CommandError> {
     if backup["corrupt_records"] == true {
-        let reason = "the backup has damaged records from the node's disk";
+        let reason = "the backup has corrupt records from the node's disk";
         return Err(CommandError::new(purpose, 1, reason, ERRORS));
     }
     Ok(())

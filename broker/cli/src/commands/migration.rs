@@ -1,5 +1,6 @@
-//! `warren migration`: moves virtual hosts from a running RabbitMQ or Warren to this node.
+//! `warren migration`: migrates virtual hosts from a running RabbitMQ or Warren to this broker.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -7,7 +8,13 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use hyper::{Method, StatusCode};
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use warren_contract::migration::{
+    PATH, Phase, Plan, QueueState, Risk, RiskFinding, Serving, SourceSettings, Status, Step,
+    StepRequest,
+};
 
 use crate::error::{self, CommandError};
 use crate::management_client::{ADMINISTRATOR, Call, ManagementClient, json as response_json};
@@ -16,107 +23,109 @@ use crate::{stderr, stdout};
 
 /// The end of the command's help.
 pub const EXAMPLES: &str = "\
-A virtual host is never in use on both brokers. For applications, the switch looks like a restart of their broker. Point their \
-address at this node when the switch begins.
+To applications, the cutover looks like a broker restart. Point them at this broker when you start it. You can abort until this \
+broker admits clients.
 
 Example:
   warren migration plan http://old-rabbitmq:15672 --source-user admin --source-password-file admin.txt
   warren migration prepare http://old-rabbitmq:15672 --source-user admin --source-password-file admin.txt
-  warren migration switch
+  warren migration cutover
   warren migration finish";
 
-const PATH: &str = "/api/warren/migration";
-
-/// Pause between two looks at a running step.
+/// How often a running step is polled.
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// Time without a moving message after which a command stops waiting, if a broker serves the clients.
+/// Once a broker serves the clients, a command stops waiting if no message has moved for this long.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-const UNDO_NOTE: &str = "An undo returns the messages of all queues that outlive their clients. \
-A RabbitMQ then delivers them without the flag redelivered, and some with \
-another exchange. New messages of streams get its offsets.";
+const SEE_STATUS: &str = "follow its progress with `warren migration status`";
 
 /// The subcommands of `migration`.
 #[derive(Debug, Subcommand)]
 pub enum Migration {
-    /// Print the objects that would move, and the differences for applications. Changes no broker. Exits with 1 for a blocker.
-    Plan {
-        /// The other broker.
+    /// Show what would move, what blocks the migration and what could be lost. Changes nothing. Exits with 1 if it is blocked.
+    Plan(Begin),
+    /// Copy the source's definitions and keep them in sync. The source keeps serving, and the copy refuses clients.
+    Prepare(Begin),
+    /// Lock clients out of the source, transfer the backlog, and admit the clients here.
+    Cutover {
+        /// The risks to accept.
         #[command(flatten)]
-        source: Source,
-        /// This node.
+        risks: Accept,
+        /// How to wait.
         #[command(flatten)]
-        node: Node,
+        transfer: Transfer,
     },
-    /// Copy the definitions of the source, and follow their changes. The copy refuses clients, and the source stays unchanged.
-    Prepare {
-        /// The other broker.
-        #[command(flatten)]
-        source: Source,
-        /// This node.
-        #[command(flatten)]
-        node: Node,
-    },
-    /// Lock the clients out of the source, move the backlog, and admit the clients here.
-    Switch(Handover),
-    /// Lock the clients out of this node, move the backlog back, and admit the clients at the source.
-    Undo(Handover),
-    /// Check that the source is empty, and end its use. After an undo, delete the copy instead.
+    /// Return whatever has moved, and reopen the source. Possible only until this broker admits clients.
+    Abort(Transfer),
+    /// Check that the source is empty, and close it for good. After an abort, delete the copy instead.
     Finish {
-        /// Admit the clients here and forget the source without a check, for example because it is lost. Its messages stay there.
+        /// Finish even if the source has messages or is unreachable. Messages that haven't moved stay there.
         #[arg(long)]
         force: bool,
-        /// This node.
+        /// This broker.
         #[command(flatten)]
         node: Node,
     },
-    /// Print the phase and the queues that have not moved. Exits with 1 until the last step is complete.
+    /// Show the phase and the queues that haven't moved. Exits with 1 until the current step is complete.
     Status(Node),
-    /// Replace the address or the login of the source, in any phase. The virtual hosts stay the same.
+    /// Update the source's address, or recreate the migration's temporary user if the source has lost it.
     SetSource {
-        /// The other broker.
+        /// The source.
         #[command(flatten)]
-        login: Login,
-        /// This node.
+        source: Source,
+        /// This broker.
         #[command(flatten)]
         node: Node,
     },
 }
 
-/// The arguments that name the source and its virtual hosts.
+/// The arguments of `plan` and `prepare`.
 #[derive(Debug, Args)]
-pub struct Source {
-    /// A virtual host to move; repeat the flag for several. Default: all.
+pub struct Begin {
+    /// A virtual host to migrate. Repeat the flag for several. Default: all.
     #[arg(long = "vhost", value_name = "NAME")]
     vhosts: Vec<String>,
     #[command(flatten)]
-    login: Login,
+    source: Source,
+    #[command(flatten)]
+    risks: Accept,
+    #[command(flatten)]
+    node: Node,
 }
 
-/// The arguments with the addresses of the source, and the login for it.
+/// The source's address and credentials.
 #[derive(Debug, Args)]
-pub struct Login {
-    /// URL of the source's management API. The switch must not change where it leads.
+pub struct Source {
+    /// URL of the source's management API. It must still lead to the source after the cutover.
     source: String,
     /// An administrator of the source.
     #[arg(long, value_name = "NAME", default_value = "guest")]
     source_user: String,
-    /// File with the administrator's password; - is standard input. Default: the password `guest`.
+    /// File with the administrator's password, or - for standard input. It is used to create a temporary user, and never
+    /// stored. Default: the password `guest`.
     #[arg(long, value_name = "FILE")]
     source_password_file: Option<PathBuf>,
-    /// PEM file with the CAs for the source. Default: those of the operating system.
+    /// PEM file with the CAs to trust for the source. Default: those of the operating system.
     #[arg(long, value_name = "FILE")]
     source_ca: Option<PathBuf>,
-    /// AMQP port of the source, such as amqps://old-rabbitmq:5671. Default: from the management API.
+    /// The source's AMQP endpoint, such as amqps://old-rabbitmq:5671. Default: the port that its management API reports.
     #[arg(long, value_name = "URI")]
     amqp_uri: Option<String>,
 }
 
-/// The flags of `switch` and `undo`.
+/// The flag that accepts risks.
 #[derive(Debug, Args)]
-pub struct Handover {
-    /// Seconds for which clients wait for the backlog. After that, new messages can overtake old ones. Default: the last value, or 60.
+pub struct Accept {
+    /// Accept a risk that the plan has found, such as stream-offsets. Separate several with commas.
+    #[arg(long, value_name = "RISK", value_delimiter = ',')]
+    accept: Vec<Risk>,
+}
+
+/// The flags of `cutover` and `abort`.
+#[derive(Debug, Args)]
+pub struct Transfer {
+    /// How long clients wait for the backlog. After that, new messages can overtake old ones. Default: the last value, or 60.
     #[arg(long, value_name = "SECONDS")]
     max_pause: Option<u32>,
     /// Return as soon as the step has begun.
@@ -126,7 +135,7 @@ pub struct Handover {
     node: Node,
 }
 
-/// The flags of all subcommands.
+/// The flags that all subcommands share.
 #[derive(Debug, Args)]
 pub struct Node {
     #[command(flatten)]
@@ -139,92 +148,139 @@ impl Migration {
     /// Runs the command and prints its result.
     pub fn run(&self) -> Result<()> {
         match self {
-            Self::Plan { source, node } => node.plan(&source.to_json()?),
-            Self::Prepare { source, node } => {
-                node.print(&node.request(&json!({"step": "prepare", "source": source.to_json()?}))?)
+            Self::Plan(begin) => begin.plan(),
+            Self::Prepare(begin) => begin.prepare(),
+            Self::Cutover { risks, transfer } => {
+                let status = transfer.node.status()?;
+                let earlier = status.accepted.iter().filter_map(|it| it.parse().ok());
+                transfer.run(StepRequest {
+                    accept: Some(earlier.chain(risks.accept.iter().copied()).collect()),
+                    ..StepRequest::new(Step::Cutover)
+                })
             }
-            Self::Switch(handover) => handover.run("switch"),
-            Self::Undo(handover) => handover.run("undo"),
+            Self::Abort(transfer) => transfer.run(StepRequest::new(Step::Abort)),
             Self::Finish { force, node } => {
-                node.print(&node.request(&json!({"step": "finish", "force": force}))?)
+                let request = StepRequest {
+                    force: *force,
+                    ..StepRequest::new(Step::Finish)
+                };
+                node.print(node.request::<Option<Status>>(&request)?.as_ref())
             }
             Self::Status(node) => node.print_and_check(&node.status()?),
-            Self::SetSource { login, node } => node.set_source(login),
+            Self::SetSource { source, node } => {
+                let path = format!("{PATH}/source");
+                let settings = source.settings(&[])?;
+                let status =
+                    node.send("cannot update the source", Method::PUT, &path, &settings)?;
+                node.print(Some(&status))
+            }
         }
     }
 }
 
-impl Source {
-    fn to_json(&self) -> Result<Value> {
-        self.login.to_json(&json!(self.vhosts))
+impl Begin {
+    fn plan(&self) -> Result<()> {
+        let settings = self.source.settings(&self.vhosts)?;
+        let path = format!("{PATH}/plan");
+        let failure = "cannot plan the migration";
+        let plan: Plan = self.node.send(failure, Method::POST, &path, &settings)?;
+        let accepted = self.risks.accept.iter().map(Risk::to_string).collect();
+        let text = match self.node.output.format() {
+            Format::Json => format!("{:#}\n", json!(plan)),
+            Format::Text => plan_text(&plan, &accepted),
+        };
+        stdout::print(text.as_bytes())?;
+        let failure = "the migration cannot begin";
+        if !plan.blockers.is_empty() {
+            let hint = "fix them, then plan again";
+            return Err(CommandError::new(failure, 1, "the plan has blockers", hint).into());
+        }
+        let mut open: Vec<_> = plan.risks.iter().map(|it| it.name.as_str()).collect();
+        open.dedup();
+        open.retain(|name| !accepted.contains(*name));
+        if !open.is_empty() {
+            let hint = format!("remove the risks, or add --accept {}", open.join(","));
+            return Err(CommandError::new(failure, 1, "it could lose messages", &hint).into());
+        }
+        Ok(())
+    }
+
+    fn prepare(&self) -> Result<()> {
+        let status = self.node.request(&StepRequest {
+            source: Some(self.source.settings(&self.vhosts)?),
+            accept: Some(self.risks.accept.iter().copied().collect()),
+            ..StepRequest::new(Step::Prepare)
+        })?;
+        self.node.print(Some(&status))
     }
 }
 
-impl Login {
-    /// Returns the settings of the source. `vhosts`: a list of names, which is empty for all virtual hosts.
-    fn to_json(&self, vhosts: &Value) -> Result<Value> {
+impl Source {
+    fn settings(&self, vhosts: &[String]) -> Result<SourceSettings> {
         let password = match &self.source_password_file {
             Some(file) => read_text(file, "only the password")?,
             None => "guest".to_owned(),
         };
-        let ca = self
-            .source_ca
-            .as_ref()
-            .map(|file| read_text(file, "certificates in PEM"));
-        Ok(json!({
-            "management_uri": self.source,
-            "amqp_uri": self.amqp_uri,
-            "username": self.source_user,
-            "password": password,
-            "ca_certificates": ca.transpose()?,
-            "vhosts": vhosts,
-        }))
+        let ca_certificates = match &self.source_ca {
+            Some(file) => Some(read_text(file, "certificates in PEM")?),
+            None => None,
+        };
+        Ok(SourceSettings {
+            management_uri: self.source.clone(),
+            amqp_uri: self.amqp_uri.clone(),
+            username: self.source_user.clone(),
+            password,
+            ca_certificates,
+            vhosts: vhosts.iter().cloned().collect(),
+            message_queue: None,
+        })
     }
 }
 
 fn read_text(file: &Path, content: &str) -> Result<String> {
-    let bytes = error::read("the source cannot be used", file, content)?;
+    let bytes = error::read("cannot connect to the source", file, content)?;
     Ok(String::from_utf8_lossy(&bytes)
         .trim_end_matches(['\n', '\r'])
         .to_owned())
 }
 
-impl Handover {
-    fn run(&self, step: &str) -> Result<()> {
-        let mut status = self
-            .node
-            .request(&json!({"step": step, "max_pause_seconds": self.max_pause}))?;
+impl Transfer {
+    /// Requests a step, and reports its progress until it is complete or stalls.
+    fn run(&self, request: StepRequest) -> Result<()> {
+        let step = request.step;
+        let mut status: Status = self.node.request(&StepRequest {
+            max_pause_seconds: self.max_pause,
+            ..request
+        })?;
         if self.no_wait {
-            return self.node.print(&status);
+            return self.node.print(Some(&status));
         }
         let mut shown = String::new();
         let mut active_at = Instant::now();
-        while status["complete"] != true && active_at.elapsed() < PATIENCE {
-            let line = failure(&status).unwrap_or_else(|| phase_text(&status).to_owned());
+        while !status.complete && active_at.elapsed() < PATIENCE {
+            let line = status
+                .failure()
+                .unwrap_or_else(|| phase_text(&status).to_owned());
             if line != shown {
                 stderr::print_line(&line);
                 shown = line;
             }
-            let is_moving = status["problem"].is_null()
-                && list(&status["queues"])
+            let is_moving = status.problem.is_none()
+                && status
+                    .queues
                     .iter()
-                    .any(|it| it["state"] == "moving");
-            if is_moving || status["serving"] == "neither" {
+                    .any(|it| it.state == QueueState::Moving);
+            if is_moving || status.serving == Serving::Neither {
                 active_at = Instant::now();
             }
             sleep(INTERVAL);
-            status = self.node.status().map_err(|error| {
-                error.with_hint("the node continues the step; see `warren migration status`")
-            })?;
-            if status["step"] != step && status["step"] != "finish" {
-                let hint = "see `warren migration status`";
-                return Err(CommandError::new(
-                    "the step is not complete",
-                    1,
-                    "another step was requested",
-                    hint,
-                )
-                .into());
+            let hint = format!("the broker continues the {step}; {SEE_STATUS}");
+            status = self.node.status().map_err(|error| error.with_hint(&hint))?;
+            let current = status.phase.step();
+            if current != step && current != Step::Finish {
+                let failure = format!("the {step} is not complete");
+                let reason = format!("somebody has requested the step {current}");
+                return Err(CommandError::new(&failure, 1, reason, SEE_STATUS).into());
             }
         }
         self.node.print_and_check(&status)
@@ -232,205 +288,178 @@ impl Handover {
 }
 
 impl Node {
-    fn plan(&self, source: &Value) -> Result<()> {
-        let plan = self.send(Method::POST, &format!("{PATH}/plan"), source)?;
-        let mut lines = format!("{plan:#}\n");
-        if self.output.format() == Format::Text {
-            let columns = [
-                "name",
-                "exchanges",
-                "queues",
-                "bindings",
-                "policies",
-                "messages",
-                "connections",
-            ];
-            lines = format!(
-                "Virtual hosts of {}:\n{}\n{}\nTime for the backlog: about {} s\n{}{}\n{UNDO_NOTE}\n",
-                text(&plan["product"]),
-                table(&columns, list(&plan["vhosts"])),
-                users_to_copy(list(&plan["users"])),
-                plan["seconds"],
-                section("Warnings", &plan["warnings"]),
-                section("Blockers", &plan["blockers"]),
-            );
-        }
-        stdout::print(lines.as_bytes())?;
-        if list(&plan["blockers"]).is_empty() {
-            return Ok(());
-        }
-        Err(CommandError::new(
-            "the migration cannot begin",
-            1,
-            "the plan has blockers",
-            "remove them, and plan again",
-        )
-        .into())
-    }
-
-    /// Repeats the current step with another login.
-    fn set_source(&self, login: &Login) -> Result<()> {
-        let status = self.status()?;
-        let vhosts = if status["partial"] == true {
-            &status["vhosts"]
-        } else {
-            &json!([])
+    fn request<T: DeserializeOwned>(&self, request: &StepRequest) -> Result<T, CommandError> {
+        let failure = match request.step {
+            Step::Cutover => "cannot cut over".to_owned(),
+            step => format!("cannot {step} the migration"),
         };
-        self.print(&self.request(&json!({
-            "revision": status["revision"],
-            "step": status["step"],
-            "source": login.to_json(vhosts)?,
-        }))?)
+        self.send(&failure, Method::PUT, PATH, request)
     }
 
-    /// Requests a step, and returns the status.
-    fn request(&self, body: &Value) -> Result<Value, CommandError> {
-        self.send(Method::PUT, PATH, body)
-    }
-
-    fn send(&self, method: Method, path: &str, body: &Value) -> Result<Value, CommandError> {
-        let call = Call {
+    fn send<T: DeserializeOwned>(
+        &self,
+        failure: &str,
+        method: Method,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<T, CommandError> {
+        self.call(&Call {
             method,
-            body: body.to_string().into(),
-            ..Call::get("the step has failed", path, ADMINISTRATOR)
-        };
-        let response = self.client.call_accepting(&call, StatusCode::BAD_REQUEST)?;
-        let answer = response_json(&response);
+            body: json!(body).to_string().into(),
+            ..Call::get(failure, path, ADMINISTRATOR)
+        })
+    }
+
+    fn call<T: DeserializeOwned>(&self, call: &Call<'_>) -> Result<T, CommandError> {
+        let response = self.client.call_accepting(call, StatusCode::BAD_REQUEST)?;
+        let body = response_json(&response);
         if response.status() == StatusCode::BAD_REQUEST {
-            return Err(call.error(
-                1,
-                text(&answer["reason"]),
-                "remove the cause, and repeat the step",
-            ));
+            let reason = body["reason"].as_str().unwrap_or_default();
+            let hint = if reason.contains("is not accepted") {
+                "to go ahead despite a risk, add --accept with its name"
+            } else {
+                "see `warren migration --help`"
+            };
+            return Err(call.error(1, reason, hint));
         }
-        Ok(answer)
+        serde_json::from_value(body).map_err(|error| {
+            let reason = format!("the broker's response is in an unknown format: {error}");
+            call.error(1, reason, "use the same version of warren as the broker")
+        })
     }
 
-    fn status(&self) -> Result<Value, CommandError> {
-        let call = Call::get("the migration cannot be read", PATH, "monitoring");
-        let status = response_json(&self.client.call(&call)?);
-        if status.is_null() {
-            return Err(call.error(
-                1,
-                "the node has none",
-                "begin one with the subcommand `prepare`",
-            ));
-        }
-        Ok(status)
+    fn status(&self) -> Result<Status, CommandError> {
+        let call = Call::get("cannot read the migration's status", PATH, "monitoring");
+        let hint = "start one with `warren migration prepare`";
+        self.call::<Option<Status>>(&call)?
+            .ok_or_else(|| call.error(1, "there is no migration", hint))
     }
 
-    fn print(&self, status: &Value) -> Result<()> {
-        let lines = match self.output.format() {
-            Format::Json => format!("{status:#}\n"),
-            Format::Text if status.is_null() => {
+    /// `None`: the migration has been deleted.
+    fn print(&self, status: Option<&Status>) -> Result<()> {
+        let text = match (self.output.format(), status) {
+            (Format::Json, _) => format!("{:#}\n", json!(status)),
+            (Format::Text, Some(status)) => status_text(status),
+            (Format::Text, None) => {
                 "The copy is deleted, and the migration has ended.\n".to_owned()
             }
-            Format::Text => status_text(status),
         };
-        Ok(stdout::print(lines.as_bytes())?)
+        Ok(stdout::print(text.as_bytes())?)
     }
 
-    fn print_and_check(&self, status: &Value) -> Result<()> {
-        self.print(status)?;
-        if let Some(loss) = list(&status["losses"]).first() {
-            let hint = "restore or resend these messages; the step finish accepts the loss";
-            return Err(CommandError::new("messages are lost", 1, text(loss), hint).into());
+    fn print_and_check(&self, status: &Status) -> Result<()> {
+        self.print(Some(status))?;
+        if let Some(loss) = status.losses.first() {
+            let hint = "restore or resend them. `warren migration finish` accepts the loss";
+            return Err(CommandError::new("messages were lost", 1, loss, hint).into());
         }
-        if status["complete"] == true {
+        if status.complete {
             return Ok(());
         }
-        let purpose = format!("the step {} is not complete", text(&status["step"]));
-        let reason = failure(status).unwrap_or_else(|| "messages or checks remain".to_owned());
-        Err(CommandError::new(
-            &purpose,
-            1,
-            reason,
-            "the node continues it; ask again with `warren migration status`",
-        )
-        .into())
+        let failure = format!("the step {} is not complete", status.phase.step());
+        let reason = status.failure();
+        let reason = reason.as_deref().unwrap_or("messages or checks remain");
+        let hint = format!("the broker keeps trying; {SEE_STATUS}");
+        Err(CommandError::new(&failure, 1, reason, &hint).into())
     }
 }
 
-fn users_to_copy(users: &[Value]) -> String {
-    if users.is_empty() {
-        return "No user is copied.\n".to_owned();
+fn plan_text(plan: &Plan, accepted: &BTreeSet<String>) -> String {
+    let columns = [
+        "name",
+        "exchanges",
+        "queues",
+        "bindings",
+        "policies",
+        "messages",
+        "connections",
+    ];
+    let mut text = format!(
+        "Virtual hosts of {}:\n{}\n",
+        plan.product,
+        table_of(&columns, &plan.vhosts)
+    );
+    if plan.users.is_empty() {
+        text += "No users to copy.\n";
+    } else {
+        text += "Users to copy:\n";
+        text += &table_of(&["name", "tags"], &plan.users);
     }
-    format!("Users to copy:\n{}", table(&["name", "tags"], users))
+    text += &format!("\nEstimated transfer time: {} s\n", plan.seconds);
+    text += &section("Warnings", &plan.warnings);
+    text += &section("Risks", &risk_lines(&plan.risks, accepted));
+    text + &section("Blockers", &plan.blockers)
 }
 
-fn status_text(status: &Value) -> String {
-    let vhosts: Vec<_> = list(&status["vhosts"]).iter().map(text).collect();
-    let mut lines = format!(
+fn risk_lines(risks: &[RiskFinding], accepted: &BTreeSet<String>) -> Vec<String> {
+    let line = |RiskFinding { name, description }: &RiskFinding| {
+        let mark = if accepted.contains(name) {
+            " (accepted)"
+        } else {
+            ""
+        };
+        format!("{name}{mark}: {description}")
+    };
+    risks.iter().map(line).collect()
+}
+
+fn status_text(status: &Status) -> String {
+    let vhosts: Vec<_> = status.vhosts.iter().map(String::as_str).collect();
+    let mut text = format!(
         "Source: {}\nVirtual hosts: {}\nPhase: {}. {}\n",
-        text(&status["source"]),
+        status.source,
         vhosts.join(", "),
-        text(&status["phase"]),
+        status.phase,
         phase_text(status),
     );
-    let mut queues = list(&status["queues"]).to_vec();
-    queues.retain(|queue| queue["messages"] != 0 || queue["reason"].is_string());
-    if !queues.is_empty() && status["phase"] != "prepared" {
-        lines += "\n";
-        lines += &table(&["vhost", "name", "state", "messages", "reason"], &queues);
+    if status.phase == Phase::Prepared {
+        text += &section("Risks", &risk_lines(&status.risks, &status.accepted));
+    } else {
+        let mut queues = status.queues.clone();
+        queues.retain(|queue| queue.messages != Some(0) || queue.reason.is_some());
+        if !queues.is_empty() {
+            text += "\n";
+            text += &table_of(&["vhost", "name", "state", "messages", "reason"], &queues);
+        }
     }
-    lines + &section("Warnings", &status["warnings"]) + &section("Losses", &status["losses"])
+    text + &section("Warnings", &status.warnings) + &section("Losses", &status.losses)
 }
 
-fn phase_text(status: &Value) -> &'static str {
-    match text(&status["phase"]) {
-        "prepared" => "The source serves, and this broker follows its definitions.",
-        "closing" => "The source loses its clients. Point their address at this broker.",
-        "moving" => "Clients wait while the backlog moves.",
-        "draining" => "This broker serves, and the rest of the backlog moves.",
-        "switched" if status["complete"] == true => "This broker serves, and the source is empty.",
-        "switched" => "This broker serves, and checks the source for remaining messages.",
-        "returning" => {
-            "Clients wait while the backlog moves back. Point their address at the source."
+fn phase_text(status: &Status) -> &'static str {
+    match status.phase {
+        Phase::Prepared => {
+            "The source serves the clients, and this broker mirrors its definitions."
         }
-        "reopening" if status["serving"] == "source" => {
-            "The source serves, and remaining messages move back."
+        Phase::Closing => "Disconnecting clients from the source. Point them at this broker.",
+        Phase::Moving => "Clients wait while the backlog moves.",
+        Phase::Draining => "This broker serves the clients while the rest of the backlog moves.",
+        Phase::Drained if status.complete => {
+            "This broker serves the clients, and the source is empty."
         }
-        "reopening" => "The source is about to admit its clients again.",
-        "undone" if !list(&status["losses"]).is_empty() => "The clients have to use the source.",
-        "undone" => "The clients have to use the source, and no backlog is left to move back.",
-        "finished" => {
-            "This broker serves, and no longer uses the source. Change the password of its administrator there, and here if that user was copied."
+        Phase::Drained => {
+            "This broker serves the clients, and is checking the source for remaining messages."
         }
-        _ => "",
+        Phase::Finished => "This broker serves the clients, and no longer uses the source.",
+        Phase::Returning => "Clients wait while messages go back. Point them at the source.",
+        Phase::Reopening if status.serving == Serving::Source => {
+            "The source serves the clients while any remaining messages go back."
+        }
+        Phase::Reopening => "Reopening the source.",
+        Phase::Aborted => {
+            "The source serves the clients. Run `finish` to delete the copy, or `prepare` to try again."
+        }
     }
 }
 
-/// Returns the problem of a migration, or the reason of the first queue that does not move.
-fn failure(status: &Value) -> Option<String> {
-    if let Some(problem) = status["problem"].as_str() {
-        return Some(problem.to_owned());
-    }
-    let queue = list(&status["queues"])
-        .iter()
-        .find(|it| it["reason"].is_string() && it["state"] != "waiting")?;
-    Some(format!(
-        "{} in {}: {}",
-        text(&queue["name"]),
-        text(&queue["vhost"]),
-        text(&queue["reason"])
-    ))
+fn table_of(columns: &[&str], rows: &[impl Serialize]) -> String {
+    let rows: Vec<_> = rows.iter().map(|row| json!(row)).collect();
+    table(columns, &rows)
 }
 
-fn section(title: &str, items: &Value) -> String {
-    if list(items).is_empty() {
+fn section(title: &str, items: &[String]) -> String {
+    if items.is_empty() {
         return String::new();
     }
-    let lines: String = list(items)
-        .iter()
-        .map(|item| format!("- {}\n", text(item)))
-        .collect();
+    let lines: String = items.iter().map(|item| format!("- {item}\n")).collect();
     format!("\n{title}:\n{lines}")
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }

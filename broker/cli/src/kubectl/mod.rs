@@ -80,7 +80,7 @@ enum Command {
     Purge(InPod),
     /// Move messages from the head of one queue to the tail of another.
     Move(InPod),
-    /// Show the progress of spec.migrateFrom, with `kubectl warren migration status`.
+    /// Inspect or rescue a Migration, as in `kubectl warren migration status`.
     Migration(InPod),
     /// Check the backup with `kubectl warren backup status`, or restore a queue from it.
     Backup(InPod),

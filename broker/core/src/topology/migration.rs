@@ -15,8 +15,8 @@ use super::{Topology, Vhost, VhostLimits};
 use crate::Exception;
 use crate::queue_settings::{QueueKind, QueueSettings};
 
-/// The start of the name of a queue with messages that the other broker refuses.
-pub const SET_ASIDE_PREFIX: &str = "warren-set-aside.";
+/// Prefix of the queues in which a migration keeps messages that the other broker rejects.
+pub const QUARANTINE_PREFIX: &str = "warren-quarantine.";
 
 /// A migration from another broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl MigrationStage {
     /// Removes the settings that do not apply in this stage.
     pub(super) fn suspend(self, queue: &str, settings: &mut QueueSettings) {
         settings.expires = None;
-        if queue.starts_with(SET_ASIDE_PREFIX) {
+        if queue.starts_with(QUARANTINE_PREFIX) {
             settings.message_ttl = None;
         }
         // The limit of a stream is its retention.

@@ -82,7 +82,7 @@ pub use administration::{Administration, PolicyDeclaration};
 pub use administration_change::AdministrationChange;
 pub use arguments::exchange::EXCHANGE_ARGUMENTS;
 pub use change::{Change, ChangeError};
-pub use migration::{MigrationRecord, MigrationStage, SET_ASIDE_PREFIX};
+pub use migration::{MigrationRecord, MigrationStage, QUARANTINE_PREFIX};
 pub use pattern::{Pattern, PatternError};
 pub use permission_records::{Permission, PermissionsRecord, TopicPermissionsRecord};
 pub use policy::{ApplyTo, EffectivePolicy, Policy};

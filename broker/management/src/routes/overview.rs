@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Map, Value as Json, json};
+use warren_amqp::RabbitMqVersion;
 use warren_contract::node::{self, RABBITMQ_VERSION};
 use warren_core::queue::{Contents, QueueCounters, QueueFilter};
 use warren_core::session::ChannelCounters;
@@ -51,9 +52,14 @@ async fn overview(request: ApiRequest) -> ApiResult {
 
 /// Returns the node's name and versions.
 fn identity(request: &ApiRequest) -> Fields {
+    let compatibility = match request.handles.amqp.rabbitmq_version {
+        RabbitMqVersion::V3_13 => "3.13",
+        RabbitMqVersion::V4_3 => "4.3",
+    };
     let fields = [
         ("management_version", RABBITMQ_VERSION.into()),
         ("rabbitmq_version", RABBITMQ_VERSION.into()),
+        ("rabbitmq_compatibility", compatibility.into()),
         ("product_name", PRODUCT_NAME.into()),
         ("product_version", PRODUCT_VERSION.into()),
         ("rates_mode", "basic".into()),

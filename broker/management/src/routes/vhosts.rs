@@ -11,7 +11,6 @@ use warren_core::queue::QueueFilter;
 use warren_core::topology::{Administration, Topology, Vhost};
 use warren_json::fields;
 use warren_json::tables::texts;
-use warren_migration::Role;
 use warren_node::statistics::QueueNames;
 
 use super::overview;
@@ -149,7 +148,7 @@ fn to_json(request: &ApiRequest, vhost: &Vhost, undeliverable: &QueueNames) -> F
         "topology_memory": vhost.memory_bytes(),
         "publishers_blocked": quota.is_some_and(|quota| quota.alarm().is_some()),
         "dropped_copies": request.handles.quotas.dropped.of(vhost.name()).copies.count,
-        "migration": Role::of(&request.topology, vhost),
+        "migration": warren_migration::role(&request.topology, vhost),
         "warnings": warnings(vhost, &request.handles, undeliverable),
     });
     object.as_object().cloned().unwrap_or_default()

@@ -76,7 +76,7 @@ const SHAPES: [Shape; 9] = [
                    statistics_db_event_queue",
         absent: "contexts crypto_lib_version erlang_full_version erlang_version require_definition_json_extension \
                  sample_retention_policies",
-        ours: "",
+        ours: "rabbitmq_compatibility",
     },
     Shape {
         path: "/whoami",

@@ -6,7 +6,7 @@
 use sha2::{Digest, Sha256};
 use warren_amqp::Properties;
 use warren_core::limits::NAME_BYTES;
-use warren_core::topology::{Envelope, ExchangeKind, Routes, SET_ASIDE_PREFIX};
+use warren_core::topology::{Envelope, ExchangeKind, QUARANTINE_PREFIX, Routes};
 
 use crate::snapshot::Snapshot;
 
@@ -15,18 +15,18 @@ use crate::snapshot::Snapshot;
 pub(super) enum Address {
     /// The original exchange and routing key.
     Original,
-    /// The default exchange and the name of the queue. A message that is set aside has its address in headers.
+    /// The default exchange and the name of the queue. A quarantined message keeps its address in headers.
     QueueName,
-    /// The [exchange of the queue](undo_exchange), and the original routing key.
-    UndoExchange,
+    /// The [exchange of the queue](return_exchange), and the original routing key.
+    ReturnExchange,
 }
 
 /// The start of the name of a fanout exchange that leads to one queue.
-pub(crate) const UNDO_EXCHANGE_PREFIX: &str = "warren-undo.";
+pub(crate) const RETURN_EXCHANGE_PREFIX: &str = "warren-return.";
 
 /// Returns the name of that exchange for a queue. It stays, because applications publish retries to the exchange of a message.
-pub(super) fn undo_exchange(queue: &str) -> String {
-    let mut name = format!("{UNDO_EXCHANGE_PREFIX}{queue}");
+pub(super) fn return_exchange(queue: &str) -> String {
+    let mut name = format!("{RETURN_EXCHANGE_PREFIX}{queue}");
     if name.len() > NAME_BYTES {
         let digest = Sha256::digest(queue);
         let suffix = format!(
@@ -64,14 +64,14 @@ impl Addresses<'_> {
             headers: None,
             properties,
         };
-        if queue.starts_with(SET_ASIDE_PREFIX) {
+        if queue.starts_with(QUARANTINE_PREFIX) {
             Address::QueueName
         } else if exchange.is_empty() && routing_key == queue
             || !self.has_clients && self.only_queue_of(vhost, &envelope) == Some(queue)
         {
             Address::Original
         } else {
-            Address::UndoExchange
+            Address::ReturnExchange
         }
     }
 
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn queues_with_long_names_get_different_exchanges() {
-        let [first, second] = ["1", "2"].map(|end| undo_exchange(&("ä".repeat(127) + end)));
+        let [first, second] = ["1", "2"].map(|end| return_exchange(&("ä".repeat(127) + end)));
         assert!(first.len() <= NAME_BYTES);
         assert_ne!(first, second);
     }
@@ -131,11 +131,11 @@ mod tests {
         let properties = Header::decode(&header).unwrap().properties;
         for (exchange, key, has_clients, expected) in [
             ("amq.topic", "paid", false, Address::Original),
-            ("amq.topic", "paid", true, Address::UndoExchange),
-            ("amq.topic", "refund", false, Address::UndoExchange),
-            ("deleted", "paid", false, Address::UndoExchange),
-            ("amq.topic", "audit", false, Address::UndoExchange),
-            ("", "audit", false, Address::UndoExchange),
+            ("amq.topic", "paid", true, Address::ReturnExchange),
+            ("amq.topic", "refund", false, Address::ReturnExchange),
+            ("deleted", "paid", false, Address::ReturnExchange),
+            ("amq.topic", "audit", false, Address::ReturnExchange),
+            ("", "audit", false, Address::ReturnExchange),
             ("", "billing", true, Address::Original),
         ] {
             let addresses = Addresses {

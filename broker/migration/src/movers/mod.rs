@@ -18,13 +18,13 @@ use warren_transfer::amqp_client::AmqpClient;
 use warren_transfer::limits::SHOVEL_READ_BYTES;
 use warren_transfer::shovel::{CloseGuard, Server, Stream, full_access, open_here, open_remote};
 
+use crate::handles::{MIGRATION_USER, MigrationHandles};
 use crate::limits::MIGRATION_TIMEOUT;
-use crate::{MIGRATION_USER, MigrationHandles};
 
-pub(crate) use addresses::UNDO_EXCHANGE_PREFIX;
+pub(crate) use addresses::RETURN_EXCHANGE_PREFIX;
 pub(crate) use length_limit::LengthLimit;
 pub(crate) use mover::{Job, Mover, Outcome, StreamCopy};
-pub(crate) use reader::{count, last_message, renew};
+pub(crate) use reader::{count, last_message};
 
 /// The name of the movers' connections in the lists of both brokers.
 pub(crate) const CONNECTION_NAME: &str = "Warren migration";
@@ -38,7 +38,10 @@ pub(crate) enum Side {
     Here,
 }
 
-/// The access to both brokers.
+/// Identifies a queue by broker, virtual host and name.
+pub(crate) type QueueKey = (Side, String, String);
+
+/// Opens connections to both brokers.
 pub(crate) struct Brokers<'a> {
     pub(crate) here: &'a MigrationHandles,
     /// The source, with the login of the movers.
@@ -152,7 +155,7 @@ pub(crate) async fn in_time<T, E: Into<Error>>(
 
 fn no_answer() -> Error {
     anyhow!(
-        "no answer within {} s; check the network and the alarms of both brokers",
+        "no response within {} s. Check the network, and both brokers' alarms",
         MIGRATION_TIMEOUT.as_secs()
     )
 }

@@ -1,7 +1,7 @@
 //! Moves the messages of one queue after the other.
 //!
-//! A queue forgets a message only after another one has confirmed it. That is its destination, or the queue for messages that
-//! are set aside, in the broker that they come from.
+//! A message is acknowledged only after another queue has confirmed it: either its destination or, if that rejects it, a
+//! quarantine queue in the broker that it came from.
 
 use std::time::Duration;
 
@@ -17,18 +17,18 @@ use warren_transfer::amqp_client::CHANNEL;
 use super::addresses::Addresses;
 use super::reader::{Message, Round, Withheld, count, last_message};
 use super::writer::{Answer, Writer, origin_offset, restore_address};
-use super::{Brokers, LengthLimit, Link, Side, in_time};
-use crate::MigrationHandles;
+use super::{Brokers, LengthLimit, Link, QueueKey, Side, in_time};
+use crate::handles::MigrationHandles;
 use crate::limits::{
     MIGRATION_BATCH_BYTES, MIGRATION_TIMEOUT, MIGRATION_WINDOW, MIGRATION_WINDOW_BYTES,
 };
 use crate::snapshot::Snapshot;
 
-/// Messages in the first round of a job, and their growth with each round. A link that fails again and again then
-/// counts towards the delivery limit of few messages that have not arrived.
+/// The size of a job's first round, and the factor by which rounds grow. Starting small means that a connection that keeps
+/// failing uses up the delivery limit of only a few messages.
 const WINDOW_GROWTH: u16 = 8;
 
-/// Time that a round should not exceed. It cannot be interrupted, so clients wait for it beyond their limit.
+/// Target duration of a round. Rounds can't be interrupted, so clients may wait this much longer than the maximum pause.
 const ROUND_TIME: Duration = Duration::from_secs(4);
 
 /// Time for which a batch waits for another message.
@@ -44,7 +44,7 @@ pub(crate) struct Job {
     /// The queue that gets the messages.
     pub(crate) destination: String,
     /// The queue at `from` for the messages that the destination refuses.
-    pub(crate) set_aside: String,
+    pub(crate) quarantine: String,
     /// Messages that are still to move. For a stream, an estimate.
     pub(crate) messages: u64,
     pub(crate) is_auto_delete: bool,
@@ -56,12 +56,10 @@ pub(crate) struct Job {
 /// The part of a stream that is still to be copied.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StreamCopy {
-    /// The same after a restart, so that each message arrives once.
+    /// Identifies this copy for deduplication. It stays the same across restarts.
     pub(crate) id: u128,
     pub(crate) next: i64,
     pub(crate) last: i64,
-    /// The offset from which no message comes from the destination, even if an application has copied its headers.
-    pub(crate) own_from: i64,
 }
 
 impl StreamCopy {
@@ -72,9 +70,13 @@ impl StreamCopy {
 }
 
 impl Job {
-    /// Returns whether the messages were set aside before.
-    pub(crate) fn is_set_aside(&self) -> bool {
-        self.queue == self.set_aside
+    pub(crate) fn key(&self) -> QueueKey {
+        (self.from, self.vhost.clone(), self.queue.clone())
+    }
+
+    /// Returns whether this job retries quarantined messages.
+    pub(crate) fn is_quarantine(&self) -> bool {
+        self.queue == self.quarantine
     }
 
     pub(crate) fn is_done(&self) -> bool {
@@ -102,7 +104,7 @@ pub(crate) struct Outcome {
     pub(crate) has_progressed: bool,
     /// The destination gets more messages than its length limit keeps.
     pub(crate) overflows: bool,
-    /// The reason for the last message that was set aside.
+    /// The reason for the last quarantined message.
     pub(crate) refusal: Option<String>,
     pub(crate) error: Option<anyhow::Error>,
 }
@@ -117,7 +119,7 @@ pub(crate) struct Mover<'a> {
 struct Output<'a> {
     here: &'a MigrationHandles,
     destination: Writer<'a>,
-    set_aside: Writer<'a>,
+    quarantine: Writer<'a>,
     batch: Vec<Message>,
     batch_bytes: usize,
     /// The memory for a large message at the end of the batch.
@@ -141,7 +143,7 @@ impl<'a> Mover<'a> {
             output: Output {
                 here: brokers.here,
                 destination: Writer::new(brokers.link(Side::Here, ""), addresses),
-                set_aside: Writer::new(brokers.link(Side::Here, ""), addresses),
+                quarantine: Writer::new(brokers.link(Side::Here, ""), addresses),
                 batch: Vec::new(),
                 batch_bytes: 0,
                 memory: None,
@@ -159,7 +161,7 @@ impl<'a> Mover<'a> {
             self.output.outcome.has_consumed &= !error.is::<Withheld>();
             self.output.outcome.error = Some(error);
         }
-        self.output.outcome.has_changed_exchange = self.output.destination.has_undo_exchange;
+        self.output.outcome.has_changed_exchange = self.output.destination.has_return_exchange;
         std::mem::take(&mut self.output.outcome)
     }
 
@@ -173,7 +175,7 @@ impl<'a> Mover<'a> {
         [
             &mut self.origin,
             &mut self.output.destination.link,
-            &mut self.output.set_aside.link,
+            &mut self.output.quarantine.link,
         ]
     }
 
@@ -209,7 +211,7 @@ impl<'a> Mover<'a> {
             }
             window = next_window(window, begin.elapsed(), self.output.largest_bytes);
         }
-        if job.is_set_aside() && job.is_done() && self.output.outcome.refusal.is_none() {
+        if job.is_quarantine() && job.is_done() && self.output.outcome.refusal.is_none() {
             let delete = ToServer::QueueDelete(queue::Delete {
                 queue: &job.queue,
                 if_unused: true,
@@ -256,8 +258,8 @@ impl<'a> Mover<'a> {
 impl<'a> Output<'a> {
     /// Connects to the destination before any message is taken.
     async fn open(&mut self, job: &mut Job) -> Result<()> {
-        self.set_aside
-            .select(job.from, &job.vhost, &job.set_aside, None)
+        self.quarantine
+            .select(job.from, &job.vhost, &job.quarantine, None)
             .await;
         let copy = job.stream.map(|copy| copy.id);
         self.destination
@@ -329,18 +331,18 @@ impl<'a> Output<'a> {
             self.flush(job).await?;
             return self.confirm(&message, job);
         }
-        if job.is_set_aside() {
+        if job.is_quarantine() {
             restore_address(&mut message);
         }
         let (limit, setting) = self.largest_body();
         if message.body_bytes > limit {
             self.flush(job).await?;
-            // A stream keeps the message, so an undo would repeat it there.
+            // A stream keeps the message, so an abort would duplicate it there.
             message.is_redelivered |= job.stream.is_some();
             let writer = match job.to {
                 Side::Source => &mut self.destination,
-                Side::Here => self.set_aside_for(job, format!(
-                    "a message has {} bytes, and this broker accepts {limit}; raise its {setting}", message.body_bytes
+                Side::Here => self.quarantine_for(job, format!(
+                    "a message has {} bytes, but this broker accepts only {limit}. Raise its {setting}", message.body_bytes
                 ))?,
             };
             require_confirm(&writer.relay(&message, round).await?)?;
@@ -376,10 +378,10 @@ impl<'a> Output<'a> {
             }
             sleep(INPUT_MEMORY_PAUSE).await;
         }
-        bail!("this broker has no memory for a message of {bytes} bytes; increase its memory limit")
+        bail!("this broker has no memory for a message of {bytes} bytes. Raise its memory limit")
     }
 
-    /// Publishes the batch, and sets the refused messages aside.
+    /// Publishes the batch, and quarantines the rejected messages.
     async fn flush(&mut self, job: &mut Job) -> Result<()> {
         let mut batch = std::mem::take(&mut self.batch);
         let _memory = self.memory.take();
@@ -397,10 +399,10 @@ impl<'a> Output<'a> {
                 // A queue that fails can refuse a message that it has stored.
                 message.is_redelivered = true;
                 let answers = self
-                    .set_aside_for(job, reason)?
+                    .quarantine_for(job, reason)?
                     .write(std::slice::from_mut(message))
                     .await
-                    .context("cannot set a message aside")?;
+                    .context("cannot quarantine a message")?;
                 answers.iter().try_for_each(require_confirm)?;
             }
             self.confirm(message, job)?;
@@ -419,14 +421,14 @@ impl<'a> Output<'a> {
         Ok(())
     }
 
-    /// Records the reason for setting a message aside, and returns the writer for it.
-    fn set_aside_for(&mut self, job: &Job, reason: String) -> Result<&mut Writer<'a>> {
+    /// Records the reason for quarantining a message, and returns the writer for it.
+    fn quarantine_for(&mut self, job: &Job, reason: String) -> Result<&mut Writer<'a>> {
         ensure!(
-            job.set_aside.len() <= NAME_BYTES,
-            "the name of the queue is too long to set a message aside: {reason}"
+            job.quarantine.len() <= NAME_BYTES,
+            "the queue's name is too long to quarantine a message: {reason}"
         );
         self.outcome.refusal = Some(reason);
-        Ok(&mut self.set_aside)
+        Ok(&mut self.quarantine)
     }
 }
 
@@ -445,13 +447,15 @@ fn is_at_destination(message: &Message, job: &Job) -> Result<bool> {
         return Ok(false);
     };
     let offset = message.offset()?;
-    Ok(offset < copy.next || offset < copy.own_from && origin_offset(message, copy.id).is_some())
+    Ok(offset < copy.next || origin_offset(message, copy.id).is_some())
 }
 
 fn require_confirm(answer: &Answer) -> Result<()> {
     match answer {
         Answer::Confirmed => Ok(()),
-        Answer::Refused(reason) => bail!("a message can neither move nor be set aside: {reason}"),
+        Answer::Refused(reason) => {
+            bail!("a message can be neither moved nor quarantined: {reason}")
+        }
         Answer::Missing => bail!("a message has no confirm"),
     }
 }

@@ -9,7 +9,6 @@ use anyhow::{Result, bail};
 use bytes::Bytes;
 use tokio::time::timeout;
 use warren_amqp::{Header, Table, TableBuilder, ToClient, ToServer, Value, basic, queue};
-use warren_core::topology::QueueRecord;
 use warren_platform::random::random;
 use warren_transfer::amqp_client::{
     CHANNEL, ClientError, ReceivedFrame, SettleMode, durable_queue,
@@ -30,7 +29,7 @@ const WITHHELD_TIME: Duration = Duration::from_secs(2);
 /// The error for such a queue.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the queue delivers no messages; it is paused, has another active consumer, or their key waits for a retry delay"
+    "the queue delivers no messages, because it is paused, has another active consumer, or is waiting for a retry delay"
 )]
 pub(super) struct Withheld;
 
@@ -40,8 +39,8 @@ pub(crate) struct Message {
     pub(super) tag: u64,
     /// A consumer or the destination may have received the message before.
     pub(super) is_redelivered: bool,
-    /// The message comes from a queue for messages that are set aside.
-    pub(super) was_set_aside: bool,
+    /// The message comes from a quarantine queue.
+    pub(super) was_quarantined: bool,
     pub(super) exchange: String,
     pub(super) routing_key: Vec<u8>,
     /// The payload of the header frame.
@@ -102,17 +101,6 @@ pub(crate) async fn count(client: &mut Client, queue: &str) -> Result<Count> {
         ready: found.message_count.into(),
         consumers: found.consumer_count,
     })
-}
-
-/// Restarts the expiry time of a queue. A quorum queue of RabbitMQ needs a consumer for that, and gets one only while it is
-/// empty. A delivery would count towards the limit of its message.
-pub(crate) async fn renew(client: &mut Client, queue: &QueueRecord) -> Result<()> {
-    if count(client, &queue.name).await?.ready == 0 && queue.queue_type() == "quorum" {
-        let mut round = Round::consume(client, &queue.name, 1, None).await?;
-        round.stop().await;
-        while round.next().await?.is_some() {}
-    }
-    Ok(())
 }
 
 fn find(queue: &str) -> ToServer<'_> {
@@ -312,7 +300,7 @@ impl<'a> Round<'a> {
         Ok(Message {
             tag,
             is_redelivered,
-            was_set_aside: false,
+            was_quarantined: false,
             exchange: exchange.to_owned(),
             routing_key: routing_key.to_vec(),
             header,

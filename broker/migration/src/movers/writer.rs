@@ -8,26 +8,26 @@ use warren_amqp::{
 };
 use warren_core::limits::NAME_BYTES;
 use warren_core::session::{KEEP_ADDRESSES, REDELIVERED_HEADER};
-use warren_core::topology::SET_ASIDE_PREFIX;
+use warren_core::topology::QUARANTINE_PREFIX;
 use warren_transfer::amqp_client::{CHANNEL, ClientError, ReceivedFrame, durable_queue};
 use warren_transfer::limits::SHOVEL_WRITE_BYTES;
 
-use super::addresses::{Address, Addresses, undo_exchange};
+use super::addresses::{Address, Addresses, return_exchange};
 use super::reader::{Message, Round, STREAM_OFFSET};
 use super::{Link, Side, in_time, no_answer};
 use crate::limits::MIGRATION_TIMEOUT;
 
 /// The header of a message from a stream, with the id of the copy and the offset in the other broker. Consumers find their
-/// stored offset by it. Movers recognise the messages that must not go back, and the place of an interrupted undo.
+/// stored offset by it. Movers recognise the messages that must not go back, and where an interrupted abort left off.
 const ORIGIN_HEADER: &str = "x-migration-offset";
 
-/// The headers with the address of a message while it is set aside.
+/// The headers with the address of a message while it is quarantined.
 const EXCHANGE_HEADER: &str = "x-migration-exchange";
 const ROUTING_KEY_HEADER: &str = "x-migration-routing-key";
 
-/// Gives a message that was set aside its original exchange and routing key.
+/// Gives a quarantined message its original exchange and routing key.
 pub(super) fn restore_address(message: &mut Message) {
-    message.was_set_aside = true;
+    message.was_quarantined = true;
     if let Some(exchange) = message
         .header_value(EXCHANGE_HEADER)
         .and_then(|it| it.as_str())
@@ -66,8 +66,8 @@ pub(super) struct Writer<'a> {
     stream_copy: Option<u128>,
     /// The channel has declared `queue`.
     is_declared: bool,
-    /// A message for `queue` has needed [`Address::UndoExchange`], and that exchange is bound.
-    pub(super) has_undo_exchange: bool,
+    /// A message for `queue` has needed [`Address::ReturnExchange`], and that exchange is bound.
+    pub(super) has_return_exchange: bool,
     /// Number of publishes on the channel that have an answer.
     answered: u64,
     output: Vec<u8>,
@@ -81,7 +81,7 @@ impl<'a> Writer<'a> {
             queue: String::new(),
             stream_copy: None,
             is_declared: false,
-            has_undo_exchange: false,
+            has_return_exchange: false,
             answered: 0,
             output: Vec::new(),
         }
@@ -103,11 +103,11 @@ impl<'a> Writer<'a> {
         self.link.lead_to(side, vhost, &options).await;
         queue.clone_into(&mut self.queue);
         self.stream_copy = stream_copy;
-        self.has_undo_exchange = false;
+        self.has_return_exchange = false;
         self.is_declared = false;
     }
 
-    /// Connects, and checks that the queue exists. Declares a queue for messages that are set aside.
+    /// Connects, and checks that the queue exists. Declares a quarantine queue.
     pub(super) async fn open(&mut self) -> Result<()> {
         if self.link.client.is_none() {
             self.answered = 0;
@@ -121,7 +121,7 @@ impl<'a> Writer<'a> {
                 table.put("x-queue-type", "classic");
             });
             let declare = queue::Declare {
-                passive: !self.queue.starts_with(SET_ASIDE_PREFIX),
+                passive: !self.queue.starts_with(QUARANTINE_PREFIX),
                 ..durable_queue(&self.queue, Table::new(&arguments))
             };
             in_time(self.link.client().await?.declare_queue(declare)).await?;
@@ -142,7 +142,7 @@ impl<'a> Writer<'a> {
                     .await?;
             }
         }
-        // A queue whose node stops refuses all messages. They have to wait in order instead of being set aside.
+        // A queue whose node stops refuses all messages. They have to wait in order instead of being quarantined.
         if answers.iter().any(|it| *it != Answer::Confirmed) {
             self.is_declared = false;
             self.open().await?;
@@ -157,7 +157,7 @@ impl<'a> Writer<'a> {
         round: &mut Round<'_>,
     ) -> Result<Answer> {
         self.open().await?;
-        self.declare_undo_exchange(std::slice::from_ref(message))
+        self.declare_return_exchange(std::slice::from_ref(message))
             .await?;
         self.send_head(message).await?;
         while let Some(part) = round.body_part().await? {
@@ -171,7 +171,7 @@ impl<'a> Writer<'a> {
 
     async fn publish(&mut self, messages: &[Message], answers: &mut [Answer]) -> Result<()> {
         self.open().await?;
-        self.declare_undo_exchange(messages).await?;
+        self.declare_return_exchange(messages).await?;
         for message in messages {
             self.send_head(message).await?;
             for part in &message.body {
@@ -194,19 +194,19 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Declares and binds the exchange for [`Address::UndoExchange`], if one of the messages needs it.
-    async fn declare_undo_exchange(&mut self, messages: &[Message]) -> Result<()> {
-        if self.has_undo_exchange {
+    /// Declares and binds the exchange for [`Address::ReturnExchange`], if one of the messages needs it.
+    async fn declare_return_exchange(&mut self, messages: &[Message]) -> Result<()> {
+        if self.has_return_exchange {
             return Ok(());
         }
         let mut is_needed = false;
         for message in messages {
-            is_needed |= self.address(message).await? == Address::UndoExchange;
+            is_needed |= self.address(message).await? == Address::ReturnExchange;
         }
         if !is_needed {
             return Ok(());
         }
-        let name = undo_exchange(&self.queue);
+        let name = return_exchange(&self.queue);
         let declare = ToServer::ExchangeDeclare(exchange::Declare {
             exchange: &name,
             kind: "fanout",
@@ -227,7 +227,7 @@ impl<'a> Writer<'a> {
         for method in [declare, bind] {
             in_time(self.link.client().await?.request(CHANNEL, method, |_| true)).await?;
         }
-        self.has_undo_exchange = true;
+        self.has_return_exchange = true;
         Ok(())
     }
 
@@ -252,8 +252,8 @@ impl<'a> Writer<'a> {
         let (exchange, routing_key) = match address {
             Address::Original => (message.exchange.as_str(), message.routing_key.as_slice()),
             Address::QueueName => ("", self.queue.as_bytes()),
-            Address::UndoExchange => {
-                own_exchange = undo_exchange(&self.queue);
+            Address::ReturnExchange => {
+                own_exchange = return_exchange(&self.queue);
                 (own_exchange.as_str(), message.routing_key.as_slice())
             }
         };
@@ -265,7 +265,7 @@ impl<'a> Writer<'a> {
         };
         ToServer::BasicPublish(publish).encode(CHANNEL, &mut self.output);
         let changes_headers =
-            message.is_redelivered || message.was_set_aside || self.stream_copy.is_some();
+            message.is_redelivered || message.was_quarantined || self.stream_copy.is_some();
         if is_warren && !changes_headers {
             content::encode_header_raw(CHANNEL, &message.header, &mut self.output);
             return Ok(());
@@ -307,7 +307,7 @@ impl<'a> Writer<'a> {
             if let Some(origin) = &origin {
                 table.put(ORIGIN_HEADER, origin.as_str());
             }
-            if self.queue.starts_with(SET_ASIDE_PREFIX) {
+            if self.queue.starts_with(QUARANTINE_PREFIX) {
                 table.put(EXCHANGE_HEADER, message.exchange.as_str());
                 table.put(ROUTING_KEY_HEADER, Value::LongString(&message.routing_key));
             }

@@ -67,7 +67,7 @@ pub struct AmqpServer {
     /// Heartbeat interval that the node proposes to clients.
     pub(crate) heartbeat_secs: u16,
     /// The setting `rabbitmq_compatibility`.
-    pub(crate) rabbitmq_version: RabbitMqVersion,
+    pub rabbitmq_version: RabbitMqVersion,
     /// Addresses whose consumers get no new messages.
     pub(crate) drains: Arc<Drains>,
     pub(crate) tasks: TaskTracker,

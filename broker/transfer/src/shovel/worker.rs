@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use warren_amqp::{Table, ToClient, ToServer, basic, queue};
 use warren_core::session::KEEP_ADDRESSES;
-use warren_core::topology::{MigrationStage, Shovel};
+use warren_core::topology::Shovel;
 use warren_node::cluster_name::cluster_name;
 
 use super::connect::{Connected, connect};
@@ -74,7 +74,7 @@ impl Worker {
         let mut link = in_time(from.uri, self.prepare_source(from, to, progress)).await?;
         let result = self.run_link(&mut link, &running, progress).await;
         progress.record(&link);
-        if result.is_err() && link.transfer.has_redelivered() && !self.is_closed_by_migration() {
+        if result.is_err() && link.transfer.has_redelivered() {
             self.flush_link(&mut link, &running, progress).await?;
         }
         let refusal = result?;
@@ -260,29 +260,19 @@ impl Worker {
         );
         self.status.set(State::Terminated(reason));
         let connect = async {
-            while !self.is_closed_by_migration() {
+            loop {
                 sleep(delay).await;
                 match self.open_destination().await {
-                    Ok(to) => return Ok(to),
+                    Ok(to) => return to,
                     Err(reason) => self.status.set(State::Terminated(reason)),
                 }
             }
-            Err("a migration has closed the virtual host; see `warren migration status`")
         };
         let to = tokio::select! {
-            to = connect => to?,
+            to = connect => to,
             reason = self.serve_source(link) => return Err(reason),
         };
         link.set_destination(to).map_err(|error| error.to_string())
-    }
-
-    /// Returns whether a migration has handed the shovel's virtual host, or its destination's, to another broker. The
-    /// messages must then be left for the shovel there.
-    fn is_closed_by_migration(&self) -> bool {
-        let topology = self.handles.topology.load();
-        let is_closed =
-            |vhost: &str| topology.migration_stage(vhost) == Some(MigrationStage::Closed);
-        is_closed(&self.shovel.vhost) || self.definition.local_destinations().any(is_closed)
     }
 
     /// Closes both connections gracefully, which guarantees that the source has processed all acks.

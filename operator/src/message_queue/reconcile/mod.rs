@@ -21,6 +21,7 @@ use crate::message_queue::auth::issuer_ca;
 use crate::message_queue::context::{Context, consumer_statuses};
 use crate::message_queue::events;
 use crate::message_queue::managing_operator::OtherOperator;
+use crate::message_queue::migrations;
 use crate::message_queue::observe::{
     LocalState, ObserveError, Observed, ObservedTls, observe, observe_pod_refusal, observe_pods,
     observe_queue,
@@ -137,8 +138,13 @@ async fn apply_valid(
     // Remove members from the cluster before scaling down the StatefulSet.
     let kept_replicas = replication::update_members(broker, &mut plan, observed).await;
     let report = context.declarations.migration(&observed.queue);
-    let phase = status::migration_status(&observed.queue, report.as_ref()).and_then(|it| it.phase);
-    let aliases = Box::pin(aliases::apply(&context.client, &plan, phase)).await;
+    let aliases = Box::pin(aliases::apply(
+        &context.client,
+        &plan,
+        &observed.migrations,
+        report,
+    ))
+    .await;
     // Hold back a migration's cutover until the aliases can redirect clients.
     plan.alias_problem = aliases.problem.as_ref().map(|it| it.message.clone());
     let mut result = if plan.awaits_certificate() {
@@ -486,6 +492,17 @@ async fn conclude(
     log_changes(&result.changes);
     // Publish even after a failure, so that the status explains it.
     publish(context, queue, &status, &result.changes).await?;
+    let report = context.declarations.migration(queue);
+    let now = whole_second(Timestamp::now());
+    Box::pin(migrations::write_statuses(
+        &context.client,
+        &context.metrics,
+        &observed.migrations,
+        report.as_ref(),
+        now,
+    ))
+    .await
+    .map_err(ReconcileError::Status)?;
     let outcome = match result.failure {
         Some(failure) => return Err(failure),
         None if queue.is_paused() => Outcome::Paused,
@@ -561,7 +578,11 @@ async fn compute_status(
         pod_refusal: pod_refusal.as_deref(),
         alarms: context.declarations.alarms(queue),
         broker_problems: context.declarations.problems(queue),
-        migration: context.declarations.migration(queue),
+        deleted_migration: context
+            .declarations
+            .migration(queue)
+            .filter(|it| it.revision.is_none())
+            .and_then(|it| it.problem),
         backup: context.declarations.backup(queue),
         expansion: &result.expansion,
         kept_release: result.kept_release.as_deref(),

@@ -9,7 +9,6 @@ mod consumers;
 mod declarations;
 mod leader;
 mod members;
-mod migration;
 pub(crate) mod pods;
 mod progress;
 mod reason;
@@ -24,7 +23,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 
 use crate::declarations::backup::BackupReport;
-use crate::declarations::migration::MigrationReport;
 use crate::declarations::tasks::DeclarationStatus;
 use crate::message_queue::replication::leaderless::Leaderless;
 use crate::message_queue::replication::members::BrokerMember;
@@ -35,7 +33,6 @@ use crate::message_queue::tls::cert_manager::Issuance;
 use crate::message_queue::upgrade::RESTART_ANNOTATION;
 use crate::message_queue::validate::PlannedTls;
 use crate::message_queue::volumes::expansion::{VolumeExpansion, is_bound, requested_size};
-pub(crate) use migration::migration_status;
 use progress::Progress;
 pub(crate) use reason::Reason;
 use warren_client::{Alarm, BrokerProblem};
@@ -63,9 +60,6 @@ pub(crate) const TOPOLOGY_READY: &str = "TopologyReady";
 /// Condition type: the broker reports the load of all consumers, and their targets can be scaled.
 /// Absent without consumers.
 pub(crate) const CONSUMERS_READY: &str = "ConsumersReady";
-
-/// Condition type: the migration source has no messages or clients left. Absent without a migration.
-pub(crate) const CUT_OVER: &str = "CutOver";
 
 /// Condition type: the broker uploads new messages. Absent without a backup.
 pub(crate) const BACKUP_READY: &str = "BackupReady";
@@ -128,8 +122,8 @@ pub(crate) struct StatusInput<'a> {
     pub(crate) alarms: BTreeSet<Alarm>,
     /// Problems that the brokers report.
     pub(crate) broker_problems: Vec<BrokerProblem>,
-    /// State of the migration from another broker, if it is known.
-    pub(crate) migration: Option<MigrationReport>,
+    /// Why the operator can't clean up after a deleted Migration.
+    pub(crate) deleted_migration: Option<String>,
     /// State of the backup or restore, if it is known.
     pub(crate) backup: Option<BackupReport>,
     /// Volume claim of the first broker, and the result of its expansion.
@@ -209,7 +203,6 @@ pub(crate) fn compute(input: &StatusInput<'_>) -> MessageQueueStatus {
         consumers: input.consumers.clone(),
         consumer_totals: ConsumerTotals::new(&input.queue.spec.consumers, &input.consumers),
         topology: declarations::topology_problems(input),
-        migration: migration::status(input),
         backup: backup::status(input),
         restore: backup::restore_status(input),
         conditions: conditions(input, ready_replicas),
@@ -337,7 +330,6 @@ fn conditions(input: &StatusInput<'_>, ready_replicas: i32) -> Vec<Condition> {
     conditions.extend(stalled(input));
     conditions.extend(declarations);
     conditions.extend(consumers::condition(input));
-    conditions.extend(migration::condition(input));
     conditions.extend(backup::conditions(input));
     conditions.extend(upgrade_pending(input));
     conditions.extend(paused(input));
@@ -380,7 +372,13 @@ fn degraded(
         .or_else(|| tls::problem(input))
         .or_else(|| input.omission.clone())
         .or_else(|| declarations::problem(declarations));
-    let migration = migration::problem(input).or_else(|| broker_problem(&losses));
+    let migration = match input.deleted_migration.clone() {
+        Some(message) => Some(Problem {
+            reason: Reason::MigrationDeleted,
+            message,
+        }),
+        None => broker_problem(&losses),
+    };
     // Migration and lockout problems are independent of the main one, so report them alongside it.
     let mut problems = [problem, migration, locked_out(input)]
         .into_iter()

@@ -157,16 +157,8 @@ pub(crate) enum Reason {
     PromotedWithLoss,
     /// The broker refuses clients, so that a standby can take over.
     Demoted,
-    /// A step of a migration waits until tenants have changed their objects and pods.
-    AwaitingTenants,
-    /// The migration's cutover is not complete.
-    Migrating,
-    /// The source of a migration has neither messages nor clients.
-    Complete,
-    /// A step of a migration is refused, or cannot use the source.
-    SourceUnusable,
-    /// A migration cannot move the messages of a queue.
-    MoveFailed,
+    /// A Migration was deleted during its cutover, or its copy can't be removed.
+    MigrationDeleted,
     /// A Service in `spec.service.aliases` doesn't point at the brokers, or won't after the cutover.
     AliasUnusable,
 

@@ -138,7 +138,7 @@ impl<'a> StatusInput<'a> {
             pod_refusal: None,
             alarms: BTreeSet::new(),
             broker_problems: Vec::new(),
-            migration: None,
+            deleted_migration: None,
             backup: None,
             expansion: &NO_EXPANSION,
             kept_release: None,

@@ -34,6 +34,7 @@ fn observed(spec: MessageQueueSpec, objects: Objects) -> Observed {
         broker_names: Vec::new(),
         tls: ObservedTls::Disabled,
         replication: None,
+        migrations: Vec::new(),
         issuer_config_maps: ConfigMaps::new(),
         apis: InstalledApis::default(),
     }

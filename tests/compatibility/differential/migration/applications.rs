@@ -1,6 +1,7 @@
-//! The example shop and stock clients move to a cluster, back to RabbitMQ, and to the cluster again. Each step has faults.
+//! The example shop and stock clients keep working while they migrate to a cluster, with faults in every step.
 
 use std::io::{BufReader, Read};
+use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
@@ -13,7 +14,8 @@ use warren_testkit::{Broker, Cluster, Connection, HANG, wait_until};
 
 use super::programs::{LANGUAGES, Programs};
 use super::steps::{
-    Addresses, KINDS, MIGRATION, STREAM, check_backlog, check_stream, fill_queue, step, wait_for,
+    Addresses, KINDS, STREAM, check_backlog, check_stream, fill_queue, go_back, prepare_blocked,
+    start, step, unblock, wait_for, wait_until_blocked,
 };
 use super::{addresses, with_each_rabbitmq};
 
@@ -23,12 +25,36 @@ const BACKLOG: u64 = 5_000;
 /// Size of these messages in bytes.
 const BODY_BYTES: usize = 100;
 
-/// A running job is delivered again, as after a restart. After an undo, RabbitMQ marks that only by a header, which the shop
+/// A running job is delivered again, as after a restart. After an abort, RabbitMQ marks that only by a header, which the shop
 /// does not read. A retry that expires while its mover fails has no mark. The stock clients and the backlogs check the marks.
 const EXPECTED_PROBLEMS: [&str; 2] = ["started_twice", "repeated_without_flag"];
 
 #[test]
-fn working_shop_is_migrated_and_returned_and_migrated_again() -> Result<()> {
+fn working_shop_survives_an_abort_and_then_a_migration() -> Result<()> {
+    with_working_shop(|brokers| {
+        brokers.abort()?;
+        brokers.cut_over()?;
+        step(brokers.leader()?, "finish")?;
+        brokers.check_backlogs()
+    })
+}
+
+#[test]
+fn working_shop_survives_the_way_back() -> Result<()> {
+    with_working_shop(|brokers| {
+        brokers.source()?.prepare(brokers.leader()?)?;
+        brokers.cut_over()?;
+        brokers.clients.lead_to(&[]);
+        let old = addresses(&brokers.old)?;
+        let leader = brokers.leader()?;
+        wait_until(HANG, || Ok(leader.api("/api/connections")? == json!([])))?;
+        go_back(old, leader)?;
+        brokers.serve_from(&[old.amqp])
+    })
+}
+
+/// Runs the shop and the stock clients during `migrate`, and then checks their ledgers.
+fn with_working_shop(migrate: impl Fn(&mut BothBrokers) -> Result<()>) -> Result<()> {
     let shop = tempfile::tempdir()?;
     let python = build(shop.path())?;
     with_each_rabbitmq(|old| {
@@ -44,7 +70,7 @@ fn working_shop_is_migrated_and_returned_and_migrated_again() -> Result<()> {
             .spawn()
             .context("start the shop")?;
         let mut progress = BufReader::new(run.stderr.take().context("standard error is a pipe")?);
-        let migrated = wait_until_open(&mut progress).and_then(|()| brokers.migrate());
+        let migrated = wait_until_open(&mut progress).and_then(|()| migrate(&mut brokers));
         // The end of its input closes the shop.
         let output = run.wait_with_output()?;
         let mut details = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -63,7 +89,7 @@ fn working_shop_is_migrated_and_returned_and_migrated_again() -> Result<()> {
                 .all(|it| EXPECTED_PROBLEMS.contains(&it.as_str())),
             "{logs}"
         );
-        brokers.check()
+        brokers.check_programs()
     })
 }
 
@@ -119,37 +145,53 @@ impl BothBrokers {
         self.new.node(self.new.leader()?)
     }
 
-    fn migrate(&mut self) -> Result<()> {
-        let source = Addresses {
+    fn source(&self) -> Result<Addresses> {
+        Ok(Addresses {
             amqp: self.movers.address,
             ..addresses(&self.old)?
-        };
-        source.prepare(self.leader()?)?;
+        })
+    }
+
+    /// Moves the backlog without admitting clients, aborts, and prepares the migration again.
+    fn abort(&mut self) -> Result<()> {
+        prepare_blocked(self.source()?, self.leader()?)?;
         self.kill_leader()?;
-        for name in ["switch", "undo", "switch"] {
-            let request = json!({"step": name, "max_pause_seconds": 10 * HANG.as_secs()});
-            self.leader()?.put(MIGRATION, &request)?;
-            self.disturb().context(name)?;
-            // Until now, the applications have tried the broker that refuses them.
-            let serving = if name == "undo" {
-                vec![self.old.address]
-            } else {
-                self.new.addresses()
-            };
-            self.clients.lead_to(&serving);
-            let status = wait_for(self.leader()?, |status| status["complete"] == true)?;
-            ensure!(status["losses"] == json!([]), "{status}");
-            self.warnings += &status["warnings"].to_string();
-            self.programs
-                .iter()
-                .try_for_each(Programs::wait_for_progress)?;
-            let mut client = Connection::with_channel(serving[0])?;
-            for queue in ["orders", "payments", "receipts"] {
-                wait_until(HANG, || Ok(client.declare_queue(queue, true, true)?.1 > 0))
-                    .with_context(|| format!("{queue} has no consumer after the {name}"))?;
-            }
+        start(self.leader()?, "cutover")?;
+        self.disturb().context("first cutover")?;
+        self.warnings += &wait_until_blocked(self.leader()?)?["warnings"].to_string();
+        self.complete("abort")?;
+        self.serve_from(&[self.old.address])?;
+        unblock(self.leader()?)?;
+        self.source()?.prepare(self.leader()?)
+    }
+
+    fn cut_over(&mut self) -> Result<()> {
+        self.complete("cutover")?;
+        // Until now, the applications have tried the broker that refuses them.
+        self.serve_from(&self.new.addresses())
+    }
+
+    fn complete(&mut self, name: &'static str) -> Result<()> {
+        start(self.leader()?, name)?;
+        self.disturb().context(name)?;
+        let status = wait_for(self.leader()?, |status| status["complete"] == true)?;
+        ensure!(status["losses"] == json!([]), "{status}");
+        self.warnings += &status["warnings"].to_string();
+        Ok(())
+    }
+
+    /// Points the applications at a broker, and waits until they work.
+    fn serve_from(&self, serving: &[SocketAddr]) -> Result<()> {
+        self.clients.lead_to(serving);
+        self.programs
+            .iter()
+            .try_for_each(Programs::wait_for_progress)?;
+        let mut client = Connection::with_channel(serving[0])?;
+        for queue in ["orders", "payments", "receipts"] {
+            wait_until(HANG, || Ok(client.declare_queue(queue, true, true)?.1 > 0))
+                .with_context(|| format!("{queue} has no consumer"))?;
         }
-        step(self.leader()?, "finish")
+        Ok(())
     }
 
     /// Causes each fault after another part of the backlog has moved.
@@ -202,14 +244,17 @@ impl BothBrokers {
         self.new.start_node(leader)
     }
 
-    /// Checks the stock clients and the queues with a backlog.
-    fn check(&mut self) -> Result<()> {
+    fn check_programs(&mut self) -> Result<()> {
         for programs in &mut self.programs {
             let (confirmed, repeated) = programs.finish()?;
             eprintln!(
                 "a client has got all {confirmed} messages, and {repeated} flagged repetitions"
             );
         }
+        Ok(())
+    }
+
+    fn check_backlogs(&self) -> Result<()> {
         let broker = self.leader()?;
         for (number, kind) in (0..self.queues).zip(KINDS.into_iter().cycle()) {
             let queue = format!("backlog-{number}");

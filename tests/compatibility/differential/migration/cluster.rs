@@ -6,7 +6,8 @@ use warren_testkit::services::RabbitmqCluster;
 use warren_testkit::{Broker, Connection, DataDirectory, HANG, wait_until};
 
 use super::steps::{
-    Addresses, CLASSIC, MIGRATION, fill_queue, hold_switch, refusal, release_switch, step, wait_for,
+    Addresses, CLASSIC, MIGRATION, fill_queue, hold_cutover, refusal, release_cutover, step,
+    wait_for,
 };
 use super::with_each_release;
 
@@ -28,7 +29,7 @@ fn migrate_after(test: impl Fn(&mut RabbitmqCluster, &Broker) -> Result<()>) -> 
         old.prepare(&new)?;
         test(&mut cluster, &new)?;
         wait_for(&new, |status| status["complete"] == true)?;
-        step(&new, "switch")?;
+        step(&new, "cutover")?;
         assert_eq!(new.api(MIGRATION)?["losses"], json!([]));
         step(&new, "finish")?;
         Addresses::of(&new).publish("amq.fanout", "", json!({}))?;
@@ -54,21 +55,21 @@ fn kill_home(cluster: &mut RabbitmqCluster) -> Result<()> {
 }
 
 #[test]
-fn switch_does_not_begin_while_a_node_is_down() -> Result<()> {
+fn cutover_does_not_begin_while_a_node_is_down() -> Result<()> {
     migrate_after(|cluster, new| {
         kill_home(cluster)?;
-        let reason = refusal(new, &json!({"step": "switch"}))?;
+        let reason = refusal(new, &json!({"step": "cutover"}))?;
         ensure!(reason.contains("is down or cut off"), "{reason}");
         cluster.restart(HOME)
     })
 }
 
 #[test]
-fn queue_of_a_node_that_fails_during_the_switch_is_neither_empty_nor_lost() -> Result<()> {
+fn queue_of_a_node_that_fails_during_the_cutover_is_neither_empty_nor_lost() -> Result<()> {
     migrate_after(|cluster, new| {
-        hold_switch(new)?;
+        hold_cutover(new)?;
         kill_home(cluster)?;
-        release_switch(new)?;
+        release_cutover(new)?;
         let status = wait_for(new, |status| status["queues"][0]["messages"].is_null())?;
         ensure!(status["queues"][0]["state"] == "failed", "{status}");
         wait_for(new, |status| {
@@ -77,9 +78,7 @@ fn queue_of_a_node_that_fails_during_the_switch_is_neither_empty_nor_lost() -> R
                 .contains("may have lost some")
         })?;
         let reason = refusal(new, &json!({"step": "finish"}))?;
-        ensure!(reason.contains("jobs in /: not counted"), "{reason}");
-        let reason = refusal(new, &json!({"step": "undo"}))?;
-        ensure!(reason.contains("is down or cut off"), "{reason}");
+        ensure!(reason.contains("'jobs' in '/' (not counted)"), "{reason}");
         cluster.restart(HOME)
     })
 }
@@ -87,7 +86,7 @@ fn queue_of_a_node_that_fails_during_the_switch_is_neither_empty_nor_lost() -> R
 #[test]
 fn queue_that_has_moved_loses_nothing_with_its_node() -> Result<()> {
     migrate_after(|cluster, new| {
-        step(new, "switch")?;
+        step(new, "cutover")?;
         kill_home(cluster)?;
         wait_for(new, |status| status["queues"][0]["state"] == "failed")?;
         let reason = refusal(new, &json!({"step": "finish"}))?;
@@ -106,7 +105,7 @@ fn stream_that_the_movers_cannot_read_is_found_before_clients_lose_their_broker(
         wait_until(HANG, || Ok(old.get("overview").is_ok()))?;
         let directory = DataDirectory::new()?;
         let new = Broker::start(&directory)?;
-        let reason = refusal(&new, &json!({"step": "switch", "source": old.as_source()}))?;
+        let reason = refusal(&new, &old.request("cutover"))?;
         ensure!(
             reason.contains("cannot read the stream 'events'"),
             "{reason}"

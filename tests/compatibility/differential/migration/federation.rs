@@ -9,7 +9,7 @@ use warren_testkit::{Broker, Connection, DataDirectory, HANG, wait_until};
 
 use super::addresses;
 use super::steps::{
-    Addresses, CLASSIC, fill_queue, hold_switch, refusal, release_switch, step, wait_for,
+    Addresses, CLASSIC, fill_queue, hold_cutover, refusal, release_cutover, step, wait_for,
 };
 
 #[test]
@@ -50,7 +50,7 @@ fn federate(old: Addresses, downstream: Addresses) -> Result<()> {
     let broker = Broker::start(&directory)?;
     let new = Addresses::of(&broker);
     old.prepare(&broker)?;
-    step(&broker, "switch")?;
+    step(&broker, "cutover")?;
     new.publish("events", "early", json!({}))?;
     site.lead_to(&[new.amqp]);
     subscribe(downstream, new, "late")?;
@@ -65,11 +65,6 @@ fn federate(old: Addresses, downstream: Addresses) -> Result<()> {
     for expected in ["early", "early", "late"] {
         assert_eq!(consumer.receive_message()?.routing_key, expected);
     }
-
-    step(&broker, "undo")?;
-    old.publish("events", "late", json!({}))?;
-    site.lead_to(&[old.amqp]);
-    assert_eq!(consumer.receive_message()?.routing_key, "late");
     Ok(())
 }
 
@@ -125,7 +120,7 @@ fn movers_take_no_message_from_the_upstream_of_a_federated_queue() -> Result<()>
             Ok(old.get("federation-links")?[0]["status"] == "running")
         })?;
         old.prepare(broker)?;
-        step(broker, "switch")?;
+        step(broker, "cutover")?;
         let mut client = Connection::with_channel(upstream.amqp)?;
         assert_eq!(client.declare_queue("jobs", true, true)?.0, 500);
         Ok(())
@@ -133,42 +128,12 @@ fn movers_take_no_message_from_the_upstream_of_a_federated_queue() -> Result<()>
 }
 
 #[test]
-fn undo_keeps_only_the_keys_for_federation_that_this_broker_has_removed() -> Result<()> {
-    with_upstream("jobs", |_, old, broker| {
-        let policy = |name, definition| json!({"pattern": name, "definition": definition});
-        for name in ["changed", "deleted"] {
-            let definition = json!({"federation-upstream": "site", "max-length": 5});
-            old.put(&format!("policies/%2F/{name}"), policy(name, definition))?;
-            fill_queue(old.amqp, name, CLASSIC, (0, 0))?;
-        }
-        old.prepare(broker)?;
-        step(broker, "switch")?;
-        let new = Addresses::of(broker);
-        new.put(
-            "policies/%2F/changed",
-            policy("changed", json!({"max-length": 9})),
-        )?;
-        new.call("DELETE", "policies/%2F/deleted", Value::Null)?;
-        step(broker, "undo")?;
-        assert_eq!(
-            old.get("policies/%2F/changed")?["definition"],
-            json!({"federation-upstream": "site", "max-length": 9})
-        );
-        assert_eq!(
-            old.get("policies/%2F/deleted")?["definition"],
-            json!({"federation-upstream": "site"})
-        );
-        Ok(())
-    })
-}
-
-#[test]
 fn federated_exchange_blocks_until_a_shovel_follows_the_applications() -> Result<()> {
     with_upstream("amq.fanout", |upstream, old, broker| {
-        let prepare = json!({"step": "prepare", "source": old.as_source()});
+        let prepare = old.request("prepare");
         let reason = refusal(broker, &prepare)?;
         ensure!(
-            reason.contains("links of the exchanges 'amq.fanout'"),
+            reason.contains("links of the exchanges 'amq.fanout' in '/'"),
             "{reason}"
         );
 
@@ -184,26 +149,20 @@ fn federated_exchange_blocks_until_a_shovel_follows_the_applications() -> Result
         shovel_to("amqp://")?;
         old.call("DELETE", "policies/%2F/site", Value::Null)?;
         let reason = refusal(broker, &prepare)?;
-        ensure!(reason.contains("the shovels 'site in /'"), "{reason}");
+        ensure!(reason.contains("the shovels 'site' in '/'"), "{reason}");
 
         let applications = Switch::new(old.amqp)?;
         shovel_to(&format!("amqp://{}", applications.address))?;
         old.prepare(broker)?;
-        for (name, serving) in [("switch", Addresses::of(broker)), ("undo", old)] {
-            step(broker, name)?;
-            applications.lead_to(&[serving.amqp]);
-            fill_queue(serving.amqp, name, CLASSIC, (0, 0))?;
-            serving.call(
-                "POST",
-                &format!("bindings/%2F/e/amq.fanout/q/{name}"),
-                json!({}),
-            )?;
-            upstream.publish("amq.fanout", name, json!({}))?;
-            let mut subscriber = Connection::with_channel(serving.amqp)?;
-            subscriber.consume(name, true, 0)?;
-            // The shovel can repeat the earlier event.
-            while subscriber.receive_message()?.routing_key != name {}
-        }
+        step(broker, "cutover")?;
+        let new = Addresses::of(broker);
+        applications.lead_to(&[new.amqp]);
+        fill_queue(new.amqp, "events", CLASSIC, (0, 0))?;
+        new.call("POST", "bindings/%2F/e/amq.fanout/q/events", json!({}))?;
+        upstream.publish("amq.fanout", "late", json!({}))?;
+        let mut subscriber = Connection::with_channel(new.amqp)?;
+        subscriber.consume("events", true, 0)?;
+        assert_eq!(subscriber.receive_message()?.routing_key, "late");
         Ok(())
     })
 }
@@ -231,24 +190,21 @@ fn shovel_with_the_protocol_local_blocks_whatever_its_host_is() -> Result<()> {
         )?;
         // This proves that RabbitMQ ignores the address.
         consumer.receive_message()?;
-        let reason = refusal(
-            &broker,
-            &json!({"step": "prepare", "source": old.as_source()}),
-        )?;
-        ensure!(reason.contains(&format!("'{end} in /'")), "{reason}");
+        let reason = refusal(&broker, &old.request("prepare"))?;
+        ensure!(reason.contains(&format!("'{end}' in '/'")), "{reason}");
     }
     Ok(())
 }
 
 #[test]
-fn consumer_without_a_connection_is_the_problem_of_a_switch() -> Result<()> {
+fn consumer_without_a_connection_is_the_problem_of_a_cutover() -> Result<()> {
     let server = Server::start_with_management(&Chroot::of_rabbitmq()?)?;
     let old = addresses(&server)?;
     let directory = DataDirectory::new()?;
     let broker = Broker::start(&directory)?;
     fill_queue(old.amqp, "jobs", CLASSIC, (1, 10))?;
     old.prepare(&broker)?;
-    hold_switch(&broker)?;
+    hold_cutover(&broker)?;
     let path = "parameters/shovel/%2F/late";
     let shovel = json!({
         "src-protocol": "local", "src-uri": "amqp://", "src-queue": "unused",
@@ -256,12 +212,32 @@ fn consumer_without_a_connection_is_the_problem_of_a_switch() -> Result<()> {
     });
     old.put(path, json!({"value": shovel}))?;
     wait_until(HANG, || Ok(old.get("shovels")?[0]["state"] == "running"))?;
-    release_switch(&broker)?;
+    release_cutover(&broker)?;
     wait_for(&broker, |status| {
         status["problem"]
             .to_string()
-            .contains("'unused in /' still have consumers")
+            .contains("'unused' in '/' still have consumers")
     })?;
     old.call("DELETE", path, Value::Null)?;
-    step(&broker, "switch")
+    step(&broker, "cutover")
+}
+
+#[test]
+fn static_shovel_blocks_until_its_risk_is_accepted() -> Result<()> {
+    let ends = r#"{source, [{protocol, amqp091}, {uris, ["amqp://"]}, {declarations, [{'queue.declare', [{queue, <<"in">>}, durable]}]}, {queue, <<"in">>}]},
+        {destination, [{protocol, amqp091}, {uris, ["amqp://"]}]}"#;
+    let server = Server::start_with_static_shovel(&Chroot::of_rabbitmq()?, ends)?;
+    let old = addresses(&server)?;
+    wait_until(HANG, || Ok(old.get("shovels")?[0]["type"] == "static"))?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
+    let reason = refusal(
+        &broker,
+        &json!({"step": "prepare", "source": old.as_source()}),
+    )?;
+    ensure!(
+        reason.contains("'static-shovels' is not accepted"),
+        "{reason}"
+    );
+    old.prepare(&broker)
 }

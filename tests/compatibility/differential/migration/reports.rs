@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 use warren_testkit::{Broker, Connection, DataDirectory, HANG, wait_until};
 
 use super::steps::{
-    Addresses, MIGRATION, check_backlog, fill_queue, hold_switch, hold_undo, publish_numbers,
-    release_switch, release_undo, step, wait_for,
+    Addresses, MIGRATION, check_backlog, fill_queue, hold_cutover, publish_numbers,
+    release_cutover, step, wait_for,
 };
 use super::{addresses, with_each_rabbitmq, with_each_source};
 
@@ -20,41 +20,24 @@ fn fill_jobs(broker: Addresses) -> Result<()> {
 fn check_transient_jobs_are_lost(status: &Value) -> Result<()> {
     let losses = status["losses"].to_string();
     ensure!(
-        losses.contains("at least 3 messages of 'jobs in /'"),
+        losses.contains("at least 3 messages of 'jobs' in '/'"),
         "{status}"
     );
     Ok(())
 }
 
 #[test]
-fn transient_messages_that_a_restart_deletes_during_a_switch_are_a_loss() -> Result<()> {
+fn transient_messages_that_a_restart_deletes_during_a_cutover_are_a_loss() -> Result<()> {
     with_each_rabbitmq(|mut server| {
         let old = addresses(&server)?;
         let directory = DataDirectory::new()?;
         let new = Broker::start(&directory)?;
         fill_jobs(old)?;
         old.prepare(&new)?;
-        hold_switch(&new)?;
+        hold_cutover(&new)?;
         server.kill_and_restart()?;
-        release_switch(&new)?;
+        release_cutover(&new)?;
         check_transient_jobs_are_lost(&wait_for(&new, |status| status["complete"] == true)?)
-    })
-}
-
-#[test]
-fn transient_messages_that_a_restart_deletes_during_an_undo_are_a_loss() -> Result<()> {
-    with_each_rabbitmq(|mut server| {
-        let old = addresses(&server)?;
-        let directory = DataDirectory::new()?;
-        let new = Broker::start(&directory)?;
-        // RabbitMQ 3 can lose a queue that it gets just before a kill, so the undo must not be the one to declare it.
-        old.put("queues/%2F/jobs", json!({"durable": true}))?;
-        old.prepare(&new)?;
-        step(&new, "switch")?;
-        fill_jobs(Addresses::of(&new))?;
-        hold_undo(old, &new)?;
-        server.kill_and_restart()?;
-        check_transient_jobs_are_lost(&release_undo(&new)?)
     })
 }
 
@@ -75,7 +58,7 @@ fn quorum_queue_with_messages_that_have_returned_twice_gets_a_warning() -> Resul
         let directory = DataDirectory::new()?;
         let new = Broker::start(&directory)?;
         old.prepare(&new)?;
-        step(&new, "switch")?;
+        step(&new, "cutover")?;
         let warnings = new.api(MIGRATION)?["warnings"].to_string();
         ensure!(warnings.matches("out of order").count() == 1, "{warnings}");
         check_backlog(&new, "once", 10, "")?;

@@ -1,4 +1,4 @@
-//! Messages per second through one shovel and in a migration, and the pause of a switch.
+//! Messages per second through one shovel and in a migration, and the pause of a cutover.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -25,7 +25,7 @@ fn measure_one_shovel() -> Result<()> {
 
 #[test]
 #[ignore = "a measurement; set WARREN_BROKER to an optimised binary"]
-fn measure_switch() -> Result<()> {
+fn measure_cutover() -> Result<()> {
     with_each_rabbitmq(|mut server| {
         let begin = Instant::now();
         server.kill_and_restart()?;
@@ -45,7 +45,7 @@ fn measure_switch() -> Result<()> {
     Ok(())
 }
 
-/// Prints the time from the start of a switch until the new broker admits clients.
+/// Prints the time from the start of a cutover until the new broker admits clients.
 fn measure_pause(old: Addresses, kind: &str, messages: u64) -> Result<()> {
     fill_queue(
         old.amqp,
@@ -58,13 +58,13 @@ fn measure_pause(old: Addresses, kind: &str, messages: u64) -> Result<()> {
     old.prepare(&broker)?;
     broker.put(
         MIGRATION,
-        &json!({"step": "switch", "max_pause_seconds": 3_600}),
+        &json!({"step": "cutover", "max_pause_seconds": 3_600}),
     )?;
     let begin = Instant::now();
     let mut memory = 0;
     wait_until(10 * HANG, || {
         memory = memory.max(broker.resident_bytes()? >> 20);
-        Ok(broker.has_logged("Switched"))
+        Ok(broker.has_logged("drained"))
     })?;
     let pause = begin.elapsed();
     eprintln!(

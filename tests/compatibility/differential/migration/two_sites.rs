@@ -136,7 +136,7 @@ fn sites_that_federated_each_other_get_each_event_once() -> Result<()> {
         let directory = DataDirectory::new()?;
         let broker = Broker::start(&directory)?;
         moving.rabbitmq.prepare(&broker)?;
-        step(&broker, "switch")?;
+        step(&broker, "cutover")?;
         moving.entrance.lead_to(&[broker.address]);
         check_both_get_each_event_once([Addresses::of(&broker), staying.rabbitmq])
     })

@@ -1,4 +1,4 @@
-//! Tenants move from the MessageQueue `old` to `new`, back, and there again.
+//! Tenants move from the MessageQueue `old` to `new`.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -15,6 +15,8 @@ use crate::step;
 
 /// Namespace of both MessageQueues.
 const GROWTH: &str = "growth";
+
+const MIGRATION: &str = "migration/move";
 
 /// Prints the messages of the queue `bread`.
 const CONSUMER: &str = "
@@ -49,52 +51,42 @@ pub(crate) fn check_migration(kubernetes: &Kubernetes) -> Result<()> {
     step("the plan keeps limits, and subscribers together", || {
         new.replicas()
             .patch(&json!({"namespaceLimits": {"queues": 1}}))?;
-        new.migrate(&json!({"messageQueue": old.name, "vhosts": [bakery.name]}))?;
-        new.wait_for_cut_over("SourceUnusable", "sets max-queues to 1")?;
+        new.start_migration(old, bakery)?;
+        new.wait_for_reason("Blocked", "sets max-queues to 1")?;
         new.replicas().patch(&json!({"namespaceLimits": null}))?;
-        new.wait_for_cut_over("SourceUnusable", "'cafe' subscribes to 'bakery'")
+        new.wait_for_reason("Blocked", "'cafe' subscribes to 'bakery'")
     })?;
     step("a tenant learns of a refused pod and of a blocker", || {
         cafe.apply(&waiting_pod(new))?;
-        new.migrate(&json!({"vhosts": [bakery.name, cafe.name], "step": "Switch"}))?;
+        new.migrate(&json!({"vhosts": [bakery.name, cafe.name], "step": "Cutover"}))?;
         cafe.wait_for("queue/copies", "AwaitingMigration")?;
         cafe.kubectl(&["delete", "pod/consumer"])?;
         cafe.patch("queue/copies", &json!({"paused": true}))?;
         cafe.wait_for("queue/copies", "MigrationBlocked")?;
         cafe.patch("queue/copies", &json!({"paused": false}))
     })?;
-    step("the switch waits for objects and pods", || {
-        new.wait_for_cut_over("AwaitingTenants", "Queue cafe/copies")?;
+    step("the cutover waits for objects and pods", || {
+        new.wait_for_reason("AwaitingTenants", "Queue cafe/copies")?;
         bakery.apply(&waiting_pod(old))?;
         new.be_named_by(cafe)?;
-        new.wait_for_cut_over("AwaitingTenants", "pod bakery/consumer")?;
+        new.wait_for_reason("AwaitingTenants", "pod bakery/consumer")?;
         old.bake("2")?;
         bakery.kubectl(&["delete", "pod/consumer"])?;
-        new.wait_for_cut_over("Complete", "")?;
+        new.wait_for_reason("StepComplete", "")?;
         bakery.wait_for("queue/bread", "Declared")?;
         new.bake("3")?;
         new.wait_for_messages(3)
     })?;
-    step("the undo waits for pods", || {
-        bakery.apply(&waiting_pod(new))?;
-        new.migrate(&json!({"step": "Undo"}))?;
-        new.wait_for_cut_over("AwaitingTenants", "pod bakery/consumer")?;
-        bakery.kubectl(&["delete", "pod/consumer"])?;
-        new.wait_for_phase("Undone")?;
-        bakery.wait_for("queue/bread", "AwaitingMigration")?;
-        old.bake("4")?;
-        old.wait_for_messages(4)
-    })?;
     step("the tenants move for good", || {
-        new.switch_and_finish([bakery, cafe])?;
+        new.finish([bakery, cafe])?;
         old.wait_for_rows(&["list_vhosts"], "bakery", &[])?;
         old.wait_for_rows(&["list_users"], "system:", &[])?;
-        new.wait_for_messages(4)?;
+        new.wait_for_messages(3)?;
         bakery.apply(&consumer_pod(new))?;
         let ended = "--for=jsonpath={.status.containerStatuses[0].state.terminated.exitCode}";
         bakery.kubectl(&["wait", ended, "pod/consumer", TIMEOUT])?;
         let output = bakery.kubectl(&["logs", "consumer", "-c", "python"])?;
-        ensure!(output.lines().eq(["1", "2", "3", "4"]), "{output}");
+        ensure!(output.lines().eq(["1", "2", "3"]), "{output}");
         Ok(())
     })?;
     step("the new broker deletes what a Queue no longer has", || {
@@ -134,30 +126,31 @@ pub(crate) fn check_moving_shop(kubernetes: &Kubernetes) -> Result<()> {
         shop.kubectl(&["scale", "deployment/storefront", "--replicas=1"])?;
         wait_for_shipments(shop)
     })?;
-    new.migrate(&json!({"messageQueue": old.name, "vhosts": [shop.name], "step": "Prepare"}))?;
+    new.start_migration(old, shop)?;
+    new.migrate(&json!({"step": "Prepare", "accept": ["message-ttl"]}))?;
     new.wait_for_phase("Prepared")?;
-    for (name, serving, phase) in [
-        ("Switch", new, "Switched"),
-        ("Undo", old, "Undone"),
-        ("Switch", new, "Switched"),
-    ] {
-        step(name, || {
-            new.migrate(&json!({ "step": name }))?;
-            serving.be_named_by(shop)?;
-            let labels = json!({"warrenmq.dev/connect": serving.label()});
-            for part in ["worker", "storefront", "fulfilment"] {
-                let template = json!({"template": {"metadata": {"labels": labels}}});
-                shop.patch(&format!("deployment/{part}"), &template)?;
-            }
-            new.wait_for_phase(phase)?;
-            wait_for_shipments(shop)?;
-            let replicas = old.replicas();
-            replicas.kill(&replicas.leader()?)?;
-            replicas.wait_for(3)
-        })?;
-    }
+    let kill_leader = |broker: Broker<'_>| {
+        let replicas = broker.replicas();
+        replicas.kill(&replicas.leader()?)?;
+        replicas.wait_for(3)
+    };
+    kill_leader(new)?;
+    step("the shop cuts over", || {
+        new.migrate(&json!({"step": "Cutover"}))?;
+        new.be_named_by(shop)?;
+        let labels = json!({"warrenmq.dev/connect": new.label()});
+        for part in ["worker", "storefront", "fulfilment"] {
+            let template = json!({"template": {"metadata": {"labels": labels}}});
+            shop.patch(&format!("deployment/{part}"), &template)?;
+        }
+        kill_leader(old)?;
+        new.wait_for_phase("Drained")?;
+        wait_for_shipments(shop)?;
+        kill_leader(old)?;
+        kill_leader(new)
+    })?;
     step("the migration is finished", || {
-        new.switch_and_finish([shop])?;
+        new.finish([shop])?;
         old.kubectl(&["delete", "mq", old.name, TIMEOUT])?;
         wait_for_shipments(shop)
     })?;
@@ -260,17 +253,28 @@ impl<'a> Broker<'a> {
         Ok(())
     }
 
-    fn migrate(self, from: &Value) -> Result<()> {
-        self.replicas().patch(&json!({ "migrateFrom": from }))
+    /// Creates the Migration into this MessageQueue, with the step Plan.
+    fn start_migration(self, source: Self, tenant: Tenant<'_>) -> Result<()> {
+        let migration = json!({
+            "apiVersion": "warrenmq.dev/v1alpha1",
+            "kind": "Migration",
+            "metadata": {"name": "move", "namespace": GROWTH},
+            "spec": {"messageQueue": {"name": self.name}, "source": {"messageQueue": {"name": source.name}}, "vhosts": [tenant.name]},
+        });
+        self.kubernetes.apply(&migration.to_string()).map(drop)
     }
 
-    /// Completes the migration, waits until all objects of the tenants have their new home, and removes `spec.migrateFrom`.
-    fn switch_and_finish<const N: usize>(self, tenants: [Tenant<'_>; N]) -> Result<()> {
-        self.migrate(&json!({"step": "Switch"}))?;
-        self.wait_for_cut_over("Complete", "")?;
+    /// Changes the Migration's spec.
+    fn migrate(self, spec: &Value) -> Result<()> {
+        let patch = json!({ "spec": spec }).to_string();
+        self.kubectl(&["patch", MIGRATION, "--type=merge", "-p", &patch])
+            .map(drop)
+    }
+
+    /// Finishes the migration, and waits until all objects of the tenants have their new home.
+    fn finish<const N: usize>(self, tenants: [Tenant<'_>; N]) -> Result<()> {
         self.migrate(&json!({"step": "Finish"}))?;
         self.wait_for_phase("Finished")?;
-        self.migrate(&Value::Null)?;
         let is_home = format!("--for=jsonpath={{.status.messageQueue.name}}={}", self.name);
         for tenant in tenants {
             tenant.kubectl(&["wait", &is_home, "queues,queueaccesses", "--all", TIMEOUT])?;
@@ -279,14 +283,14 @@ impl<'a> Broker<'a> {
     }
 
     fn wait_for_phase(self, phase: &str) -> Result<()> {
-        self.wait_for_status(|status| status["migration"]["phase"] == phase)
+        self.wait_for_status(|status| status["phase"] == phase)
     }
 
-    fn wait_for_cut_over(self, reason: &str, words: &str) -> Result<()> {
+    fn wait_for_reason(self, reason: &str, words: &str) -> Result<()> {
         self.wait_for_status(|status| {
             let mut conditions = status["conditions"].as_array().into_iter().flatten();
             conditions.any(|it| {
-                it["type"] == "CutOver"
+                it["type"] == "Ready"
                     && it["reason"] == reason
                     && it["message"].to_string().contains(words)
             })
@@ -294,14 +298,13 @@ impl<'a> Broker<'a> {
     }
 
     fn wait_for_status(self, is_it: impl Fn(&Value) -> bool) -> Result<()> {
-        let queue = format!("mq/{}", self.name);
         retry(KUBERNETES_HANG, || {
             let found: Value =
-                serde_json::from_str(&self.kubectl(&["get", &queue, "-o", "json"])?)?;
+                serde_json::from_str(&self.kubectl(&["get", MIGRATION, "-o", "json"])?)?;
             ensure!(is_it(&found["status"]), "{}", found["status"]);
             Ok(())
         })
-        .with_context(|| state_of(self.kubernetes, GROWTH, &queue))
+        .with_context(|| state_of(self.kubernetes, GROWTH, MIGRATION))
     }
 
     /// Publishes a message for both tenants.

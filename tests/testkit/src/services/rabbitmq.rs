@@ -253,6 +253,7 @@ impl Server {
     pub fn start_with_management_and(chroot: &Chroot, config: &str) -> Result<Self> {
         Self::start_with_plugins(
             chroot,
+            data_directory()?,
             config,
             "rabbitmq_shovel_management,rabbitmq_consistent_hash_exchange",
         )
@@ -263,11 +264,32 @@ impl Server {
     /// # Errors
     /// As for [`Self::start`].
     pub fn start_with_federation(chroot: &Chroot) -> Result<Self> {
-        Self::start_with_plugins(chroot, "", "rabbitmq_federation_management,rabbitmq_shovel")
+        Self::start_with_plugins(
+            chroot,
+            data_directory()?,
+            "",
+            "rabbitmq_federation_management,rabbitmq_shovel",
+        )
     }
 
-    fn start_with_plugins(chroot: &Chroot, config: &str, plugins: &str) -> Result<Self> {
+    /// Starts RabbitMQ with its management API and one static shovel, whose `settings` are Erlang terms.
+    ///
+    /// # Errors
+    /// As for [`Self::start`].
+    pub fn start_with_static_shovel(chroot: &Chroot, settings: &str) -> Result<Self> {
         let directory = data_directory()?;
+        let config = format!("[{{rabbitmq_shovel, [{{shovels, [{{fixed, [{settings}]}}]}}]}}].\n");
+        std::fs::write(directory.path().join("advanced.config"), config)
+            .context("write advanced.config")?;
+        Self::start_with_plugins(chroot, directory, "", "rabbitmq_shovel_management")
+    }
+
+    fn start_with_plugins(
+        chroot: &Chroot,
+        directory: TempDir,
+        config: &str,
+        plugins: &str,
+    ) -> Result<Self> {
         std::fs::write(
             directory.path().join("enabled_plugins"),
             format!("[rabbitmq_management,{plugins}].\n"),
@@ -304,6 +326,7 @@ impl Server {
             port("RABBITMQ_NODE_PORT", node),
             port("RABBITMQ_DIST_PORT", dist),
             "RABBITMQ_ENABLED_PLUGINS_FILE=/mnt/data/enabled_plugins".to_owned(),
+            "RABBITMQ_ADVANCED_CONFIG_FILE=/mnt/data/advanced.config".to_owned(),
         ];
         let mut command = chroot.server(directory.path(), &ports);
         command

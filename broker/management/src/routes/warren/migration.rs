@@ -1,11 +1,11 @@
-//! The migration from another broker.
+//! Migration from another broker.
 
 use std::sync::Arc;
 
 use axum::http::StatusCode;
 use serde_json::json;
 use tracing::Instrument;
-use warren_migration::{Settings, StepRequest};
+use warren_contract::migration::{PATH, SourceSettings, StepRequest};
 
 use crate::limits::IMPORT_TIMEOUT;
 use crate::request::ApiRequest;
@@ -15,34 +15,41 @@ use crate::route_types::{Access, ResponseSize, Route, get, post, put};
 
 pub(crate) const ROUTES: &[Route] = &[
     get(
-        "/api/warren/migration",
+        PATH,
         Access::Monitoring,
         ResponseSize::List,
-        "The progress of the migration from another broker, for each queue, or `null` if there is none.",
+        "The status of the migration from another broker, or `null` if there is none.",
         Sync(show),
     ),
     put(
-        "/api/warren/migration",
+        PATH,
         Access::Administrator,
-        "Request a `step` of the migration: `prepare`, `switch`, `undo` or `finish`. The first one needs the `source`, as for the plan. \
-         Optional: `max_pause_seconds`, and `force` for `finish`. With the `revision` of a status, or an empty one for none, \
-         the request fails if the step, the source, the virtual hosts or the losses have changed since then, or an undo has ended.",
+        "Request a `step`: `prepare`, `cutover`, `abort` or `finish`. The first one needs a `source`, in the format of the plan's \
+         body. Optional: `accept` (names of risks), `max_pause_seconds`, and `force` for `finish`. With the `revision` of a status, \
+         the request fails if the migration has changed since.",
         Async(|request| Box::pin(request_step(request))),
     )
     .with_timeout(IMPORT_TIMEOUT),
     post(
         "/api/warren/migration/plan",
         Access::Administrator,
-        "The plan for a migration from the broker at `management_uri`, with `username` and `password`. \
-         Optional: `vhosts`, `amqp_uri` and `ca_certificates`. It changes no broker.",
+        "Plan a migration from the broker at `management_uri`, with an administrator's `username` and `password`. \
+         Optional: `vhosts`, `amqp_uri` and `ca_certificates`. Changes neither broker.",
         Async(|request| Box::pin(plan(request))),
+    )
+    .with_timeout(IMPORT_TIMEOUT),
+    put(
+        "/api/warren/migration/source",
+        Access::Administrator,
+        "Update the source's address, and recreate the migration's temporary user there. Takes the same body as the plan.",
+        Async(|request| Box::pin(set_source(request))),
     )
     .with_timeout(IMPORT_TIMEOUT),
 ];
 
 fn show(request: &ApiRequest) -> ApiResult {
     let migration = &request.handles.migration;
-    // A migration asks its source in this way.
+    // This is how a migration checks that its source isn't this broker.
     if request.query.get("caller") == Some(&format!("{:x}", migration.instance)) {
         return Err(ApiError::new(
             StatusCode::CONFLICT,
@@ -54,28 +61,34 @@ fn show(request: &ApiRequest) -> ApiResult {
 }
 
 async fn plan(request: ApiRequest) -> ApiResult {
-    let settings: Settings = request.json()?;
-    let plan = request
-        .handles
-        .migration
-        .plan(settings)
-        .await
-        .map_err(refused)?;
-    Ok(ApiResponse::Json(json!(plan)))
+    let settings: SourceSettings = request.json()?;
+    let plan = request.handles.migration.plan(&settings).await;
+    Ok(ApiResponse::Json(json!(plan.map_err(refused)?)))
 }
 
 async fn request_step(mut request: ApiRequest) -> ApiResult {
     let step: StepRequest = request.json()?;
-    // The first copied user would replace it.
+    // Otherwise the first copied user would replace the built-in one.
     request.store_built_in_user().await?;
     let migration = Arc::clone(&request.handles.migration);
     let user = Arc::clone(request.caller.identity.name());
-    // The task completes the request even if the client disconnects.
-    tokio::spawn(async move { migration.request(step, &user).await }.in_current_span())
-        .await
-        .map_err(|_| ApiError::stopping())?
-        .map_err(refused)?;
+    run_to_completion(async move { migration.request(&step, &user).await }).await?;
     show(&request)
+}
+
+async fn set_source(request: ApiRequest) -> ApiResult {
+    let settings: SourceSettings = request.json()?;
+    let migration = Arc::clone(&request.handles.migration);
+    run_to_completion(async move { migration.set_source(&settings).await }).await?;
+    show(&request)
+}
+
+/// Runs a change in its own task, so that a client that disconnects can't interrupt it.
+async fn run_to_completion(
+    change: impl Future<Output = anyhow::Result<()>> + Send + 'static,
+) -> Result<(), ApiError> {
+    let result = tokio::spawn(change.in_current_span()).await;
+    result.map_err(|_| ApiError::stopping())?.map_err(refused)
 }
 
 fn refused(error: anyhow::Error) -> ApiError {

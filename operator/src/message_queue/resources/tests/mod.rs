@@ -88,6 +88,7 @@ fn plan_of(manifest: &str) -> Plan {
         lacks_default_user: false,
         broker_names,
         tls,
+        migrations: Vec::new(),
         issuer_config_maps,
         apis: InstalledApis::all(),
     };

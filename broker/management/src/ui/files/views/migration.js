@@ -3,7 +3,7 @@
 import { get, send } from '../api.js';
 import { ask } from '../dialog.js';
 import { element } from '../elements.js';
-import { filled, folded, numberField, row, textArea, textField } from '../fields.js';
+import { checkbox, filled, folded, numberField, row, textArea, textField } from '../fields.js';
 import { count, counted, duration, listed } from '../format.js';
 import {
   actions,
@@ -25,20 +25,25 @@ import { problemList } from './problems.js';
 const TARGET = 'warren/migration';
 
 const SERVING = {
-  source: 'The clients have to use the source.',
+  source: 'The source serves the clients.',
   neither: 'Clients wait while the backlog moves.',
   destination: 'This broker serves the clients.',
 };
 
-const USERS_ARE_COPIED =
-  'Copied users get their tags, limits and permissions from the source again. Those that you have deleted here return. A password that you have changed here stays, unless it has also changed at the source.';
+/** For each phase: the step that leads to it, and the steps that can follow. */
+const PHASES = {
+  prepared: { step: 'prepare', next: ['Cutover', 'Abort'] },
+  closing: { step: 'cutover', next: ['Abort'] },
+  moving: { step: 'cutover', next: ['Abort'] },
+  draining: { step: 'cutover', next: [] },
+  drained: { step: 'cutover', next: ['Finish'] },
+  finished: { step: 'finish', next: [] },
+  returning: { step: 'abort', next: [] },
+  reopening: { step: 'abort', next: [] },
+  aborted: { step: 'abort', next: ['Finish'] },
+};
 
-const ALL_VHOSTS_MOVE = 'All virtual hosts of the source move, also those that it has got since the last copy.';
-
-/** The steps that can follow each step. */
-const NEXT_STEPS = { prepare: ['Switch', 'Undo'], switch: ['Undo', 'Finish'], undo: ['Switch', 'Finish'], finish: [] };
-
-/** The last `plan` with its `source`. That has a password, so it stays only while this view is in front. */
+/** The last `plan` with its `source`. That includes a password, so it is dropped when the user leaves this view. */
 let planned = null;
 addEventListener('hashchange', () => {
   planned = null;
@@ -54,42 +59,42 @@ export const migration = {
     status && progress(status, place),
     !status &&
       !planned &&
-      empty('No migration runs. It moves virtual hosts with their messages from RabbitMQ or Warren to this broker.'),
-    hint('If a MessageQueue has spec.migrateFrom, request the steps there.'),
+      empty('No migration is running. A migration moves virtual hosts and their messages here from RabbitMQ or another Warren.'),
+    hint('On Kubernetes, use a Migration resource instead.'),
   ],
 };
 
 /** Returns a notice about the virtual hosts that a migration has copied from a source that still serves them, or null. */
 export async function loadCopyNotice(signal) {
-  const status = await get(TARGET, { columns: 'serving,step,vhosts' }, signal);
-  if (status?.serving !== 'source' || !status.vhosts.length) return null;
+  const status = await get(TARGET, { columns: 'phase,vhosts' }, signal);
+  if (!['prepared', 'aborted'].includes(status?.phase) || !status.vhosts.length) return null;
   const copy = `A migration has copied the definitions and users of ${listed(status.vhosts, 'virtual host')} from another broker.`;
-  if (status.step === 'undo')
-    return `${copy} After the undo, the copy does not follow changes there, so revoke access on both brokers.`;
-  return `${copy} Change them there: it can overwrite changes here until the switch.`;
+  if (status.phase === 'aborted') return `${copy} It was aborted, so the copy is no longer updated. Finish it to delete the copy.`;
+  return `${copy} Make changes there, because they overwrite changes here until the cutover.`;
 }
 
 function stepButtons(status) {
-  const steps = status ? NEXT_STEPS[status.step] : [];
-  if (!steps.length) return button('Plan a migration', plan, { class: 'primary' });
-  // A repetition changes the maximum pause, and tries the queues again that have failed.
-  const current = { switch: 'Switch', undo: 'Undo' }[status.step];
+  const planButton = button('Plan a migration', plan, { class: 'primary' });
+  if (!status || status.phase === 'finished') return planButton;
+  const { step, next } = PHASES[status.phase];
+  // Repeating a step changes the maximum pause, and retries the queues that have failed.
+  const current = { cutover: 'Cutover', abort: 'Abort' }[step];
   return actions(
-    current && !status.complete && button(`Repeat the ${status.step}`, () => requestStep(current, status)),
-    steps.map((label) => button(label, () => requestStep(label, status))),
-    button('Change the login', () => changeLogin(status)),
+    current && !status.complete && button(`Repeat the ${step}`, () => requestStep(current, status)),
+    next.map((label) => button(label, () => requestStep(label, status))),
+    status.phase === 'aborted' ? planButton : button('Update the source', () => updateSource(status)),
   );
 }
 
-function progress({ source, vhosts, step, phase, serving, problem, complete, losses, warnings, queues }, place) {
+function progress({ source, vhosts, phase, serving, problem, complete, losses, warnings, queues }, place) {
   const page = pageOf(
     queues.filter(({ messages, reason }) => messages !== 0 || reason),
     place.query,
   );
   let severity = complete ? 'fine' : 'notice';
   if (problem || losses.length) severity = 'critical';
-  let outcome = `The step ${step} is ${complete ? 'complete' : 'not complete'}.`;
-  if (losses.length) outcome = complete ? 'Messages are lost.' : `Messages are lost. ${outcome}`;
+  let outcome = `The step ${PHASES[phase].step} is ${complete ? 'complete' : 'not complete'}.`;
+  if (losses.length) outcome = complete ? 'Messages were lost.' : `Messages were lost. ${outcome}`;
   return [
     diagnosis({ severity, explanation: `${outcome} ${SERVING[serving]}`, remedy: problem }),
     pairs({ Source: source, 'Virtual hosts': vhosts.join(', '), Phase: phase }),
@@ -116,7 +121,7 @@ function loginFields(known = {}) {
       value: known.management_uri,
       required: true,
       placeholder: 'http://old-rabbitmq:15672',
-      help: 'The switch must not change where this address leads.',
+      help: 'It must still lead to the source after the cutover.',
     }),
     row(
       textField('Administrator', 'username', { value: known.username, required: true }),
@@ -140,13 +145,13 @@ function readSource({ management_uri: address, ...values }, vhosts) {
 function plan() {
   ask({
     title: 'Plan a migration',
-    consequence: 'The plan changes no broker.',
+    consequence: 'Planning changes neither broker, and the password is never stored.',
     fields: [
       loginFields(planned?.source),
       textArea('Virtual hosts', 'vhosts', {
         value: planned?.source.vhosts.join('\n'),
         rows: 2,
-        help: 'One in each line. An empty field selects all.',
+        help: 'One per line. Leave it empty to migrate all.',
       }),
       folded('AMQP port and TLS', amqpFields(planned?.source)),
     ],
@@ -158,31 +163,36 @@ function plan() {
   });
 }
 
-function changeLogin({ revision, step, source: address, partial, vhosts }) {
+function updateSource({ source: address }) {
   ask({
-    title: 'Change the login for the source',
-    consequence: `This replaces all these settings, and repeats the step ${step}. If the plan had an AMQP URI or CA certificates, enter them again.`,
+    title: 'Update the source',
+    consequence:
+      'This changes the address of the source, and recreates the migration’s temporary user there. If the plan had an AMQP URI or CA certificates, enter them again.',
     fields: [loginFields({ management_uri: address }), amqpFields()],
     action: 'Save',
     async run(values) {
-      await send('PUT', TARGET, { revision, step, source: readSource(values, partial ? vhosts : []) });
-      return 'The login is saved.';
+      await send('PUT', `${TARGET}/source`, readSource(values, []));
+      return 'The source is updated.';
     },
   });
 }
 
-function planSection({ source, plan: { product, vhosts, users, seconds, warnings, blockers } }, status) {
+function planSection({ source, plan: { product, vhosts, users, seconds, warnings, risks, blockers } }, status) {
   const columns = ['Exchanges', 'Queues', 'Bindings', 'Policies', 'Messages', 'Connections'];
-  const prepareButton = button('Prepare', () => prepare(source, vhosts, status), { disabled: blockers.length > 0 });
+  const prepareButton = button('Prepare', () => prepare(source, vhosts, risks, status), { disabled: blockers.length > 0 });
   return section(
     [`Plan for ${product} at ${source.management_uri}`, prepareButton],
     problemList(blockers, 'blocker'),
+    problemList(
+      risks.map(({ name, description }) => `${name}: ${description}`),
+      'risk',
+    ),
     problemList(warnings, 'warning', 'warning'),
     table(
       ['Virtual host', ...columns.map((label) => `#${label}`)],
       vhosts.map((vhost) => [exactText(vhost.name), ...columns.map((label) => count(vhost[label.toLowerCase()]))]),
     ),
-    hint(`The backlog needs about ${duration(seconds)}.`),
+    hint(`Transferring the backlog will take about ${duration(seconds)}.`),
     copiedUsers(users),
   );
 }
@@ -198,50 +208,62 @@ function copiedUsers(users) {
   );
 }
 
-function prepare(source, vhosts, status) {
-  const isReplacement = status && status.step !== 'finish';
+/** Returns a required checkbox for each risk that isn't `accepted` yet. */
+function riskFields(risks, accepted = []) {
+  const open = new Set(risks.map(({ name }) => name).filter((name) => !accepted.includes(name)));
+  return [...open].map((name) =>
+    checkbox(`Accept the risk ${name}`, 'accept', {
+      value: name,
+      required: true,
+      help: risks
+        .filter((risk) => risk.name === name)
+        .map(({ description }) => `${description}.`)
+        .join(' '),
+    }),
+  );
+}
+
+function prepare(source, vhosts, risks, status) {
+  const isReplacement = status && status.phase !== 'finished';
   ask({
     title: 'Prepare the migration?',
     consequence:
-      'This broker copies the definitions and follows their changes. The copy refuses clients, and the source stays unchanged. Copied users keep their tags, so administrators can use this UI at once.',
+      'This broker creates a temporary administrator at the source, copies its definitions and keeps them in sync. The copy refuses clients. Copied users keep their tags, so the source’s administrators can use this UI at once.',
     sideEffects: isReplacement ? [`This replaces the migration of ${status.vhosts.join(', ')}.`] : [],
-    fields: pairs({ 'Virtual hosts': vhosts.map(({ name }) => name).join(', ') }),
+    fields: [pairs({ 'Virtual hosts': vhosts.map(({ name }) => name).join(', ') }), riskFields(risks)],
     action: 'Prepare',
-    async run() {
-      await send('PUT', TARGET, { revision: status?.revision ?? '', step: 'prepare', source });
+    async run(_, form) {
+      const accept = new FormData(form).getAll('accept');
+      await send('PUT', TARGET, { revision: status?.revision ?? '', step: 'prepare', source, accept });
       planned = null;
     },
   });
 }
 
-function consequence(step, status) {
-  if (step === 'switch')
-    return 'The source locks its clients out, and the backlog moves here. Point their address at this broker.';
-  if (step === 'undo' && status.step === 'prepare')
-    return 'This broker no longer follows the definitions of the source. Finish then deletes its copy.';
-  if (step === 'undo')
-    return 'This broker locks the clients out, and the backlog moves back. Point their address at the source. The policies and bindings of this broker can replace those of the source, even if you have changed them there.';
-  const losses = status.losses.length ? ' You accept the reported losses.' : '';
-  if (status.step === 'undo')
-    return `This deletes the copied virtual hosts on this broker, and the copied users that have no other virtual host here. The remaining copied users lose their tags.${losses}`;
-  return `This broker checks that the source is empty, and no longer uses it. No undo is possible afterwards. Then change the password of the source’s administrator on both brokers, because this one can have a copy of that user. Older files and backups of this broker contain the password.${losses}`;
-}
-
-function sideEffects(step, { phase, partial }) {
-  // A new switch begins with another copy of the definitions.
-  if (step !== 'switch' || !['prepared', 'undone'].includes(phase)) return [];
-  return partial ? [USERS_ARE_COPIED] : [ALL_VHOSTS_MOVE, USERS_ARE_COPIED];
+function consequence(step, { phase, losses }) {
+  if (step === 'cutover')
+    return 'Clients are locked out of the source, and the backlog moves here. Point them at this broker. Once it admits them, you can no longer abort.';
+  if (step === 'abort' && phase === 'prepared')
+    return 'This broker stops syncing the source’s definitions. Finish then deletes the copy.';
+  if (step === 'abort') return 'Messages that have moved go back, and the source readmits its clients. Point them at the source.';
+  const acceptance = losses.length ? ' You accept the reported losses.' : '';
+  if (phase === 'aborted') return `This deletes the copied virtual hosts and users from this broker.${acceptance}`;
+  return `This broker checks that the source is empty, closes its virtual hosts there, and deletes the temporary user.${acceptance}`;
 }
 
 function requestStep(label, status) {
   const step = label.toLowerCase();
-  const movesMessages = step === 'switch' || (step === 'undo' && status.step !== 'prepare');
+  const isPrepared = status.phase === 'prepared';
+  const beginsCutover = step === 'cutover' && isPrepared;
+  const movesMessages = step === 'cutover' || (step === 'abort' && !isPrepared);
   ask({
     title: `Request the step ${step}?`,
     consequence: consequence(step, status),
-    sideEffects: sideEffects(step, status),
+    sideEffects:
+      beginsCutover && !status.partial ? ['All of the source’s virtual hosts move, including any created since the last sync.'] : [],
     fields: [
       pairs({ Source: status.source, 'Virtual hosts': status.vhosts.join(', ') }),
+      beginsCutover && riskFields(status.risks, status.accepted),
       movesMessages &&
         numberField('Maximum pause in seconds', 'pause', {
           value: String(status.max_pause_seconds),
@@ -251,10 +273,11 @@ function requestStep(label, status) {
     ],
     action: label,
     isDangerous: true,
-    async run({ pause }) {
+    async run({ pause }, form) {
       await send('PUT', TARGET, {
         revision: status.revision,
         step,
+        accept: [...status.accepted, ...new FormData(form).getAll('accept')],
         max_pause_seconds: pause ? Number(pause) : undefined,
       });
     },
