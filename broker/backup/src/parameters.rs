@@ -15,6 +15,7 @@ use serde_json::{Value as Json, json};
 use tokio::sync::watch;
 use tracing::warn;
 use warren_config::{RestoreConfig, parse_time};
+use warren_contract::backup::{RestoreOrigin, Takeover};
 use warren_contract::names::{BACKUP_DIVERGED, BACKUP_LOSS, DEMOTED, RESTORED, SHOVELS_STOPPED};
 use warren_core::ConnectionId;
 use warren_core::session::MetadataRequest;
@@ -70,20 +71,6 @@ pub(crate) struct Restored {
 pub(crate) struct Predecessor {
     pub(crate) cluster: String,
     pub(crate) index: u64,
-}
-
-/// How a cluster came to start with another cluster's messages.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Takeover {
-    /// A manual restore. The other cluster may still be running.
-    Restore,
-    /// A standby was promoted with the other cluster's token, and has all of its messages.
-    Switchover,
-    /// A standby was promoted without a token.
-    Failover,
-    /// A new broker restored the backup at its own destination after the writer became unresponsive.
-    Automatic,
 }
 
 impl Restored {
@@ -251,15 +238,9 @@ impl Parameters {
             .is_some_and(|it| it.cluster == manifest.cluster && it.index == manifest.end.index)
     }
 
-    /// Returns the origin of a restored cluster: `source`, `time`, `takeover`, and any `corruption` or `missing_until`.
-    pub fn restored(&self, topology: &Topology) -> Option<Json> {
-        let mut value = find(topology, RESTORED, self.cluster_id)?;
-        let fields = value.as_object_mut()?;
-        fields.remove("cluster");
-        fields.remove("original");
-        fields.remove("settings");
-        fields.remove("predecessor");
-        Some(value)
+    /// Returns the backup that this cluster was restored from, if any.
+    pub fn restored(&self, topology: &Topology) -> Option<RestoreOrigin> {
+        serde_json::from_value(find(topology, RESTORED, self.cluster_id)?).ok()
     }
 
     /// Returns this cluster's id as it appears in backups. A restore or promotion creates a cluster with a new id.

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use futures::FutureExt;
-use serde_json::{Value as Json, json};
 use tokio::sync::{Notify, watch};
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::{info, warn};
 use warren_config::BackupConfig;
+use warren_contract::backup::{BackupState, BackupStatus};
 use warren_node::consensus::Consensus;
 use warren_node::lifecycle::Handles;
 use warren_node::node_log::backup_needs::{BackupNeeds, Kept};
@@ -184,32 +184,42 @@ impl Backup {
     }
 
     /// Returns the status for the management API.
-    pub fn to_json(&self) -> Json {
+    pub fn status(&self) -> BackupStatus {
         let state = self.state.borrow();
         let failure = state.last_failure.as_ref();
         let committed = self.consensus.read(Member::committed_end).last.index;
-        json!({
-            "destination": self.config.destination,
-            "state": state.name(),
-            "earliest": state.earliest.map(rfc3339),
-            "latest": state.archived.map(|recovery_point| rfc3339(recovery_point.time)),
-            "complete": state.corrupt.is_none() && state.has_uploaded(committed),
-            "lag_seconds": state.lag_seconds(),
-            "bytes": self.metrics.backup.bytes.get(),
-            "last_success": state.last_success.map(rfc3339),
-            "last_failure": failure.map(|(time, _)| rfc3339(*time)),
-            "last_failure_reason": failure.map(|(_, reason)| reason),
-            "last_verified": state.verified.map(rfc3339),
-            "last_full_backup": state.full_backup_started.map(rfc3339),
-            "full_backup_requested": (state.full_backup_requested > 0).then(|| rfc3339(state.full_backup_requested)),
-            "last_checked": state.surveyed.map(rfc3339),
-            "gaps": state.gaps,
-            "corruption": state.corruption,
-            "corrupt_records": state.has_corrupt_records,
-            "problem": self.metrics.problems.message(&[ProblemKind::BackupFailed, ProblemKind::BackupUnverified]),
-            "demotion_token": state.demotion.clone().and_then(Result::ok),
-            "demotion_failure": state.demotion.clone().and_then(Result::err),
-        })
+        BackupStatus {
+            destination: self.config.destination.clone(),
+            state: state.summary(),
+            earliest: state.earliest.map(rfc3339),
+            latest: state
+                .archived
+                .map(|recovery_point| rfc3339(recovery_point.time)),
+            complete: state.corrupt.is_none() && state.has_uploaded(committed),
+            lag_seconds: state.lag_seconds(),
+            bytes: self.metrics.backup.bytes.get(),
+            last_success: state.last_success.map(rfc3339),
+            last_failure: failure.map(|(time, _)| rfc3339(*time)),
+            last_failure_reason: failure.map(|(_, reason)| reason.clone()),
+            last_verified: state.verified.map(rfc3339),
+            last_full_backup: state.full_backup_started.map(rfc3339),
+            full_backup_requested: (state.full_backup_requested > 0)
+                .then(|| rfc3339(state.full_backup_requested)),
+            last_checked: state.surveyed.map(rfc3339),
+            gaps: state.gaps.clone(),
+            corruption: state.corruption.clone(),
+            corrupt_records: state.has_corrupt_records,
+            problem: self
+                .metrics
+                .problems
+                .message(&[ProblemKind::BackupFailed, ProblemKind::BackupUnverified]),
+            demotion_token: state.demotion.clone().and_then(Result::ok),
+            demotion_failure: state
+                .demotion
+                .clone()
+                .and_then(Result::err)
+                .map(str::to_owned),
+        }
     }
 
     /// Records a recovery point ten times a second, and reports a lagging backup. Never returns.
@@ -494,17 +504,17 @@ impl State {
         })
     }
 
-    fn name(&self) -> &'static str {
+    fn summary(&self) -> BackupState {
         if self.is_refused {
-            "refused"
+            BackupState::Refused
         } else if self.failing.is_some() {
-            "failing"
+            BackupState::Failing
         } else if self.corrupt.is_some() {
-            "corrupt"
+            BackupState::Corrupt
         } else if self.last_success.is_some() {
-            "archiving"
+            BackupState::Archiving
         } else {
-            "starting"
+            BackupState::Starting
         }
     }
 }

@@ -6,6 +6,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use anyhow::{Context, ensure};
 use futures::TryStreamExt;
 use serde::Serialize;
+pub use warren_contract::backup::Gap;
 use warren_platform::wall_clock::rfc3339;
 
 use crate::bucket::{Bucket, CORRUPT, PARTS};
@@ -43,19 +44,6 @@ pub struct Summary {
     pub demotion_token: Option<String>,
     /// The periods that cannot be restored, oldest first.
     pub gaps: Vec<Gap>,
-}
-
-/// A period that cannot be restored. Both bounds are exclusive, so the times `after` and `before` can be.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Gap {
-    /// The last restorable time before the gap, in RFC 3339. `None` if the gap extends to the start of the backup.
-    pub after: Option<String>,
-    /// The first restorable time after the gap, in RFC 3339. `None` if the gap extends to the end of the backup.
-    pub before: Option<String>,
-    /// The cause, such as the name of a corrupt object.
-    pub reason: String,
-    /// Whether the cause is corruption: the store lost or altered an object, or was sent corrupt records.
-    pub corrupt: bool,
 }
 
 /// How thoroughly a survey checks the parts.
@@ -161,22 +149,6 @@ impl Survey {
             0 => first.to_string(),
             more => format!("{first}; {more} later periods are also corrupt"),
         })
-    }
-}
-
-impl std::fmt::Display for Gap {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let period = match (&self.after, &self.before) {
-            (Some(after), Some(before)) => format!("between {after} and {before}"),
-            (Some(after), None) => format!("after {after}"),
-            (None, Some(before)) => format!("before {before}"),
-            (None, None) => "at all".to_owned(),
-        };
-        write!(
-            formatter,
-            "no recovery point {period} can be restored, because {}",
-            self.reason
-        )
     }
 }
 

@@ -12,6 +12,7 @@ use http_body_util::Full;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use warren_config::Config;
 use warren_contract::local_access::{LOCAL_TOKEN_HEADER, LocalAccess};
@@ -143,6 +144,17 @@ impl<'a> Call<'a> {
         CommandError::new(self.purpose, code, reason, hint)
     }
 
+    /// Decodes the response to this request.
+    pub(crate) fn decode<T: DeserializeOwned>(
+        &self,
+        response: &Response<Bytes>,
+    ) -> Result<T, CommandError> {
+        serde_json::from_slice(response.body()).map_err(|error| {
+            let reason = format!("unexpected response: {error}");
+            self.error(1, reason, "check that --url points to the management API")
+        })
+    }
+
     /// Like [`Self::error`], for failures after which a write may still have taken effect.
     fn unknown_outcome(
         &self,
@@ -241,6 +253,11 @@ impl ManagementClient {
         self.call_accepting(call, StatusCode::OK)
     }
 
+    /// Like [`Self::call`], but decodes the response.
+    pub(crate) fn fetch<T: DeserializeOwned>(&self, call: &Call<'_>) -> Result<T, CommandError> {
+        call.decode(&self.call(call)?)
+    }
+
     /// Like [`Self::call`], but treats the status `accepted` as a success too.
     pub(crate) fn call_accepting(
         &self,
@@ -256,20 +273,15 @@ impl ManagementClient {
     }
 
     /// Fetches a list, or returns `None` if the user lacks the required tag.
-    pub(crate) fn list_if_permitted(
+    pub(crate) fn list_if_permitted<T: DeserializeOwned>(
         &self,
         call: &Call<'_>,
-    ) -> Result<Option<Vec<Value>>, CommandError> {
+    ) -> Result<Option<Vec<T>>, CommandError> {
         let response = self.call_accepting(call, StatusCode::UNAUTHORIZED)?;
-        match json(&response) {
-            Value::Array(items) => Ok(Some(items)),
-            _ if response.status() == StatusCode::UNAUTHORIZED => Ok(None),
-            _ => Err(call.error(
-                1,
-                "the response is not a list",
-                "check that --url points to the management API",
-            )),
+        if response.status() == StatusCode::UNAUTHORIZED {
+            return Ok(None);
         }
+        call.decode(&response).map(Some)
     }
 
     /// Makes a request and returns the response, whatever its status.

@@ -1,7 +1,11 @@
-//! The names and formats on which a node and its command line agree.
+//! The API types, names and formats that the broker shares with its CLI and operator.
 //!
-//! Both import this crate, so that the command line builds without the server. It imports no other crate of Warren. The two sides can
-//! be of different releases, so change a format only as CONTRIBUTING.md describes.
+//! This crate imports no other Warren crate, so clients build without the server. The two sides can be of different releases, so
+//! change a format only as CONTRIBUTING.md describes. For the types of `/api/warren`, that means:
+//!
+//! - Responses ignore unknown fields. A field that you add needs a default, because older brokers don't send it.
+//! - An enum in a response has an `Unknown` variant, unless a client can't safely go on without understanding the value.
+//! - Doc comments end up in `docs/reference/openapi.json`, which `tests/openapi.rs` in `warren-management` generates.
 //!
 //! # Modules
 //!
@@ -9,11 +13,27 @@
 //!
 //! | modules | contain |
 //! | --- | --- |
-//! | `migration`, `local_access`, `survey`, `names`, `node`, `scaling` | the migration API; the token for commands on a node's host; the state of a cluster without a leader; names of objects; the node's name; the reasons for scaling |
+//! | `backup`, `drains`, `history`, `members`, `migration`, `queue_restore`, `queues`, `scaling`, `session`, `statistics`, `topology` | the requests and responses of `/api/warren` |
+//! | `declared`, `problems` | API types that other responses embed |
+//! | `local_access`, `survey`, `names`, `node` | the token for commands on a node's host; the state of a cluster without a leader; names of objects; the node's name |
 
+pub mod backup;
+pub mod declared;
+pub mod drains;
+pub mod history;
 pub mod local_access;
+pub mod members;
 pub mod migration;
 pub mod names;
 pub mod node;
+pub mod problems;
+pub mod queue_restore;
+pub mod queues;
 pub mod scaling;
+pub mod session;
+pub mod statistics;
 pub mod survey;
+pub mod topology;
+
+#[cfg(test)]
+mod tests;

@@ -2,6 +2,9 @@
 
 use std::sync::LazyLock;
 
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
 /// The RabbitMQ version whose management API and metrics the node imitates. Tools choose their
 /// requests by it.
 pub const RABBITMQ_VERSION: &str = "4.3.6";
@@ -13,4 +16,19 @@ pub fn name() -> &'static str {
         format!("warren@{}", uname.nodename().to_string_lossy())
     });
     &NAME
+}
+
+/// The response of `/api/warren/node`: the node that the client connected to, with all the fields of RabbitMQ's `/api/nodes`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ContactedNode {
+    /// Such as `warren@orders-2`.
+    pub name: String,
+    /// As in RabbitMQ's `/api/overview`.
+    pub listeners: Vec<Value>,
+    /// As in RabbitMQ's `/api/nodes/{name}/memory`.
+    pub memory: Map<String, Value>,
+    /// RabbitMQ's other fields.
+    #[serde(flatten)]
+    pub other: Map<String, Value>,
 }

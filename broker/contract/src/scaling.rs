@@ -1,29 +1,224 @@
-//! The reasons for which the operator scales consumers.
+//! The operator's autoscaling report, and the reasons for a replica count.
 
-/// Returns a sentence for a reason of the operator. Problems have their own message.
-pub fn explanation(reason: &str) -> Option<&'static str> {
-    Some(match reason {
-        "Idle" => "the queue is empty",
-        "Paused" => "the consumer or its queue is paused, so messages start no pods",
-        "CoolingDown" => "the queue is empty, and the cooldown has not passed yet",
-        "Depth" => "the number follows from the length of the queue and depthPerReplica",
-        "Backlog" => {
-            "this many pods complete the backlog within drainWithin, or make up for pods that do not consume"
+use serde::de::value::{Error, StrDeserializer};
+use serde::{Deserialize, Serialize};
+
+/// `PUT` takes a [`Report`], and `GET` lists [`ExplainedConsumer`]s.
+pub const PATH: &str = "/api/warren/scaling";
+
+/// All consumers that the operator scales.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct Report {
+    /// One entry per consumer and queue.
+    pub consumers: Vec<ScaledConsumer>,
+}
+
+/// An autoscaled consumer of one queue.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ScaledConsumer {
+    /// The consumer's name in the MessageQueue.
+    pub name: String,
+    /// The queue's virtual host.
+    pub vhost: String,
+    /// The queue's name.
+    pub queue: String,
+    /// Kind and name of the scaled object.
+    pub target: Option<String>,
+    /// The number of pods now.
+    pub current_replicas: u32,
+    /// The number of pods that the operator wants.
+    pub wanted_replicas: u32,
+    /// Why, such as `Backlog`. A string, so that the broker can pass on a newer operator's reasons.
+    pub reason: String,
+    /// What is wrong and how to fix it, if anything.
+    pub message: Option<String>,
+    /// The measured throughput of one pod.
+    pub messages_per_second_and_pod: Option<String>,
+}
+
+/// An autoscaled consumer, as the UI shows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ExplainedConsumer {
+    /// What the operator reported.
+    #[serde(flatten)]
+    pub consumer: ScaledConsumer,
+    /// The message, or else a sentence that explains the reason.
+    pub explanation: Option<String>,
+}
+
+/// Why a workload has its desired replica count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+pub enum Reason {
+    /// The queue has no messages.
+    Idle,
+    /// The consumer or its queue is paused, so messages start no pods.
+    Paused,
+    /// Sized by queue depth divided by `depthPerReplica`.
+    Depth,
+    /// Sized to clear the backlog within `drainWithin`.
+    Backlog,
+    /// Sized to keep up with the arrival rate.
+    Load,
+    /// Pods hold unacknowledged messages.
+    Unacked,
+    /// Messages wait, and the rate of a pod is not known yet.
+    Measuring,
+    /// The load needs more pods than `maxReplicas`.
+    MaxReplicas,
+    /// The load needs fewer pods than `minReplicas`.
+    MinReplicas,
+    /// Additional pods did not increase the throughput.
+    DownstreamSaturated,
+    /// The queue delivers to one consumer at a time.
+    SingleActiveConsumer,
+    /// More pods would wait for messages with the same ordering key.
+    OrderingKeys,
+    /// Waiting for a burst to end before scaling out.
+    Gathering,
+    /// Waiting out the scale-in stabilization window, or for the last scale-out to take effect.
+    Stabilizing,
+    /// Scale-in is waiting for the surplus pods to finish their messages.
+    Draining,
+    /// Scale-in is waiting for a rollout, during which we can't predict which pods would be removed.
+    RollingOut,
+    /// The queue is empty, but `cooldown` hasn't elapsed.
+    CoolingDown,
+    /// The broker sends no statistics.
+    StatisticsMissing,
+    /// A queue does not exist, or a pattern selects none.
+    QueueMissing,
+    /// A pattern selects more queues than the broker reports.
+    TooManyQueues,
+    /// The queue is a stream. It keeps consumed messages, so it has no backlog.
+    StreamQueue,
+    /// The target does not exist.
+    TargetMissing,
+    /// The target is already scaled for another MessageQueue or another set of Queues.
+    TargetTaken,
+    /// Another client, such as an HPA, keeps changing the replica count.
+    TargetContested,
+    /// The target's rollout has exceeded its progress deadline.
+    RolloutFailed,
+    /// Messages wait, pods are requested, and none of them consumes.
+    ConsumersMissing,
+    /// Requests to the scale subresource keep failing.
+    ScaleRefused,
+}
+
+impl Reason {
+    /// Problems that a user must solve. Each has a message.
+    pub const PROBLEMS: [Self; 10] = [
+        Self::StatisticsMissing,
+        Self::QueueMissing,
+        Self::TooManyQueues,
+        Self::StreamQueue,
+        Self::TargetMissing,
+        Self::TargetTaken,
+        Self::TargetContested,
+        Self::RolloutFailed,
+        Self::ConsumersMissing,
+        Self::ScaleRefused,
+    ];
+
+    /// Returns whether the reason is one of [`Self::PROBLEMS`].
+    pub fn is_problem(self) -> bool {
+        Self::PROBLEMS.contains(&self)
+    }
+
+    /// Returns whether the reason is a problem with the target. It is more severe than one with a queue.
+    pub fn is_about_target(self) -> bool {
+        matches!(
+            self,
+            Self::TargetMissing
+                | Self::TargetTaken
+                | Self::TargetContested
+                | Self::RolloutFailed
+                | Self::ScaleRefused
+        )
+    }
+
+    /// Parses a name from the status. Returns `None` for a reason that only a newer operator knows.
+    pub fn named(name: &str) -> Option<Self> {
+        Self::deserialize(StrDeserializer::<Error>::new(name)).ok()
+    }
+
+    /// Explains the reason in a sentence. Returns `None` for a problem, which comes with its own message.
+    pub fn explanation(self) -> Option<&'static str> {
+        Some(match self {
+            Self::Idle => "the queue is empty",
+            Self::Paused => "the consumer or its queue is paused, so messages start no pods",
+            Self::CoolingDown => "the queue is empty, and the cooldown has not passed yet",
+            Self::Depth => "the number follows from the length of the queue and depthPerReplica",
+            Self::Backlog => {
+                "this many pods complete the backlog within drainWithin, or make up for pods that do not consume"
+            }
+            Self::Load => "this many pods complete the messages that arrive",
+            Self::Unacked => "this many pods hold unacknowledged messages",
+            Self::Measuring => "the operator does not know yet how many messages a pod completes",
+            Self::MinReplicas => "minReplicas requests this number",
+            Self::MaxReplicas => "the queue needs more pods, but maxReplicas does not permit them",
+            Self::DownstreamSaturated => {
+                "more pods did not complete more messages, so another system is the limit"
+            }
+            Self::SingleActiveConsumer => "the queue serves one consumer at a time",
+            Self::OrderingKeys => "more pods would wait for messages with the same ordering key",
+            Self::Gathering => "a burst is arriving, whose size is not known yet",
+            Self::Stabilizing => {
+                "the load or the number of pods has just changed, so the next step waits"
+            }
+            Self::Draining => "fewer pods are sufficient, but the others still work on messages",
+            Self::RollingOut => "the target replaces its pods; the number changes afterwards",
+            Self::StatisticsMissing
+            | Self::QueueMissing
+            | Self::TooManyQueues
+            | Self::StreamQueue
+            | Self::TargetMissing
+            | Self::TargetTaken
+            | Self::TargetContested
+            | Self::RolloutFailed
+            | Self::ConsumersMissing
+            | Self::ScaleRefused => return None,
+        })
+    }
+
+    /// The problem with this name in the status.
+    pub fn problem_named(name: &str) -> Option<Self> {
+        Self::named(name).filter(|reason| reason.is_problem())
+    }
+
+    /// Name in the status.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Idle => "Idle",
+            Self::Paused => "Paused",
+            Self::Depth => "Depth",
+            Self::Backlog => "Backlog",
+            Self::Load => "Load",
+            Self::Unacked => "Unacked",
+            Self::Measuring => "Measuring",
+            Self::MaxReplicas => "MaxReplicas",
+            Self::MinReplicas => "MinReplicas",
+            Self::DownstreamSaturated => "DownstreamSaturated",
+            Self::SingleActiveConsumer => "SingleActiveConsumer",
+            Self::OrderingKeys => "OrderingKeys",
+            Self::Gathering => "Gathering",
+            Self::Stabilizing => "Stabilizing",
+            Self::Draining => "Draining",
+            Self::RollingOut => "RollingOut",
+            Self::CoolingDown => "CoolingDown",
+            Self::StatisticsMissing => "StatisticsMissing",
+            Self::QueueMissing => "QueueMissing",
+            Self::TooManyQueues => "TooManyQueues",
+            Self::StreamQueue => "StreamQueue",
+            Self::TargetMissing => "TargetMissing",
+            Self::TargetTaken => "TargetTaken",
+            Self::TargetContested => "TargetContested",
+            Self::RolloutFailed => "RolloutFailed",
+            Self::ConsumersMissing => "ConsumersMissing",
+            Self::ScaleRefused => "ScaleRefused",
         }
-        "Load" => "this many pods complete the messages that arrive",
-        "Unacked" => "this many pods hold unacknowledged messages",
-        "Measuring" => "the operator does not know yet how many messages a pod completes",
-        "MinReplicas" => "minReplicas requests this number",
-        "MaxReplicas" => "the queue needs more pods, but maxReplicas does not permit them",
-        "DownstreamSaturated" => {
-            "more pods did not complete more messages, so another system is the limit"
-        }
-        "SingleActiveConsumer" => "the queue serves one consumer at a time",
-        "OrderingKeys" => "more pods would wait for messages with the same ordering key",
-        "Gathering" => "a burst is arriving, whose size is not known yet",
-        "Stabilizing" => "the load or the number of pods has just changed, so the next step waits",
-        "Draining" => "fewer pods are sufficient, but the others still work on messages",
-        "RollingOut" => "the target replaces its pods; the number changes afterwards",
-        _ => return None,
-    })
+    }
 }

@@ -3,7 +3,7 @@
 //! A fault needs a fact: a reached limit, a dropped message, a message that keeps coming back, or consumers that are missing.
 //! Age and rates only help to explain a backlog, because parked queues, streams and long jobs are normal.
 
-use serde::Serialize;
+use warren_contract::queues::{Diagnosis, Verdict};
 use warren_core::queue::{
     Contents, DeadLetterReason, DeadLettering, KeyStatistics, Overflow, QueueKind, QueueSettings,
     Redeliveries,
@@ -26,46 +26,6 @@ const SLOW_ACK_MS: u64 = 30_000;
 
 /// Number of statistics intervals that [`MeanRates`] cover: one minute.
 pub(crate) const MEAN_INTERVALS: usize = 12;
-
-/// Urgency of a verdict. Lists show the highest first, and `warren doctor` fails from `Warning` on.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Severity {
-    Fine,
-    /// Messages are waiting, but nothing has failed.
-    Notice,
-    /// Messages were dropped, or an administrator has stopped deliveries.
-    Warning,
-    /// Work has stopped until somebody acts.
-    Critical,
-}
-
-/// The verdict about a queue. If several apply, the first one wins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Verdict {
-    UndeliverableDeadLetters,
-    Replaced,
-    RejectsPublishes,
-    Paused,
-    RedeliveryLoop,
-    NoConsumers,
-    DropsMessages,
-    DeadLetters,
-    Parked,
-    Backlog,
-    Healthy,
-}
-
-/// A verdict as the management API returns it.
-#[derive(Debug, Serialize)]
-pub(crate) struct Diagnosis {
-    condition: Verdict,
-    severity: Severity,
-    explanation: String,
-    /// The next step for an operator, or an empty text.
-    remedy: &'static str,
-}
 
 /// Why a queue has lost messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -131,20 +91,6 @@ impl MeanRates {
         Self {
             published: mean(|point| point.published),
             settled: mean(|point| point.settled),
-        }
-    }
-}
-
-impl Verdict {
-    pub(crate) fn severity(self) -> Severity {
-        match self {
-            Self::Healthy => Severity::Fine,
-            Self::Backlog | Self::Parked | Self::DeadLetters => Severity::Notice,
-            Self::DropsMessages | Self::Paused | Self::Replaced => Severity::Warning,
-            Self::NoConsumers
-            | Self::RedeliveryLoop
-            | Self::RejectsPublishes
-            | Self::UndeliverableDeadLetters => Severity::Critical,
         }
     }
 }
@@ -257,7 +203,7 @@ impl QueueFacts {
             condition: verdict,
             severity: verdict.severity(),
             explanation: sentences.join(" "),
-            remedy: self.remedy(verdict),
+            remedy: self.remedy(verdict).to_owned(),
         }
     }
 
@@ -316,7 +262,7 @@ impl QueueFacts {
             Verdict::Healthy if self.consumers + self.messages.unacked == 0 => {
                 "The queue is empty and has no consumers.".to_owned()
             }
-            Verdict::Healthy => "No messages are waiting.".to_owned(),
+            Verdict::Healthy | Verdict::Unknown => "No messages are waiting.".to_owned(),
         }
     }
 
@@ -403,7 +349,7 @@ impl QueueFacts {
                 "If this lasts, make the consumers faster. Adding more won't help, because they have to keep the order."
             }
             Verdict::Backlog => "If this lasts, check that no consumer hangs, and add more.",
-            Verdict::Parked | Verdict::Healthy => "",
+            Verdict::Parked | Verdict::Healthy | Verdict::Unknown => "",
         }
     }
 }
@@ -472,6 +418,8 @@ fn duration(seconds: f64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use warren_contract::queues::Severity;
+
     use super::*;
 
     fn queue(ready: u64, unacked: u64, consumers: u64) -> QueueFacts {

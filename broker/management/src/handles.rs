@@ -5,6 +5,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use warren_backup::Backup;
 use warren_backup::parameters::Parameters;
+use warren_contract::queue_restore::Report;
 use warren_core::QueueId;
 use warren_core::topology::Topology;
 use warren_definitions::Importer;
@@ -27,7 +28,6 @@ use warren_node::throttling::permits::KeyedPermits;
 use warren_platform::sync::Mutex;
 use warren_transfer::shovel::Shovels;
 
-use crate::queue_restore_report::Report;
 use crate::scaling_report::ScalingReport;
 use crate::sessions::Sessions;
 

@@ -25,7 +25,7 @@
 //! | `request` | what a handler receives |
 //! | `caller`, `form`, `listing`, `memory`, `vhost_warnings` | access checks; uploads; pagination; memory budgets; quota warnings |
 //! | `handles`, `query` | the parts of the node that handlers use; query strings |
-//! | `diagnosis`, `queue_restore_report`, `response`, `scaling_report`, `sessions`, `statistics_json` | state and response formats |
+//! | `diagnosis`, `response`, `scaling_report`, `sessions`, `statistics_json` | state and response formats |
 //! | `limits` | size limits and timeouts |
 
 mod caller;
@@ -37,7 +37,6 @@ mod limits;
 mod listing;
 mod memory;
 mod query;
-mod queue_restore_report;
 mod request;
 mod request_body;
 mod response;

@@ -3,28 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
+use warren_contract::scaling::ScaledConsumer;
 use warren_platform::sync::Mutex;
 
 /// The operator's latest report.
 #[derive(Debug, Default)]
 pub(crate) struct ScalingReport(Mutex<Option<(Instant, Arc<[ScaledConsumer]>)>>);
-
-/// One autoscaled consumer. Mirrors `status.consumers` of a MessageQueue.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ScaledConsumer {
-    name: String,
-    pub(crate) vhost: String,
-    queue: String,
-    /// Kind and name of the scaled object.
-    target: Option<String>,
-    current_replicas: u32,
-    wanted_replicas: u32,
-    pub(crate) reason: String,
-    /// What is wrong and how to fix it, if anything.
-    pub(crate) message: Option<String>,
-    messages_per_second_and_pod: Option<String>,
-}
 
 impl ScalingReport {
     pub(crate) fn set(&self, consumers: Vec<ScaledConsumer>) {

@@ -23,7 +23,7 @@
 //! | `rates`, `need` | measured arrival and service rates; a fractional pod count with its reason |
 //! | `absence`, `backlog`, `history`, `postponed`, `saturation` | detectors for missing consumers, bursts, idle time, postponed jobs and a saturated downstream |
 //! | `workload`, `statistics` | the inputs from the user and from the broker |
-//! | `queue_selector`, `reason` | queue names and patterns; the reasons shown in the status |
+//! | `queue_selector` | queue names and patterns |
 
 mod absence;
 mod backlog;
@@ -35,7 +35,6 @@ mod queue_load;
 mod queue_selector;
 mod queues;
 mod rates;
-mod reason;
 mod saturation;
 mod statistics;
 mod warnings;
@@ -45,7 +44,7 @@ pub use absence::START_MAX_MS;
 pub use desired_replicas::{Demand, DesiredReplicas, STATISTICS_AGE_MAX_MS, Traffic};
 pub use queue_selector::QueueSelector;
 pub use queues::QueueProblem;
-pub use reason::Reason;
 pub use statistics::{Line, Peer, Statistics};
 pub use warnings::{PodFacts, warnings};
+pub use warren_contract::scaling::Reason;
 pub use workload::{Entry, Goal, ScalingRule, Workload};

@@ -1,6 +1,6 @@
 //! Demand in fractional pods, rounded up only after summing: ten queues that each need 0.1 pods share one.
 
-use crate::reason::Reason;
+use warren_contract::scaling::Reason;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Need {

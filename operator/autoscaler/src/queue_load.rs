@@ -12,9 +12,9 @@ use crate::backlog::Backlog;
 use crate::need::{Need, ceil};
 use crate::postponed::PostponedJobs;
 use crate::rates::{Rates, SLOW_SECONDS};
-use crate::reason::Reason;
 use crate::statistics::Statistics;
 use crate::workload::Goal;
+use warren_contract::scaling::Reason;
 
 /// Target utilisation per pod. The headroom covers spikes and pod startup time.
 const UTILISATION: f64 = 0.8;

@@ -1,7 +1,5 @@
 //! Names and patterns of queues, as the broker accepts them for statistics and drains.
 
-use serde_json::{Value, json};
-
 /// A name or a pattern of queues in a virtual host.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct QueueSelector {
@@ -38,12 +36,6 @@ impl QueueSelector {
         } else {
             self.vhost == vhost && self.text == name
         }
-    }
-
-    /// The item of `queues` in a request for a drain.
-    pub fn to_json(&self) -> Value {
-        let field = if self.is_pattern { "pattern" } else { "name" };
-        json!({"vhost": self.vhost, field: self.text})
     }
 }
 

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use crate::queue_load::{Moment, QueueLoad};
 use crate::queue_selector::QueueSelector;
 use crate::rates::Rates;
-use crate::reason::Reason;
 use crate::statistics::Line;
 use crate::workload::Workload;
+use warren_contract::scaling::Reason;
 
 #[derive(Debug, Default)]
 pub(crate) struct Queues {

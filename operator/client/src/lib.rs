@@ -25,7 +25,7 @@ use http_body_util::{BodyDataStream, BodyExt, Limited};
 use kube::client::Body;
 use kube::config::AuthInfo;
 use kube::{Client, Config};
-use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use tokio_util::codec::{FramedRead, LinesCodec, LinesCodecError};
@@ -34,7 +34,12 @@ use x509_parser::pem::Pem;
 
 use credentials::Credentials;
 use pacer::Pacer;
-use warren_autoscaler::{Line, QueueSelector, Statistics};
+use warren_autoscaler::{Line, QueueSelector};
+use warren_contract::drains::{self, Drain, DrainProgress, DrainRequest, SelectedQueues};
+use warren_contract::problems::{self, Problem};
+use warren_contract::scaling;
+use warren_contract::statistics::{Line as EncodedLine, PATH as STATISTICS_PATH, QueueSnapshot};
+use warren_contract::topology::{self, TopologyVersion};
 
 /// Port of the broker's management API over TLS.
 pub const MANAGEMENT_TLS_PORT: i32 = 15671;
@@ -56,8 +61,6 @@ const ANSWER_LENGTH_MAX: usize = 1 << 20;
 
 /// Limit for the reason of an error, in bytes.
 const REASON_LENGTH_MAX: usize = 512;
-
-const STATISTICS_PATH: &str = "/api/warren/statistics";
 
 /// The broker's limit of queues in one stream of statistics.
 const STATISTICS_QUEUES_MAX: usize = 256;
@@ -172,22 +175,6 @@ pub enum Alarm {
     Memory,
     /// The volume has too little free space.
     Disk,
-}
-
-/// A health issue reported by a broker.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct BrokerProblem {
-    /// Node with the problem, such as `warren@orders-2`.
-    #[serde(default)]
-    pub node: String,
-    /// Kind of the problem, such as `volume_full`.
-    #[serde(default)]
-    pub kind: String,
-    /// A sentence with the cause and the fix.
-    pub message: String,
-    /// True if the broker does not store new messages meanwhile.
-    #[serde(default)]
-    pub lacks_messages: bool,
 }
 
 /// A response from the management API.
@@ -371,12 +358,16 @@ impl BrokerApi {
     /// # Errors
     /// See [`BrokerError`].
     pub async fn topology_version(&self) -> Result<String, BrokerError> {
-        let path = "/api/warren/topology";
-        let answer = self.call(Method::GET, path, None).await?;
-        match answer.body["version"].as_str() {
-            Some(version) => Ok(version.to_owned()),
-            None => Err(unexpected(path, &answer)),
-        }
+        let topology: TopologyVersion = self.get(topology::PATH).await?;
+        Ok(topology.version)
+    }
+
+    /// Fetches `path` and decodes the response.
+    ///
+    /// # Errors
+    /// See [`BrokerError`].
+    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, BrokerError> {
+        decode(path, self.call(Method::GET, path, None).await?)
     }
 
     /// Active alarms.
@@ -397,14 +388,8 @@ impl BrokerApi {
     ///
     /// # Errors
     /// See [`BrokerError`].
-    pub async fn problems(&self) -> Result<Vec<BrokerProblem>, BrokerError> {
-        let path = "/api/warren/problems";
-        let answer = self.call(Method::GET, path, None).await?;
-        if !answer.status.is_success() {
-            return Err(unexpected(path, &answer));
-        }
-        serde_json::from_value(answer.body)
-            .map_err(|error| BrokerError::invalid_answer(path, error))
+    pub async fn problems(&self) -> Result<Vec<Problem>, BrokerError> {
+        self.get(problems::PATH).await
     }
 
     /// Stops deliveries from `queues` to the consumers of `client`, which is the UID of a pod or an IP address, for
@@ -419,13 +404,15 @@ impl BrokerApi {
         time: Duration,
     ) -> Result<u64, BrokerError> {
         let path = drain_path(client);
-        let queues: Vec<Value> = queues.iter().map(QueueSelector::to_json).collect();
-        let body = json!({"seconds": time.as_secs(), "queues": queues});
+        let queues = queues
+            .iter()
+            .map(|it| SelectedQueues::new(&it.vhost, &it.text, it.is_pattern));
+        let body = json!(DrainRequest {
+            seconds: time.as_secs(),
+            queues: Some(queues.collect())
+        });
         let answer = self.call(Method::PUT, &path, Some(&body)).await?;
-        match answer.body["unacked"].as_u64() {
-            Some(unacked) if answer.status.is_success() => Ok(unacked),
-            _ => Err(unexpected(&path, &answer)),
-        }
+        Ok(decode::<DrainProgress>(&path, answer)?.unacked)
     }
 
     /// Pods and IP addresses whose consumers get no deliveries.
@@ -433,25 +420,17 @@ impl BrokerApi {
     /// # Errors
     /// See [`BrokerError`].
     pub async fn drains(&self) -> Result<BTreeSet<String>, BrokerError> {
-        let path = "/api/warren/drains";
-        let answer = self.call(Method::GET, path, None).await?;
-        match answer.body.as_array() {
-            Some(drains) if answer.status.is_success() => Ok(drains
-                .iter()
-                .filter_map(|drain| drain["client"].as_str())
-                .map(ToOwned::to_owned)
-                .collect()),
-            _ => Err(unexpected(path, &answer)),
-        }
+        let drains: Vec<Drain> = self.get(drains::PATH).await?;
+        Ok(drains.into_iter().map(|drain| drain.client).collect())
     }
 
     /// Reports the consumers that the operator scales.
     ///
     /// # Errors
     /// See [`BrokerError`].
-    pub async fn report_scaling(&self, consumers: &[Value]) -> Result<(), BrokerError> {
-        let path = "/api/warren/scaling";
-        let body = json!({ "consumers": consumers });
+    pub async fn report_scaling(&self, report: &scaling::Report) -> Result<(), BrokerError> {
+        let path = scaling::PATH;
+        let body = json!(report);
         let answer = self.call(Method::PUT, path, Some(&body)).await?;
         if answer.status.is_success() {
             Ok(())
@@ -496,7 +475,14 @@ fn der(certificates: &str) -> Result<Vec<Vec<u8>>, BrokerError> {
 }
 
 fn drain_path(client: &str) -> String {
-    format!("/api/warren/drains/{}", encoded(client))
+    format!("{}/{}", drains::PATH, encoded(client))
+}
+
+fn decode<T: DeserializeOwned>(path: &str, answer: Answer) -> Result<T, BrokerError> {
+    if !answer.status.is_success() {
+        return Err(unexpected(path, &answer));
+    }
+    serde_json::from_value(answer.body).map_err(|error| BrokerError::invalid_answer(path, error))
 }
 
 /// The error for an answer that the operator cannot use.
@@ -537,28 +523,6 @@ async fn read_answer(path: &str, response: Response<Body>) -> Result<Answer, Bro
     })
 }
 
-/// A line in the format of the broker.
-#[derive(Deserialize)]
-#[serde(tag = "kind", rename_all = "snake_case")]
-enum EncodedLine {
-    Queue {
-        vhost: String,
-        name: String,
-        #[serde(flatten)]
-        statistics: Option<Statistics>,
-    },
-    Pattern {
-        vhost: String,
-        pattern: String,
-        queues: Vec<String>,
-        truncated: bool,
-    },
-    Alive,
-    /// A kind of a newer release.
-    #[serde(other)]
-    Other,
-}
-
 /// Decodes a line. Returns `None` for an unknown kind.
 fn decode_line(line: &str) -> Result<Option<Line>, BrokerError> {
     let line = serde_json::from_str(line).map_err(BrokerError::InvalidLine)?;
@@ -566,11 +530,14 @@ fn decode_line(line: &str) -> Result<Option<Line>, BrokerError> {
         EncodedLine::Queue {
             vhost,
             name,
-            statistics,
+            snapshot,
         } => Some(Line::Queue {
             vhost,
             name,
-            statistics,
+            statistics: match snapshot {
+                QueueSnapshot::Present(statistics) => Some(statistics),
+                QueueSnapshot::Missing { .. } => None,
+            },
         }),
         EncodedLine::Pattern {
             vhost,
@@ -582,8 +549,8 @@ fn decode_line(line: &str) -> Result<Option<Line>, BrokerError> {
             queues,
             is_truncated: truncated,
         }),
-        EncodedLine::Alive => Some(Line::Alive),
-        EncodedLine::Other => None,
+        EncodedLine::Alive { .. } => Some(Line::Alive),
+        EncodedLine::Unknown => None,
     })
 }
 
@@ -627,7 +594,7 @@ mod tests {
     use super::*;
     use futures::StreamExt;
     use tokio_util::codec::LinesCodecError;
-    use warren_autoscaler::Peer;
+    use warren_autoscaler::{Peer, Statistics};
 
     #[test]
     fn a_long_reason_is_cut_at_a_character() {

@@ -8,11 +8,9 @@ use http::Method;
 use serde_json::Value;
 
 use warren_client::{BrokerApi, BrokerError, Endpoint};
+use warren_contract::backup::{self, BackupOverview, BackupState, DEMOTION_PATH, PATH};
 use warren_crds::names::MessageQueueKey;
-use warren_crds::{BackupStatus, MessageQueueSpec, RestoreStatus};
-
-const PATH: &str = "/api/warren/backup";
-const DEMOTION_PATH: &str = "/api/warren/backup/demotion";
+use warren_crds::{BackupStatus, MessageQueueSpec, RestoreStatus, Takeover};
 
 /// The path on the metrics port of a broker that downloads a backup.
 const PROGRESS_PATH: &str = "/restore";
@@ -81,8 +79,8 @@ pub enum BackupReport {
 /// The backup that a leader writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RunningBackup {
-    /// `starting`, `archiving`, `corrupt`, `failing` or `refused`.
-    pub state: String,
+    /// Whether uploads succeed.
+    pub state: BackupState,
     /// The backup URL. After a spec change, it keeps the old value until the leader restarts.
     pub destination: String,
     /// The reason why it is late, or why its verification fails.
@@ -162,46 +160,49 @@ pub(super) async fn check(
 }
 
 async fn running(api: &BrokerApi, spec: &BackupSpec) -> Result<BackupReport, BrokerError> {
-    let state = call(api, Method::GET, PATH).await?;
-    let is_demoted = state["demoted"] == true;
+    let state: BackupOverview = serde_json::from_value(call(api, Method::GET, PATH).await?)
+        .map_err(|error| BrokerError::invalid_answer(PATH, error))?;
+    let is_demoted = state.demoted;
     if let Some(demoted) = spec.demoted.filter(|demoted| *demoted != is_demoted) {
         let method = if demoted { Method::PUT } else { Method::DELETE };
         call(api, method, DEMOTION_PATH).await?;
     }
-    let backup = &state["backup"];
-    let restored = &state["restored"];
-    // `state` was read before the call that ends a demotion, so it can still contain the token.
-    let demotion_token = if spec.demoted == Some(false) {
-        None
-    } else {
-        text(&backup["demotion_token"])
-    };
-    let status = BackupStatus {
-        first_recovery_point: text(&backup["earliest"]),
-        last_recovery_point: text(&backup["latest"]),
-        bytes: backup["bytes"].as_i64().unwrap_or_default(),
-        last_failure: text(&backup["last_failure"]),
-        last_failure_reason: text(&backup["last_failure_reason"]),
-        corruption: text(&backup["corruption"]),
-        last_verified: text(&backup["last_verified"]),
-        demotion_token,
-    };
+    let backup = state.backup.map(|backup| {
+        // `state` was read before the call that ends a demotion, so it can still contain the token.
+        let demotion_token = backup
+            .demotion_token
+            .filter(|_| spec.demoted != Some(false));
+        Box::new(RunningBackup {
+            state: backup.state,
+            destination: truncated(backup.destination),
+            problem: backup.problem.map(truncated),
+            status: BackupStatus {
+                first_recovery_point: backup.earliest.map(truncated),
+                last_recovery_point: backup.latest.map(truncated),
+                bytes: backup.bytes,
+                last_failure: backup.last_failure.map(truncated),
+                last_failure_reason: backup.last_failure_reason.map(truncated),
+                corruption: backup.corruption.map(truncated),
+                last_verified: backup.last_verified.map(truncated),
+                demotion_token: demotion_token.map(truncated),
+            },
+        })
+    });
+    let restored = state.restored.map(|restored| RestoreStatus {
+        source: truncated(restored.source),
+        time: Some(truncated(restored.time)),
+        takeover: restored.takeover.map(|takeover| match takeover {
+            backup::Takeover::Restore => Takeover::Restore,
+            backup::Takeover::Switchover => Takeover::Switchover,
+            backup::Takeover::Failover => Takeover::Failover,
+            backup::Takeover::Automatic => Takeover::Automatic,
+        }),
+        corruption: restored.corruption.map(truncated),
+    });
     Ok(BackupReport::Running {
-        backup: text(&backup["state"]).map(|state| {
-            Box::new(RunningBackup {
-                state,
-                destination: text(&backup["destination"]).unwrap_or_default(),
-                problem: text(&backup["problem"]),
-                status,
-            })
-        }),
-        restored: text(&restored["source"]).map(|source| RestoreStatus {
-            source,
-            time: text(&restored["time"]),
-            takeover: serde_json::from_value(restored["takeover"].clone()).ok(),
-            corruption: text(&restored["corruption"]),
-        }),
-        restore_problem: text(&state["restore_problem"]),
+        backup,
+        restored,
+        restore_problem: state.restore_problem.map(truncated),
         is_demoted: spec.demoted.unwrap_or(is_demoted),
     })
 }
@@ -230,8 +231,12 @@ async fn call(api: &BrokerApi, method: Method, path: &str) -> Result<Value, Brok
 }
 
 fn text(value: &Value) -> Option<String> {
-    let text = value.as_str()?;
-    Some(text[..text.floor_char_boundary(TEXT_LENGTH_MAX)].to_owned())
+    Some(truncated(value.as_str()?.to_owned()))
+}
+
+fn truncated(mut text: String) -> String {
+    text.truncate(text.floor_char_boundary(TEXT_LENGTH_MAX));
+    text
 }
 
 #[cfg(test)]

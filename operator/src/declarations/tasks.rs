@@ -19,7 +19,8 @@ use super::read_limiter::{ReadLimiter, ReadQuota};
 use super::sync::SyncReport;
 use super::worker::{Channels, Worker};
 use warren_client::credentials::NextPassword;
-use warren_client::{Alarm, BrokerProblem, Endpoint};
+use warren_client::{Alarm, Endpoint};
+use warren_contract::problems::Problem as BrokerProblem;
 use warren_crds::names::MessageQueueKey;
 use warren_crds::{
     Auth, MessageQueue, MessageQueueMeta, MigrationPhase, ObjectProblem, Topology, VhostLimits,

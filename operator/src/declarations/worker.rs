@@ -37,8 +37,9 @@ use super::tenant_migration::{TenantMigration, has_moving_object};
 use crate::platform::api_server::{KubernetesObject, error_message, with_timeout};
 use crate::platform::backoff::jittered;
 use warren_client::credentials::Credentials;
-use warren_client::{Alarm, BrokerApi, BrokerError, BrokerProblem, Endpoint};
+use warren_client::{Alarm, BrokerApi, BrokerError, Endpoint};
 use warren_contract::migration::SourceSettings;
+use warren_contract::problems::Problem as BrokerProblem;
 use warren_crds::names::{FIELD_MANAGER, MessageQueueKey};
 use warren_crds::{
     Auth, MessageQueueMeta, MigrationPhase, MigrationSpec, MigrationStatus, MigrationStep,

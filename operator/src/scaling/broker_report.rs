@@ -3,12 +3,12 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use serde_json::{Value, json};
 use tokio::time::timeout;
 use tracing::debug;
 
 use super::tasks::{ScalingSpec, SharedOutput};
 use warren_client::{BrokerApi, BrokerError};
+use warren_contract::scaling::{Report, ScaledConsumer};
 use warren_crds::{Consumer, ConsumerStatus, Target};
 
 /// Resend interval, because the broker loses the report on restart.
@@ -43,20 +43,20 @@ async fn report(spec: &ScalingSpec, output: &SharedOutput) -> Result<(), BrokerE
     }
     consumers.truncate(ENTRIES_MAX);
     BrokerApi::new(&spec.endpoint)?
-        .report_scaling(&consumers)
+        .report_scaling(&Report { consumers })
         .await
 }
 
-fn entry(consumer: &Consumer, queue: &str, status: &ConsumerStatus) -> Value {
-    json!({
-        "name": consumer.name,
-        "vhost": consumer.vhost,
-        "queue": queue,
-        "target": consumer.target.as_ref().map(Target::to_string),
-        "current_replicas": status.current_replicas,
-        "wanted_replicas": status.desired_replicas,
-        "reason": status.reason,
-        "message": status.message,
-        "messages_per_second_and_pod": status.completions_per_second_per_pod,
-    })
+fn entry(consumer: &Consumer, queue: &str, status: &ConsumerStatus) -> ScaledConsumer {
+    ScaledConsumer {
+        name: consumer.name.clone(),
+        vhost: consumer.vhost.clone(),
+        queue: queue.to_owned(),
+        target: consumer.target.as_ref().map(Target::to_string),
+        current_replicas: status.current_replicas.unsigned_abs(),
+        wanted_replicas: status.desired_replicas.unsigned_abs(),
+        reason: status.reason.clone(),
+        message: status.message.clone(),
+        messages_per_second_and_pod: status.completions_per_second_per_pod.clone(),
+    }
 }

@@ -23,7 +23,7 @@ pub(crate) const WALLS: &[Wall] = &[
     Wall {
         package: "warren-contract",
         allowed: &[],
-        reason: "a node and its command line both import these names",
+        reason: "the broker, the CLI and the operator all import these types",
     },
     Wall {
         package: "warren-platform",
@@ -209,12 +209,12 @@ pub(crate) const WALLS: &[Wall] = &[
     },
     Wall {
         package: "warren-autoscaler",
-        allowed: &["warren-crds"],
+        allowed: &["warren-contract", "warren-crds"],
         reason: "its rules are pure, so recorded loads can be replayed",
     },
     Wall {
         package: "warren-client",
-        allowed: &["warren-autoscaler", "warren-crds"],
+        allowed: &["warren-autoscaler", "warren-contract", "warren-crds"],
         reason: "it knows the broker only through the management API",
     },
     Wall {

@@ -6,19 +6,18 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
+use warren_contract::backup::{
+    BackupOverview, BackupState, BackupStatus, DEMOTION_PATH, FULL_BACKUP_PATH,
+    FullBackupRequested, PATH,
+};
 use warren_contract::names::SHOVELS_STOPPED;
+use warren_contract::problems::{self, Problem};
+use warren_contract::queue_restore::{PATH as QUEUE_RESTORE, Report, Selection, State};
 
 use crate::error::{CommandError, NOT_FOUND, TIMEOUT};
-use crate::management_client::{
-    ADMINISTRATOR, Call, MANAGEMENT, ManagementClient, json as response_json,
-};
+use crate::management_client::{ADMINISTRATOR, Call, MANAGEMENT, ManagementClient};
 use crate::output::{Format, OutputFlags, bytes, escape_control_characters};
 use crate::{stderr, stdout};
-
-const PATH: &str = "/api/warren/backup";
-const DEMOTION: &str = "/api/warren/backup/demotion";
-const FULL_BACKUP: &str = "/api/warren/backup/full-backup";
-const QUEUE_RESTORE: &str = "/api/warren/backup/queue-restore";
 
 /// How often to poll an operation that runs in the node.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -71,28 +70,28 @@ impl QueueRestore {
     /// Restores a queue, or all queues of a virtual host, and prints the message counts.
     pub fn run(&self, vhost: &str, queue: Option<&str>) -> anyhow::Result<()> {
         let purpose = "the restore failed";
-        let body = json!({
-            "vhost": vhost,
-            "queue": queue,
-            "time": self.time,
-            "append": self.append,
-            "skip": self.skip,
-            "total": self.total,
-            "renew_ttl": self.renew_ttl,
-            "accept_loss": self.accept_loss,
+        let body = json!(Selection {
+            vhost: vhost.to_owned(),
+            queue: queue.map(str::to_owned),
+            time: self.time.clone(),
+            append: self.append,
+            skip: self.skip,
+            total: self.total,
+            renew_ttl: self.renew_ttl,
+            accept_loss: self.accept_loss,
         });
-        let mut report = response_json(&self.client.call(&Call {
+        let mut report: Report = self.client.fetch(&Call {
             tags: ADMINISTRATOR,
             ..Call::post(purpose, QUEUE_RESTORE, &body)
-        })?);
+        })?;
         let mut answered = Instant::now();
-        while report["state"] == "running" {
+        while report.state == State::Running {
             sleep(POLL_INTERVAL);
-            let answer = self
-                .client
-                .call(&Call::get(purpose, QUEUE_RESTORE, ADMINISTRATOR));
-            match answer.map(|response| response_json(&response)) {
-                Ok(next) if next["id"] == report["id"] => {
+            let answer =
+                self.client
+                    .fetch::<Report>(&Call::get(purpose, QUEUE_RESTORE, ADMINISTRATOR));
+            match answer {
+                Ok(next) if next.id == report.id => {
                     report = next;
                     answered = Instant::now();
                 }
@@ -111,29 +110,29 @@ impl QueueRestore {
                     }
                 }
                 _ => {
-                    report["state"] = "failed".into();
-                    report["reason"] = "the broker has restarted or changed leader. To try again, you may need --append".into();
+                    report.state = State::Failed;
+                    report.reason = Some("the broker has restarted or changed leader. To try again, you may need --append".to_owned());
                 }
             }
         }
         self.print(&report)?;
-        if let Some(reason) = report["reason"].as_str() {
-            let hint = match report["handled"].as_u64().unwrap_or_default() {
-                handled if handled == self.skip || report["total"] == handled => ERRORS.to_owned(),
-                handled => format!(
-                    "to resume, run the command again with --skip {handled} --total {}, unless the restored messages have been deleted since",
-                    report["total"]
+        if let Some(reason) = &report.reason {
+            let handled = report.handled;
+            let hint = match report.total {
+                Some(total) if handled != self.skip && handled != total => format!(
+                    "to resume, run the command again with --skip {handled} --total {total}, unless the restored messages have been deleted since"
                 ),
+                _ => ERRORS.to_owned(),
             };
             return Err(CommandError::new(purpose, 1, reason, &hint).into());
         }
-        let queues = report["queues"].as_array().map_or(&[][..], Vec::as_slice);
+        let queues = &report.queues;
         if queues.is_empty() {
             stderr::print_line(
                 "no messages were restored. Note that a single broker does not back up transient messages",
             );
         }
-        if !self.accept_loss && queues.iter().any(|queue| queue["damaged"] != 0) {
+        if !self.accept_loss && queues.iter().any(|queue| queue.damaged != 0) {
             let reason = "some messages were already corrupt when they were uploaded";
             let hint = "all other messages were restored, so don't run the command again";
             return Err(CommandError::new("the restore is incomplete", 1, reason, hint).into());
@@ -141,8 +140,8 @@ impl QueueRestore {
         Ok(())
     }
 
-    fn print(&self, report: &Value) -> anyhow::Result<()> {
-        let fields = json!({"time": report["time"], "queues": report["queues"], "lost": report["lost"], "omitted_bindings": report["omitted_bindings"]});
+    fn print(&self, report: &Report) -> anyhow::Result<()> {
+        let fields = json!({"time": report.time, "queues": report.queues, "lost": report.lost, "omitted_bindings": report.omitted_bindings});
         print(&self.output, &fields)
     }
 }
@@ -150,34 +149,38 @@ impl QueueRestore {
 /// Has a node upload its whole log again, and waits until that is done.
 pub fn full_backup(client: &ManagementClient) -> anyhow::Result<()> {
     let purpose = "the full backup has failed";
-    let requested = response_json(&client.call(&Call {
+    let requested: FullBackupRequested = client.fetch(&Call {
         tags: ADMINISTRATOR,
-        ..Call::post(purpose, FULL_BACKUP, &json!({}))
-    })?);
+        ..Call::post(purpose, FULL_BACKUP_PATH, &json!({}))
+    })?;
+    let requested = Some(requested.time);
     loop {
         sleep(POLL_INTERVAL);
-        let mut answer = response_json(&client.call(&Call::get(purpose, PATH, MANAGEMENT))?);
-        let backup = answer["backup"].take();
+        let backup = overview(client, purpose)?.backup.unwrap_or_default();
         // These times have one format, so their order is that of their texts.
-        if backup["last_full_backup"].as_str() >= requested["time"].as_str() {
+        if backup.last_full_backup >= requested {
             return Ok(check_records(&backup, purpose)?);
         }
-        if backup["state"] == "failing" || backup["state"] == "refused" {
-            let reason = backup["last_failure_reason"].as_str().unwrap_or_default();
+        if matches!(backup.state, BackupState::Failing | BackupState::Refused) {
+            let reason = backup.last_failure_reason.as_deref().unwrap_or_default();
             return Err(
                 CommandError::new(purpose, 1, reason, "the node will retry automatically").into(),
             );
         }
-        if backup["full_backup_requested"].as_str() < requested["time"].as_str() {
+        if backup.full_backup_requested < requested {
             let reason = "the broker has restarted or has another leader";
             return Err(CommandError::new(purpose, 1, reason, "try again").into());
         }
     }
 }
 
+fn overview(client: &ManagementClient, purpose: &str) -> Result<BackupOverview, CommandError> {
+    client.fetch(&Call::get(purpose, PATH, MANAGEMENT))
+}
+
 /// Fails if the latest recovery point cannot be restored without losing data.
-fn check_records(backup: &Value, purpose: &str) -> Result<(), CommandError> {
-    if backup["corrupt_records"] == true {
+fn check_records(backup: &BackupStatus, purpose: &str) -> Result<(), CommandError> {
+    if backup.corrupt_records {
         let reason = "the backup has corrupt records from the node's disk";
         return Err(CommandError::new(purpose, 1, reason, ERRORS));
     }
@@ -187,29 +190,28 @@ fn check_records(backup: &Value, purpose: &str) -> Result<(), CommandError> {
 /// Prints the state of a node's backup.
 pub fn status(output: &OutputFlags, client: &ManagementClient) -> anyhow::Result<()> {
     let purpose = "cannot read the backup status";
-    let answer = response_json(&client.call(&Call::get(purpose, PATH, MANAGEMENT))?);
-    let backup = &answer["backup"];
-    if answer["demoted"] == true {
+    let answer = overview(client, purpose)?;
+    if answer.demoted {
         stderr::print_line(
             "the node is demoted and refuses clients; run `warren backup demote --end` to undo that",
         );
     }
-    if let Some(reason) = answer["restore_problem"].as_str() {
-        print(output, backup)?;
-        return Err(CommandError::unhealthy(reason.to_owned(), ERRORS).into());
+    if let Some(reason) = answer.restore_problem {
+        print(output, &json!(answer.backup))?;
+        return Err(CommandError::unhealthy(reason, ERRORS).into());
     }
-    if backup.is_null() {
+    let Some(backup) = answer.backup else {
         let hint = "set backup.destination, or spec.backup in the MessageQueue";
         return Err(
             CommandError::new(purpose, NOT_FOUND, "backups are not configured", hint).into(),
         );
-    }
-    print(output, backup)?;
-    if backup["state"] == "failing" || backup["state"] == "refused" {
+    };
+    print(output, &json!(backup))?;
+    if matches!(backup.state, BackupState::Failing | BackupState::Refused) {
         let hint = "see last_failure_reason. The node will retry automatically";
         return Err(CommandError::unhealthy("backups are failing".to_owned(), hint).into());
     }
-    if backup["state"] == "corrupt" {
+    if backup.state == BackupState::Corrupt {
         let hint = "the node uploads its log again";
         return Err(CommandError::unhealthy(
             "the latest recovery point is corrupt".to_owned(),
@@ -223,14 +225,13 @@ pub fn status(output: &OutputFlags, client: &ManagementClient) -> anyhow::Result
         "backup_window_broken",
         "backup_differs",
     ];
-    let damage = backup["corruption"].as_str().map(String::from);
-    match problem(client, &kinds)?.or(damage) {
+    match problem(client, &kinds)?.or(backup.corruption) {
         Some(reason) => Err(CommandError::unhealthy(reason, ERRORS).into()),
-        None if backup["state"] == "starting" => {
+        None if backup.state == BackupState::Starting => {
             let reason = "it has not completed an upload since it started".to_owned();
             Err(CommandError::unhealthy(reason, "try again").into())
         }
-        None if backup["last_checked"].is_null() => {
+        None if backup.last_checked.is_none() => {
             let reason = "it has not verified the backup since it started".to_owned();
             Err(CommandError::unhealthy(reason, "try again").into())
         }
@@ -246,18 +247,12 @@ const UNVERIFIED: &str = "backup_unverified";
 
 /// Returns the message of the node's first health issue of one of these kinds.
 fn problem(client: &ManagementClient, kinds: &[&str]) -> Result<Option<String>, CommandError> {
-    let call = Call::get(
-        "cannot read health issues",
-        "/api/warren/problems",
-        MANAGEMENT,
-    );
-    let problems = response_json(&client.call(&call)?);
+    let call = Call::get("cannot read health issues", problems::PATH, MANAGEMENT);
+    let problems: Vec<Problem> = client.fetch(&call)?;
     let found = problems
-        .as_array()
         .into_iter()
-        .flatten()
-        .find(|problem| kinds.iter().any(|kind| problem["kind"] == *kind));
-    Ok(found.and_then(|problem| problem["message"].as_str().map(String::from)))
+        .find(|problem| kinds.contains(&problem.kind.as_str()));
+    Ok(found.map(|problem| problem.message))
 }
 
 /// Starts the shovels and the migration of a restored node.
@@ -287,7 +282,7 @@ impl Demote {
             } else {
                 Method::PUT
             },
-            ..Call::get(purpose, DEMOTION, ADMINISTRATOR)
+            ..Call::get(purpose, DEMOTION_PATH, ADMINISTRATOR)
         })?;
         if self.end {
             return Ok(());
@@ -295,9 +290,11 @@ impl Demote {
         let deadline = Instant::now() + Duration::from_secs(self.seconds);
         while Instant::now() < deadline {
             // Ignore errors: the node restarts as part of the demotion.
-            let response = self.client.call(&Call::get(purpose, PATH, MANAGEMENT));
-            let answer = response.as_ref().map(response_json).unwrap_or_default();
-            if answer["demoted"] == false {
+            let Ok(answer) = overview(&self.client, purpose) else {
+                sleep(POLL_INTERVAL);
+                continue;
+            };
+            if !answer.demoted {
                 let reason = "the demotion was cancelled, or the node's disk lost it along with other records";
                 let hint = "run `warren backup status`";
                 return Err(CommandError::new(
@@ -308,13 +305,14 @@ impl Demote {
                 )
                 .into());
             }
-            if let Some(reason) = answer["backup"]["demotion_failure"].as_str() {
+            let backup = answer.backup.unwrap_or_default();
+            if let Some(reason) = &backup.demotion_failure {
                 let failure = "the node is demoted, but a switchover would lose messages";
                 return Err(CommandError::new(failure, 1, reason, ERRORS).into());
             }
-            if let Some(token) = answer["backup"]["demotion_token"].as_str() {
+            if let Some(token) = &backup.demotion_token {
                 check_records(
-                    &answer["backup"],
+                    &backup,
                     "the node is demoted, but a standby would refuse its token",
                 )?;
                 return Ok(stdout::print(format!("{token}\n").as_bytes())?);
@@ -328,14 +326,13 @@ impl Demote {
 
     /// Checks that a standby could take over, before the node disconnects its clients.
     fn check_backup(&self, purpose: &str) -> Result<(), CommandError> {
-        let answer = response_json(&self.client.call(&Call::get(purpose, PATH, MANAGEMENT))?);
-        let backup = &answer["backup"];
-        if backup["state"] == "refused" || backup["state"] == "failing" {
-            let reason = backup["last_failure_reason"].as_str().unwrap_or_default();
+        let backup = &overview(&self.client, purpose)?.backup.unwrap_or_default();
+        if matches!(backup.state, BackupState::Failing | BackupState::Refused) {
+            let reason = backup.last_failure_reason.as_deref().unwrap_or_default();
             return Err(CommandError::new(purpose, 1, reason, ERRORS));
         }
         check_records(backup, purpose)?;
-        if let Some(damage) = backup["corruption"].as_str() {
+        if let Some(damage) = &backup.corruption {
             stderr::print_line(&format!("warning: {}", escape_control_characters(damage)));
         }
         // The demotion restarts the node, which then loses the deleted files.

@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use hyper::Method;
-use serde_json::{Value, json};
+use serde_json::json;
+use warren_contract::members::{HAND_OVER_PATH, LIMIT_PATH, Member, MembersLimit, PATH};
 
-use crate::management_client::{ADMINISTRATOR, Call, ManagementClient, json as response_json};
+use crate::management_client::{ADMINISTRATOR, Call, ManagementClient};
 use crate::output::{Format, OutputFlags, escape_control_characters};
 use crate::stdout;
 
@@ -66,20 +67,20 @@ impl MembersCommand {
         match self {
             Self::Members(members) => members.run(),
             Self::Remove(Remove { node, client }) => {
-                let path = format!("/api/warren/members/{node}");
+                let path = format!("{PATH}/{node}");
                 let what = "cannot remove the node";
                 change(client, what, Method::DELETE, &path, Bytes::new())
             }
             Self::Limit(Limit { nodes, client }) => {
                 let what = "cannot set the limit";
-                let path = "/api/warren/members-limit";
-                let body = json!({ "value": nodes }).to_string().into();
-                change(client, what, Method::PUT, path, body)
+
+                let body = json!(MembersLimit { value: *nodes }).to_string().into();
+                change(client, what, Method::PUT, LIMIT_PATH, body)
             }
             Self::HandOver(HandOver { client }) => {
                 let what = "cannot transfer leadership";
-                let path = "/api/warren/hand-over";
-                change(client, what, Method::PUT, path, Bytes::new())
+
+                change(client, what, Method::PUT, HAND_OVER_PATH, Bytes::new())
             }
         }
     }
@@ -105,43 +106,39 @@ impl Members {
     fn run(&self) -> anyhow::Result<()> {
         let call = Call::get(
             "cannot list cluster members",
-            "/api/warren/members",
+            PATH,
             "monitoring or administrator",
         );
-        let members = response_json(&self.client.call(&call)?);
+        let members: Vec<Member> = self.client.fetch(&call)?;
         let text = match self.output.format() {
             Format::Json => json!({"apiVersion": "warren/v1", "members": members}).to_string(),
-            Format::Text => {
-                let members = members.as_array().into_iter().flatten();
-                members.map(line).collect::<Vec<_>>().join("\n")
-            }
+            Format::Text => members.iter().map(line).collect::<Vec<_>>().join("\n"),
         };
         Ok(stdout::print((text + "\n").as_bytes())?)
     }
 }
 
-fn line(member: &Value) -> String {
-    let text = |name: &str| member[name].as_str().unwrap_or("-");
-    let state = if member["answers"] == false {
+fn line(member: &Member) -> String {
+    let lag = member.lag;
+    let state = if !member.answers {
         "unresponsive".to_owned()
-    } else if member["is_proven"] == false {
-        format!(
-            "{} records behind, not yet counted towards the quorum",
-            member["lag"]
-        )
+    } else if member.is_proven {
+        format!("{lag} records behind")
     } else {
-        format!("{} records behind", member["lag"])
+        format!("{lag} records behind, not yet counted towards the quorum")
     };
     let mut line = format!(
         "{:<20}  {:<8}  {:<40}  {:<8}  {state}",
-        text("node"),
-        text("role"),
-        text("address"),
-        text("release")
+        member.node,
+        member.role,
+        member.address.as_deref().unwrap_or("-"),
+        member.release.as_deref().unwrap_or("-")
     );
-    for problem in member["problems"].as_array().into_iter().flatten() {
-        let message = problem["message"].as_str().unwrap_or_default();
-        line += &format!("\n  problem: {}", escape_control_characters(message));
+    for problem in &member.problems {
+        line += &format!(
+            "\n  problem: {}",
+            escape_control_characters(&problem.message)
+        );
     }
     line
 }

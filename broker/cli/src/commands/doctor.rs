@@ -2,6 +2,10 @@
 
 use clap::Args;
 use serde_json::{Value, json};
+use warren_contract::members::{self, Member, Role};
+use warren_contract::problems::Problem;
+use warren_contract::queues::{DiagnosedQueue, QueuePage, Severity};
+use warren_platform::wall_clock::unix_seconds;
 
 use super::status::{self, MONITORING};
 use crate::error::CommandError;
@@ -21,8 +25,6 @@ const QUEUES: &str = "/api/warren/queues?page=1&page_size=20";
 
 const VHOSTS: &str = "/api/vhosts?disable_stats=true&columns=name,publishers_blocked,warnings";
 
-const MEMBERS: &str = "/api/warren/members";
-
 #[derive(Debug, Args)]
 pub struct Doctor {
     #[command(flatten)]
@@ -37,9 +39,9 @@ struct Problems {
     /// Whether `alarms` includes a memory or disk alarm.
     has_resource_alarm: bool,
     /// Health issues of all nodes in the cluster.
-    nodes: Vec<Value>,
+    nodes: Vec<Problem>,
     /// The most urgent queues.
-    queues: Vec<Value>,
+    queues: Vec<DiagnosedQueue>,
     /// Number of other queues that need attention.
     others: u64,
 }
@@ -96,7 +98,7 @@ impl Doctor {
         let mut alarms = status::read_alarms(&self.client)?;
         let mut nodes = status::read_problems(&self.client)?;
         // Don't report an issue twice if it is also why the node is out of service.
-        alarms.retain(|reason| nodes.iter().all(|problem| problem["message"] != *reason));
+        alarms.retain(|reason| nodes.iter().all(|problem| problem.message != *reason));
         let has_resource_alarm = !alarms.is_empty();
         alarms.extend(self.vhost_warnings()?);
         if self.lacks_users()? {
@@ -104,19 +106,10 @@ impl Doctor {
         }
         nodes.extend(self.missing_voters()?);
         let call = Call::get("cannot diagnose the queues", QUEUES, MANAGEMENT);
-        let mut page = response_json(&self.client.call(&call)?);
-        let urgent = ["warning", "critical"];
-        let counts = urgent.map(|severity| page["severities"][severity].as_u64());
-        let mut queues = match page["items"].take() {
-            Value::Array(queues) => queues,
-            _ => Vec::new(),
-        };
-        queues.retain(|queue| {
-            urgent
-                .iter()
-                .any(|severity| queue["diagnosis"]["severity"] == *severity)
-        });
-        let all: u64 = counts.iter().flatten().sum();
+        let QueuePage { page, severities } = self.client.fetch(&call)?;
+        let mut queues = page.items;
+        queues.retain(|queue| queue.diagnosis.severity >= Severity::Warning);
+        let all = severities.warning + severities.critical;
         Ok(Problems {
             others: all.saturating_sub(queues.len() as u64),
             alarms,
@@ -130,7 +123,7 @@ impl Doctor {
     fn lacks_users(&self) -> Result<bool, CommandError> {
         let purpose = "cannot check for users";
         let call = Call::get(purpose, "/api/users?columns=name", ADMINISTRATOR);
-        let users = self.client.list_if_permitted(&call)?;
+        let users = self.client.list_if_permitted::<Value>(&call)?;
         if users.is_none_or(|users| !users.is_empty()) {
             return Ok(false);
         }
@@ -139,16 +132,16 @@ impl Doctor {
     }
 
     /// Finds missing or unresponsive voters, which cannot report themselves. Empty if the user may not list members.
-    fn missing_voters(&self) -> Result<Vec<Value>, CommandError> {
-        let call = Call::get("cannot list cluster members", MEMBERS, MONITORING);
-        let members = self.client.list_if_permitted(&call)?.unwrap_or_default();
-        let voters = members.iter().filter(|it| it["role"] != "learner").count() as u64;
+    fn missing_voters(&self) -> Result<Vec<Problem>, CommandError> {
+        let call = Call::get("cannot list cluster members", members::PATH, MONITORING);
+        let members: Vec<Member> = self.client.list_if_permitted(&call)?.unwrap_or_default();
+        let voters = members.iter().filter(|it| it.role != Role::Learner).count();
         let mut problems = Vec::new();
         for member in &members {
-            let id = member["node"].as_str().unwrap_or_default();
-            let node = member["address"].as_str().unwrap_or(id);
-            let listed = member["listed_nodes"].as_u64().unwrap_or_default();
-            let message = if member["answers"] == false {
+            let id = &member.node;
+            let node = member.address.as_deref().unwrap_or(id);
+            let listed = member.listed_nodes.unwrap_or_default();
+            let message = if !member.answers {
                 format!(
                     "this node is unresponsive, so messages are not replicated to it. Start it, on an empty volume if necessary. If \
                      the new node does not replace it, run `warren cluster remove {id}`"
@@ -161,7 +154,13 @@ impl Doctor {
             } else {
                 continue;
             };
-            problems.push(json!({"node": node, "kind": "voter_missing", "message": message}));
+            problems.push(Problem {
+                node: node.to_owned(),
+                kind: "voter_missing".to_owned(),
+                message,
+                since: unix_seconds(),
+                lacks_messages: false,
+            });
         }
         Ok(problems)
     }
@@ -216,19 +215,17 @@ impl Problems {
 }
 
 /// Formats a queue's diagnosis: severity and explanation, then the fix on its own line.
-fn explain(queue: &Value) -> String {
-    let text = |value: &Value| escape_control_characters(value.as_str().unwrap_or_default());
-    let vhost = &queue["vhost"];
-    let name = &queue["name"];
-    let diagnosis = &queue["diagnosis"];
+fn explain(queue: &DiagnosedQueue) -> String {
+    let text = escape_control_characters;
+    let diagnosis = &queue.diagnosis;
     let mut lines = format!(
         "queue {} in {}: {}: {}\n",
-        text(name),
-        text(vhost),
-        text(&diagnosis["severity"]),
-        text(&diagnosis["explanation"])
+        text(&queue.name),
+        text(&queue.vhost),
+        diagnosis.severity,
+        text(&diagnosis.explanation)
     );
-    let remedy = text(&diagnosis["remedy"]);
+    let remedy = text(&diagnosis.remedy);
     if !remedy.is_empty() {
         lines += &format!("  {remedy}\n");
     }

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use hyper::Method;
-use serde_json::{Value, json};
+use serde_json::json;
+use warren_contract::drains::{DrainProgress, DrainRequest, PATH, SelectedQueues};
 
 use crate::error::{CommandError, NOT_FOUND, TIMEOUT};
 use crate::management_client::{Call, ManagementClient, encode, json as response_json};
@@ -60,7 +61,7 @@ impl Drain {
             let left = deadline.saturating_duration_since(Instant::now());
             // Rounded up, so that the drains do not expire before the deadline.
             let seconds = (left.as_secs() + 1).min(self.seconds);
-            let held = self.renew(seconds, deadline, &started)?;
+            let held = self.renew(seconds, deadline, started)?;
             if held == 0 {
                 return Ok(stdout::print(self.summary(seconds).as_bytes())?);
             }
@@ -116,14 +117,14 @@ impl Drain {
     }
 
     /// Starts the drains and returns the node's start time. Fails if a client isn't connected, since its address is probably wrong.
-    fn begin_all(&self) -> Result<Value, CommandError> {
+    fn begin_all(&self) -> Result<u64, CommandError> {
         let mut started = None;
         for client in &self.clients {
             let mut is_connected = false;
             for name in client.split(',') {
                 let answer = self.begin(name, self.seconds)?;
-                is_connected |= answer["connections"] != 0;
-                started.get_or_insert_with(|| answer["node_started_ms"].clone());
+                is_connected |= answer.connections != 0;
+                started.get_or_insert(answer.node_started_ms);
             }
             if !is_connected {
                 let reason = format!("there are no connections from {client}");
@@ -141,11 +142,11 @@ impl Drain {
     }
 
     /// Renews the drains and returns the number of unacknowledged messages. Fails if the node's start time is no longer `started`.
-    fn renew(&self, seconds: u64, deadline: Instant, started: &Value) -> Result<u64, CommandError> {
+    fn renew(&self, seconds: u64, deadline: Instant, started: u64) -> Result<u64, CommandError> {
         let mut held = 0;
         for name in self.names() {
             let answer = self.begin(name, seconds)?;
-            if answer["node_started_ms"] != *started {
+            if answer.node_started_ms != started {
                 let reason =
                     "a restart or leader change interrupted the drain and closed the connections";
                 return Err(CommandError::new(
@@ -155,41 +156,29 @@ impl Drain {
                     "try again once the clients have reconnected",
                 ));
             }
-            if answer["renewed"] == false && Instant::now() < deadline {
+            if !answer.renewed && Instant::now() < deadline {
                 // Our renewal has just restarted the drain, so undo that.
                 self.end(name)?;
                 let reason = format!("another command ended the drain of {name}");
                 return Err(CommandError::new(PURPOSE, 1, reason, "try again"));
             }
-            held += answer["unacked"].as_u64().unwrap_or_default();
+            held += answer.unacked;
         }
         Ok(held)
     }
 
     /// Drains an address or a pod for `seconds`, and returns the response.
-    fn begin(&self, name: &str, seconds: u64) -> Result<Value, CommandError> {
-        let body = self.body(seconds).to_string();
-        Ok(response_json(&self.client.call(&call(
-            Method::PUT,
-            &path(name),
-            body,
-        ))?))
-    }
-
-    fn body(&self, seconds: u64) -> Value {
-        let mut queues = Vec::new();
-        for queue in &self.queues {
-            let field = if queue.contains('*') {
-                "pattern"
-            } else {
-                "name"
-            };
-            queues.push(json!({"vhost": self.vhost, field: queue}));
-        }
-        if queues.is_empty() {
-            return json!({ "seconds": seconds });
-        }
-        json!({"seconds": seconds, "queues": queues})
+    fn begin(&self, name: &str, seconds: u64) -> Result<DrainProgress, CommandError> {
+        let queues = self
+            .queues
+            .iter()
+            .map(|queue| SelectedQueues::new(&self.vhost, queue, queue.contains('*')));
+        let body = json!(DrainRequest {
+            seconds,
+            queues: (!self.queues.is_empty()).then(|| queues.collect())
+        });
+        self.client
+            .fetch(&call(Method::PUT, &path(name), body.to_string()))
     }
 
     fn end(&self, client: &str) -> Result<(), CommandError> {
@@ -224,7 +213,7 @@ fn regular_expression(pattern: &str) -> String {
 }
 
 fn path(client: &str) -> String {
-    format!("/api/warren/drains/{}", encode(client))
+    format!("{PATH}/{}", encode(client))
 }
 
 fn call(method: Method, path: &str, body: String) -> Call<'_> {

@@ -8,11 +8,13 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use hyper::Method;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use warren_contract::queues::{MoveRequest, Moved, PeekedMessage, ReplayRequest, Replayed};
 
 use super::names::ObjectName;
 use crate::error::{self, CommandError, NOT_FOUND};
-use crate::management_client::{Call, MANAGEMENT, ManagementClient, encode, json as response_json};
+use crate::management_client::{Call, MANAGEMENT, ManagementClient, encode};
 use crate::output::{Format, OutputFlags, plural, table};
 use crate::{stderr, stdout};
 
@@ -137,9 +139,13 @@ impl QueueName {
     }
 
     /// Makes a request about this queue. If it doesn't exist, the error suggests a similar name.
-    fn call(&self, client: &ManagementClient, call: &Call<'_>) -> Result<Value, CommandError> {
+    fn call<T: DeserializeOwned>(
+        &self,
+        client: &ManagementClient,
+        call: &Call<'_>,
+    ) -> Result<T, CommandError> {
         match client.call(call) {
-            Ok(response) => Ok(response_json(&response)),
+            Ok(response) => call.decode(&response),
             Err(error) => Err(self.name().explain(client, error)),
         }
     }
@@ -171,7 +177,7 @@ impl QueueName {
         purpose: &str,
     ) -> Result<(), CommandError> {
         let path = self.path("messages") + "?count=1&truncate=0";
-        self.call(client, &Call::get(purpose, &path, MANAGEMENT))
+        self.call::<Vec<PeekedMessage>>(client, &Call::get(purpose, &path, MANAGEMENT))
             .map(drop)
     }
 
@@ -277,18 +283,20 @@ impl QueueName {
         destination: &str,
         count: u64,
     ) -> Result<u64, CommandError> {
-        let body = json!({ "count": count, "destination": destination });
-        let answer = self.change(client, "move", &body)?;
-        Ok(answer["moved"].as_u64().unwrap_or_default())
+        let body = json!(MoveRequest {
+            count: count.cast_signed(),
+            destination: destination.to_owned()
+        });
+        Ok(self.change::<Moved>(client, "move", &body)?.moved)
     }
 
     /// Posts the action `change` (`move`, `replay` or `replace`) for this queue, and returns the response.
-    pub(super) fn change(
+    pub(super) fn change<T: DeserializeOwned>(
         &self,
         client: &ManagementClient,
         change: &str,
         body: &Value,
-    ) -> Result<Value, CommandError> {
+    ) -> Result<T, CommandError> {
         let path = self.path(change);
         let call = Call::post("cannot move the messages", &path, body);
         self.call(client, &call)
@@ -335,6 +343,7 @@ impl Peek {
                 "payloads are truncated to {SHOWN_BYTES} bytes; add --json to see them in full"
             ));
         }
+        let messages: Vec<Value> = messages.into_iter().map(|it| json!(it)).collect();
         let text = match self.output.format() {
             Format::Text => table(
                 &[
@@ -354,7 +363,7 @@ impl Peek {
     }
 
     /// Fetches the next page, given that `done` messages have been read already.
-    fn read_after(&self, done: u64) -> Result<Vec<Value>, CommandError> {
+    fn read_after(&self, done: u64) -> Result<Vec<PeekedMessage>, CommandError> {
         let count = self.count - done;
         let skip = self.skip.saturating_add(done);
         let mut path = self.queue.path("messages");
@@ -365,20 +374,13 @@ impl Peek {
             Format::Json => path += "&typed_headers=true",
         }
         let call = Call::get("cannot read the messages", &path, MANAGEMENT);
-        match self.queue.call(&self.client, &call)? {
-            Value::Array(messages) => Ok(messages),
-            _ => Err(call.error(
-                1,
-                "the response is not a list of messages",
-                "check that --url points to the management API",
-            )),
-        }
+        self.queue.call(&self.client, &call)
     }
 }
 
 /// Returns whether the table truncates this message's payload.
-fn is_truncated(message: &Value) -> bool {
-    message["payload_bytes"].as_u64() > Some(SHOWN_BYTES.into())
+fn is_truncated(message: &PeekedMessage) -> bool {
+    message.payload_bytes > SHOWN_BYTES.into()
 }
 
 impl Publish {
@@ -399,7 +401,7 @@ impl Publish {
         let vhost = encode(&self.queue.vhost);
         let path = format!("/api/exchanges/{vhost}/amq.default/publish");
         let call = Call::post(what, &path, &body);
-        let answer = self.queue.call(&self.client, &call)?;
+        let answer: Value = self.queue.call(&self.client, &call)?;
         if answer["routed"] == true {
             return Ok(());
         }
@@ -420,9 +422,11 @@ impl Replay {
             .check_no_older_messages(&self.client, "cannot replay the messages")?;
         let amount = Amount::of_flags(self.all, self.count);
         self.queue.move_messages(&self.client, amount, |count| {
-            let body = json!({ "count": count });
-            let answer = self.queue.change(&self.client, "replay", &body)?;
-            Ok(answer["replayed"].as_u64().unwrap_or_default())
+            let body = json!(ReplayRequest {
+                count: count.cast_signed()
+            });
+            let answer: Replayed = self.queue.change(&self.client, "replay", &body)?;
+            Ok(answer.replayed)
         })?;
         // Replayed messages can fail again and come straight back, so leftovers are not an error.
         self.queue.report_remaining(&self.client);
@@ -455,7 +459,9 @@ impl Purge {
                 )
                 .into());
         }
-        self.queue.call(&self.client, &call)?;
+        self.client
+            .call(&call)
+            .map_err(|error| self.queue.name().explain(&self.client, error))?;
         stdout::print(format!("purged queue '{queue}'\n").as_bytes())?;
         self.queue.report_remaining(&self.client);
         Ok(())

@@ -3,6 +3,7 @@
 use clap::Args;
 use hyper::StatusCode;
 use serde_json::{Value, json};
+use warren_contract::problems::{self, Problem};
 
 use crate::error::CommandError;
 use crate::management_client::{Call, MANAGEMENT, ManagementClient, json as response_json};
@@ -124,16 +125,15 @@ pub(super) fn read_alarms(client: &ManagementClient) -> Result<Vec<String>, Comm
 }
 
 /// Returns the health issues of all nodes. Empty if the user may not read them.
-pub(super) fn read_problems(client: &ManagementClient) -> Result<Vec<Value>, CommandError> {
+pub(super) fn read_problems(client: &ManagementClient) -> Result<Vec<Problem>, CommandError> {
     let what = "cannot read health issues";
-    let call = Call::get(what, "/api/warren/problems", MONITORING);
+    let call = Call::get(what, problems::PATH, MONITORING);
     Ok(client.list_if_permitted(&call)?.unwrap_or_default())
 }
 
 /// Formats a health issue as `node: message`.
-pub(super) fn describe_problem(problem: &Value) -> String {
-    let text = |name: &str| escape_control_characters(problem[name].as_str().unwrap_or("?"));
-    format!("{}: {}", text("node"), text("message"))
+pub(super) fn describe_problem(problem: &Problem) -> String {
+    escape_control_characters(&format!("{}: {}", problem.node, problem.message))
 }
 
 fn number(object: &Value, field: &str) -> u64 {

@@ -1,7 +1,7 @@
 //! `kubectl warren explain-scale`: shows the operator's latest scaling decision for each consumer.
 
 use serde_json::Value;
-use warren_contract::scaling::explanation;
+use warren_contract::scaling::Reason;
 
 use crate::output::{escape_control_characters, table};
 
@@ -28,7 +28,7 @@ pub(super) fn describe(queue: &Value) -> String {
         let reason = consumer["reason"].as_str();
         let message = consumer["message"]
             .as_str()
-            .or_else(|| explanation(reason?));
+            .or_else(|| Reason::named(reason?)?.explanation());
         let warnings = consumer["warnings"]
             .as_array()
             .into_iter()

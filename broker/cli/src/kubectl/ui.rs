@@ -8,10 +8,11 @@ use std::process::{Command as Process, ExitCode, Stdio};
 use anyhow::Context;
 use clap::Args;
 use serde_json::json;
+use warren_contract::session::{CODE_PATH, LoginCode};
 
 use super::tenant::SharedBroker;
 use super::{Kubectl, MISSING, exit_code};
-use crate::management_client::{Call, ManagementClient, json as response_json};
+use crate::management_client::{Call, ManagementClient};
 use crate::{stderr, stdout};
 
 /// The management API's plain HTTP port in a broker pod.
@@ -60,16 +61,12 @@ impl Ui {
 fn request_login_code(address: &str, token: String) -> anyhow::Result<String> {
     let client = ManagementClient::with_token(format!("http://{address}"), token, TIMEOUT_SECONDS);
     let purpose = "cannot log in to the management UI";
-    let call = Call::post(purpose, "/api/warren/session/code", &json!({}));
+    let call = Call::post(purpose, CODE_PATH, &json!({}));
     // Getting a code changes nothing that matters, so a lost response is an ordinary failure.
     let response = client
         .call(&call)
         .map_err(|error| error.with_failure(purpose))?;
-    let body = response_json(&response);
-    let code = body["code"]
-        .as_str()
-        .context("the broker returned no login code")?;
-    Ok(code.to_owned())
+    Ok(call.decode::<LoginCode>(&response)?.code)
 }
 
 /// Opens `url` in the default browser, and returns whether that worked.

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 
 use prometheus::{IntGaugeVec, Opts, Registry};
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tracing::{info, warn};
+pub use warren_contract::problems::Problem;
 use warren_platform::wall_clock::unix_seconds;
 
 /// Maximum length of a message in bytes. The rest is removed, because a node sends all its problems in one frame.
@@ -162,20 +162,6 @@ impl ProblemKind {
     }
 }
 
-/// A problem of a node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Problem {
-    /// Name of the [`ProblemKind`]. Other releases may have other kinds.
-    pub(crate) kind: String,
-    /// A sentence with the affected object, the reason and the remedy.
-    pub message: String,
-    /// Time at which the problem began, in seconds since 1970.
-    pub(crate) since: i64,
-    /// True if the node does not store new messages meanwhile. No other node should stop then.
-    #[serde(default)]
-    pub lacks_messages: bool,
-}
-
 /// The current problems of this node. Clones share them.
 #[derive(Debug, Clone)]
 pub struct Problems {
@@ -212,6 +198,7 @@ impl Problems {
                 return false;
             }
             let problem = Problem {
+                node: String::new(),
                 kind: kind.name().to_owned(),
                 message: message.clone(),
                 since: before.map_or_else(unix_seconds, |before| before.since),

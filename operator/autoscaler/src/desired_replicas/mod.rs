@@ -18,11 +18,11 @@ use crate::need::Need;
 use crate::queue_load::Moment;
 use crate::queue_selector::QueueSelector;
 use crate::queues::{QueueProblem, Queues, Selected};
-use crate::reason::Reason;
 use crate::saturation::Saturation;
 use crate::statistics::Line;
 use crate::statistics::Statistics;
 use crate::workload::{Entry, Goal, ScalingRule, Workload};
+use warren_contract::scaling::Reason;
 
 /// Discount on the arrival rate when scaling out, so that noise in a steady load doesn't make the replica count flap.
 const GROW_PART: f64 = 0.95;

@@ -1,15 +1,14 @@
 //! Management API calls for cluster membership: list, limit and remove members, and transfer leadership.
 
 use http::{Method, StatusCode};
-use serde::Deserialize;
 use serde_json::{Value, json};
 
-use warren_client::{Answer, BrokerApi, BrokerError, BrokerProblem, encoded};
+use warren_client::{Answer, BrokerApi, BrokerError, encoded};
+use warren_contract::members::{
+    self, HAND_OVER_PATH, LIMIT_PATH, Member, MembersLimit, PATH as MEMBERS_PATH,
+};
+use warren_contract::problems::Problem as BrokerProblem;
 use warren_crds::Role;
-
-const MEMBERS_PATH: &str = "/api/warren/members";
-const LIMIT_PATH: &str = "/api/warren/members-limit";
-const HAND_OVER_PATH: &str = "/api/warren/hand-over";
 
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,27 +23,6 @@ pub(crate) struct BrokerMember {
     pub(crate) answers: bool,
     /// Problems that the broker reports.
     pub(crate) problems: Vec<BrokerProblem>,
-}
-
-/// One entry in the members response.
-#[derive(Deserialize)]
-struct Element {
-    node: String,
-    /// Host and port, as in `cluster.nodes`.
-    address: Option<String>,
-    role: ElementRole,
-    answers: bool,
-    /// Absent for a member that doesn't answer.
-    #[serde(default)]
-    problems: Vec<BrokerProblem>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum ElementRole {
-    Leader,
-    Follower,
-    Learner,
 }
 
 /// Lists the cluster's members. Returns `None` for a standalone broker.
@@ -79,7 +57,9 @@ pub(crate) async fn remove_member(
 /// # Errors
 /// The broker refuses, for example because it has just lost its leadership.
 pub(crate) async fn limit_members(broker: &BrokerApi, limit: i32) -> Result<(), BrokerError> {
-    let body = json!({ "value": limit });
+    let body = json!(MembersLimit {
+        value: limit.unsigned_abs().into()
+    });
     let answer = broker.call(Method::PUT, LIMIT_PATH, Some(&body)).await?;
     check(answer).map(drop)
 }
@@ -101,23 +81,29 @@ fn check(answer: Answer) -> Result<Answer, BrokerError> {
 }
 
 fn decode(body: Value) -> Result<Vec<BrokerMember>, BrokerError> {
-    let elements: Vec<Element> =
-        serde_json::from_value(body).map_err(|error| BrokerError::InvalidAnswer {
-            path: MEMBERS_PATH.to_owned(),
-            reason: error.to_string(),
-        })?;
-    let members = elements.into_iter().map(|element| BrokerMember {
-        node: element.node,
-        ordinal: element.address.as_deref().and_then(ordinal_of),
-        role: match element.role {
-            ElementRole::Leader => Role::Leader,
-            ElementRole::Follower => Role::Follower,
-            ElementRole::Learner => Role::Learner,
-        },
-        answers: element.answers,
-        problems: element.problems,
-    });
-    Ok(members.collect())
+    let listed: Vec<Member> = serde_json::from_value(body)
+        .map_err(|error| BrokerError::invalid_answer(MEMBERS_PATH, error))?;
+    let mut members = Vec::new();
+    for member in listed {
+        let role = match member.role {
+            members::Role::Leader => Role::Leader,
+            members::Role::Follower => Role::Follower,
+            members::Role::Learner => Role::Learner,
+            // Without knowing who votes, we can't tell which pod is safe to stop.
+            members::Role::Unknown => {
+                let reason = "a member has an unknown role; upgrade the operator";
+                return Err(BrokerError::invalid_answer(MEMBERS_PATH, reason));
+            }
+        };
+        members.push(BrokerMember {
+            node: member.node,
+            ordinal: member.address.as_deref().and_then(ordinal_of),
+            role,
+            answers: member.answers,
+            problems: member.problems,
+        });
+    }
+    Ok(members)
 }
 
 /// Returns 2 for `orders-2.orders-nodes.shop.svc:5680`.
@@ -151,6 +137,7 @@ mod tests {
             node: String::new(),
             kind: "volume_full".to_owned(),
             message: "the volume is full".to_owned(),
+            since: 7,
             lacks_messages: true,
         };
         let expected = [

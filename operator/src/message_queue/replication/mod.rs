@@ -269,7 +269,7 @@ pub(crate) fn next_restart<'a>(observed: &'a Observed, set: &StatefulSet) -> Opt
 #[cfg(test)]
 mod tests {
     use super::*;
-    use warren_client::BrokerProblem;
+    use warren_contract::problems::Problem as BrokerProblem;
     use warren_crds::Role;
 
     fn members(count: i32) -> Vec<BrokerMember> {
@@ -307,6 +307,7 @@ mod tests {
             node: String::new(),
             kind: "copy_failed".to_owned(),
             message: "it cannot copy new messages".to_owned(),
+            since: 0,
             lacks_messages: true,
         });
         let refusal = Removal::plan(stuck, 1).err().unwrap();

@@ -4,6 +4,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use super::{BACKUP_READY, Problem, RESTORED, Reason, StatusInput};
 use crate::declarations::backup::{BackupReport, RunningBackup};
+use warren_contract::backup::BackupState;
 use warren_crds::{BackupStatus, RestoreStatus, Takeover};
 
 /// Backup status. Keeps the last known value while the broker is unreachable.
@@ -66,8 +67,8 @@ fn backup_ready(input: &StatusInput<'_>) -> Option<Condition> {
 fn health(backup: &RunningBackup) -> (bool, Reason, &str) {
     let status = &backup.status;
     let failure = status.last_failure_reason.as_deref().unwrap_or_default();
-    match backup.state.as_str() {
-        "archiving" => match (&backup.problem, &status.corruption) {
+    match backup.state {
+        BackupState::Archiving => match (&backup.problem, &status.corruption) {
             (Some(problem), _) => (false, Reason::BackupUnhealthy, problem),
             (None, Some(corruption)) => (true, Reason::BackupCorrupt, corruption),
             (None, None) if status.demotion_token.is_some() => (
@@ -77,13 +78,13 @@ fn health(backup: &RunningBackup) -> (bool, Reason, &str) {
             ),
             (None, None) => (true, Reason::Archiving, "the broker uploads new messages"),
         },
-        "corrupt" => (
+        BackupState::Corrupt => (
             false,
             Reason::BackupCorrupt,
             "the latest recovery point is corrupt; the broker is re-uploading its message log",
         ),
-        "failing" => (false, Reason::UploadFailed, failure),
-        "refused" => (false, Reason::DestinationInUse, failure),
+        BackupState::Failing => (false, Reason::UploadFailed, failure),
+        BackupState::Refused => (false, Reason::DestinationInUse, failure),
         _ => (
             false,
             Reason::Starting,
@@ -208,7 +209,7 @@ mod tests {
 
     fn running(destination: &str, problem: Option<&str>) -> BackupReport {
         let backup = RunningBackup {
-            state: "archiving".to_owned(),
+            state: BackupState::Archiving,
             destination: destination.to_owned(),
             problem: problem.map(str::to_owned),
             status: BackupStatus::default(),

@@ -35,7 +35,8 @@ use crate::message_queue::validate::PlannedTls;
 use crate::message_queue::volumes::expansion::{VolumeExpansion, is_bound, requested_size};
 use progress::Progress;
 pub(crate) use reason::Reason;
-use warren_client::{Alarm, BrokerProblem};
+use warren_client::Alarm;
+use warren_contract::problems::Problem as BrokerProblem;
 use warren_crds::names::MessageQueueKey;
 use warren_crds::{
     Binding, CertificateAuthority, ConsumerStatus, ConsumerTotals, MessageQueue,

@@ -656,6 +656,7 @@ fn a_problem_of_a_broker_degrades_the_message_queue() {
         node: node.to_owned(),
         kind: "volume_full".to_owned(),
         message: message.to_owned(),
+        since: 0,
         lacks_messages: true,
     };
     let status = compute(&StatusInput {
@@ -690,6 +691,7 @@ fn a_loss_of_a_migration_hides_no_other_problem() {
         node: "warren@hello-0".to_owned(),
         kind: "migration_loss".to_owned(),
         message: "messages are lost".to_owned(),
+        since: 0,
         lacks_messages: false,
     };
     let omission = Problem {

@@ -265,7 +265,7 @@ impl State {
                 let all: Vec<Value> = self
                     .drained
                     .iter()
-                    .map(|client| json!({"client": client}))
+                    .map(|client| json!({"client": client, "seconds": 60.0}))
                     .collect();
                 return (StatusCode::OK, json!(all));
             }
@@ -278,7 +278,10 @@ impl State {
             .filter(|worker| self.client(worker) == client);
         (
             StatusCode::OK,
-            json!({"unacked": workers.map(|worker| worker.jobs.len()).sum::<usize>()}),
+            json!({
+                "client": client, "seconds": 60, "renewed": false, "connections": 1, "node_started_ms": 1,
+                "unacked": workers.map(|worker| worker.jobs.len()).sum::<usize>(),
+            }),
         )
     }
 

@@ -4,6 +4,7 @@ use std::thread::sleep;
 
 use hyper::{Method, StatusCode};
 use serde_json::{Map, Value, json};
+use warren_contract::queues::{ReplaceRequest, Replaced};
 
 use super::{INTERVAL, Move, PURPOSE, print, shovel};
 use crate::commands::messages::{QueueName, REQUEST_MESSAGES, describe_remaining};
@@ -21,8 +22,11 @@ pub(super) fn run(command: &Move, current: &Value) -> Result<(), CommandError> {
     }
     let arguments = changed_arguments(command, &current["arguments"])?;
     if current["arguments"].as_object() != Some(&arguments) {
-        let body = json!({ "arguments": arguments, "publishers_are_stopped": command.publishers_are_stopped });
-        queue.change(client, "replace", &body)?;
+        let body = json!(ReplaceRequest {
+            arguments: arguments.into_iter().collect(),
+            publishers_are_stopped: command.publishers_are_stopped
+        });
+        queue.change::<Replaced>(client, "replace", &body)?;
         stderr::print_line(
             "update applications that declare this queue to use its new type and arguments, or their declarations will fail with 406",
         );

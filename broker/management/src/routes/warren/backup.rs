@@ -2,6 +2,10 @@
 
 use serde_json::json;
 use warren_backup::parameters;
+use warren_contract::backup::{
+    BackupOverview, DEMOTION_PATH, FULL_BACKUP_PATH, FullBackupRequested, PATH,
+};
+use warren_contract::members;
 use warren_node::observability::problems::ProblemKind;
 
 use crate::handles::ApiHandles;
@@ -10,30 +14,28 @@ use crate::response::{ApiError, ApiResponse, ApiResult};
 use crate::route_types::Handler::{Async, Sync};
 use crate::route_types::{Access, Method, ResponseSize, Route, delete, get, post, put};
 
-const DEMOTION: &str = "/api/warren/backup/demotion";
-
 pub(crate) const ROUTES: &[Route] = &[
     get(
-        "/api/warren/backup",
+        PATH,
         Access::Monitoring,
         ResponseSize::Fixed,
         "The state of the `backup`, the origin of a `restored` broker, a `restore_problem` if its settings have no effect, and whether it is `demoted`. Absent parts are `null`.",
         Sync(show),
     ),
     post(
-        "/api/warren/backup/full-backup",
+        FULL_BACKUP_PATH,
         Access::Administrator,
         "Upload the whole log again. It is complete when `last_full_backup` in the state reaches the `time` in the response.",
         Sync(request_full_backup),
     ),
     put(
-        DEMOTION,
+        DEMOTION_PATH,
         Access::Administrator,
         "Disconnect and refuse all clients, and end the backup. Its state then has the token for a standby.",
         Async(|request| Box::pin(demote(request))),
     ),
     delete(
-        DEMOTION,
+        DEMOTION_PATH,
         Access::Administrator,
         "Serve clients again after a demotion. A standby accepts the token until the backup has its next manifest.",
         Async(|request| Box::pin(end_demotion(request))),
@@ -42,11 +44,14 @@ pub(crate) const ROUTES: &[Route] = &[
 
 fn show(request: &ApiRequest) -> ApiResult {
     let handles = &request.handles;
-    Ok(ApiResponse::Json(json!({
-        "backup": handles.backup.as_ref().map(|backup| backup.to_json()),
-        "restored": handles.parameters.restored(&request.topology),
-        "restore_problem": request.handles.metrics.problems.message(&[ProblemKind::RestoreFailed]),
-        "demoted": is_demoted(request),
+    Ok(ApiResponse::Json(json!(BackupOverview {
+        backup: handles.backup.as_ref().map(|backup| backup.status()),
+        restored: handles.parameters.restored(&request.topology),
+        restore_problem: handles
+            .metrics
+            .problems
+            .message(&[ProblemKind::RestoreFailed]),
+        demoted: is_demoted(request),
     })))
 }
 
@@ -56,9 +61,9 @@ fn request_full_backup(request: &ApiRequest) -> ApiResult {
         .backup
         .as_ref()
         .ok_or_else(|| ApiError::bad_request("this broker has no backup"))?;
-    Ok(ApiResponse::Json(
-        json!({"time": backup.request_full_backup()}),
-    ))
+    Ok(ApiResponse::Json(json!(FullBackupRequested {
+        time: backup.request_full_backup()
+    })))
 }
 
 fn is_demoted(request: &ApiRequest) -> bool {
@@ -87,10 +92,10 @@ async fn end_demotion(request: ApiRequest) -> ApiResult {
 /// Refuses changes of a demoted broker, which the standby would lack. Its members may still change.
 pub(crate) fn check_demotion(route: &Route, handles: &ApiHandles) -> Result<(), ApiError> {
     let is_permitted = route.method == Method::Get
-        || route.path == DEMOTION
+        || route.path == DEMOTION_PATH
         || route.path.starts_with(super::session::PATH)
-        || route.path == "/api/warren/hand-over"
-        || route.path.starts_with("/api/warren/members");
+        || route.path == members::HAND_OVER_PATH
+        || route.path.starts_with(members::PATH);
     if !handles.parameters.has_started_demoted() || is_permitted {
         return Ok(());
     }

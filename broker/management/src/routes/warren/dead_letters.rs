@@ -1,12 +1,11 @@
 //! Replays dead letters: moves them back to the queues that they came from.
 
-use serde::Deserialize;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use warren_amqp::{Header, Table};
+use warren_contract::queues::{ReplayRequest, Replayed};
 use warren_core::Message;
 use warren_core::topology::{REPLACED, Vhost};
-use warren_json::fields;
 use warren_transfer::amqp_client::FetchedMessage;
 
 use super::mover::{Address, PropertyRules, message_count, move_first, uninterrupted};
@@ -64,15 +63,8 @@ impl Origin {
 /// The SHA-256 hash of a header and a body.
 type Digest = [u8; 32];
 
-/// The body of a replay.
-#[derive(Deserialize)]
-struct Replay {
-    #[serde(deserialize_with = "fields::integer")]
-    count: i64,
-}
-
 async fn replay(request: ApiRequest) -> ApiResult {
-    let Replay { count } = request.json()?;
+    let ReplayRequest { count } = request.json()?;
     let count = message_count(count)?;
     let charged = request.memory.charged();
     let letters = first_dead_letters(&request, count).await?;
@@ -91,7 +83,9 @@ async fn replay(request: ApiRequest) -> ApiResult {
         keeps_user_id: false,
     };
     let replayed = move_first(&request, &sources, rules, address).await?;
-    Ok(ApiResponse::Json(json!({"replayed": replayed})))
+    Ok(ApiResponse::Json(json!(Replayed {
+        replayed: replayed as u64
+    })))
 }
 
 /// Peeks at the head of the queue, stopping at the first message that can't be replayed.

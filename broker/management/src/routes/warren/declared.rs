@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
+use warren_contract::declared::{DeclaredBinding, DeclaredObject};
 use warren_core::QueueId;
 use warren_core::topology::QueueRecord;
 
@@ -27,13 +28,13 @@ pub(crate) const ROUTES: &[Route] = &[get(
 /// The part of an inventory stored in one global parameter.
 #[derive(Deserialize)]
 struct InventoryPart {
-    objects: Vec<DeclaredObject>,
+    objects: Vec<InventoryEntry>,
 }
 
 /// An inventory entry. Pairs are `(vhost, name)`.
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum DeclaredObject {
+enum InventoryEntry {
     Vhost(String),
     User(String),
     Policy(String, String),
@@ -45,7 +46,7 @@ enum DeclaredObject {
 fn list(request: &ApiRequest) -> ApiResult {
     let objects = visible_objects(request)
         .filter(|(object, _)| object.is_selected(request))
-        .map(|(object, namespace)| object.to_json(namespace));
+        .map(|(object, namespace)| json!(object.describe(namespace)));
     Ok(ApiResponse::Json(request.memory.collect(objects)?.into()))
 }
 
@@ -60,17 +61,17 @@ pub(super) fn of_queues(
         .collect();
     let mut found = HashMap::new();
     for (object, namespace) in visible_objects(request) {
-        if let DeclaredObject::Queue(vhost, name) = &object
+        if let InventoryEntry::Queue(vhost, name) = &object
             && let Some(id) = ids.get(&(vhost.as_str(), name.as_str()))
         {
-            found.insert(*id, object.to_json(namespace));
+            found.insert(*id, json!(object.describe(namespace)));
         }
     }
     found
 }
 
 /// Returns the objects the caller may see, each with its tenant's namespace.
-fn visible_objects(request: &ApiRequest) -> impl Iterator<Item = (DeclaredObject, Option<&str>)> {
+fn visible_objects(request: &ApiRequest) -> impl Iterator<Item = (InventoryEntry, Option<&str>)> {
     request
         .topology
         .global_parameters()
@@ -86,7 +87,7 @@ fn objects_of<'a>(
     request: &ApiRequest,
     parameter: &'a str,
     value: &str,
-) -> Vec<(DeclaredObject, Option<&'a str>)> {
+) -> Vec<(InventoryEntry, Option<&'a str>)> {
     let (inventory, part_number) = parameter.rsplit_once('_').unwrap_or_default();
     let namespace = inventory.strip_prefix("warren_namespace_");
     if namespace.is_none() && inventory != "warren_declared" {
@@ -106,7 +107,7 @@ fn objects_of<'a>(
     if let Some(namespace) = namespace
         && part_number == "0"
     {
-        objects.push(DeclaredObject::Vhost(namespace.to_owned()));
+        objects.push(InventoryEntry::Vhost(namespace.to_owned()));
     }
     objects
         .into_iter()
@@ -114,7 +115,7 @@ fn objects_of<'a>(
         .collect()
 }
 
-impl DeclaredObject {
+impl InventoryEntry {
     fn kind(&self) -> &'static str {
         match self {
             Self::Vhost(_) => "vhost",
@@ -160,24 +161,30 @@ impl DeclaredObject {
             && query.get("name").is_none_or(|name| self.has_name(name))
     }
 
-    fn to_json(&self, namespace: Option<&str>) -> Json {
-        let mut object = match self {
-            Self::Vhost(name) => json!({"vhost": name, "name": name}),
-            Self::User(name) => json!({"name": name}),
-            Self::Policy(vhost, name) | Self::Exchange(vhost, name) | Self::Queue(vhost, name) => {
-                json!({"vhost": vhost, "name": name})
-            }
-            Self::Binding(fields) => json!({
-                "vhost": fields.get("vhost"),
-                "source": fields.get("source"),
-                "destination": fields.get("destination"),
-                "destination_type": fields.get("to"),
-                "routing_key": fields.get("key"),
-                "arguments": fields.get("arguments"),
-            }),
+    fn describe(&self, namespace: Option<&str>) -> DeclaredObject {
+        let mut object = DeclaredObject {
+            kind: self.kind().to_owned(),
+            namespace: namespace.map(str::to_owned),
+            vhost: self.vhost().map(str::to_owned),
+            ..DeclaredObject::default()
         };
-        object["kind"] = self.kind().into();
-        object["namespace"] = namespace.into();
+        match self {
+            Self::Vhost(name)
+            | Self::User(name)
+            | Self::Policy(_, name)
+            | Self::Exchange(_, name)
+            | Self::Queue(_, name) => object.name = Some(name.clone()),
+            Self::Binding(fields) => {
+                let text = |key| Some(fields.get(key)?.as_str()?.to_owned());
+                object.binding = Some(DeclaredBinding {
+                    source: text("source").unwrap_or_default(),
+                    destination: text("destination").unwrap_or_default(),
+                    destination_type: text("to"),
+                    routing_key: text("key"),
+                    arguments: fields.get("arguments").cloned(),
+                });
+            }
+        }
         object
     }
 }

@@ -1,10 +1,11 @@
 //! Queues with their diagnosis, for the management UI and for tools that explain a backlog.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use serde_json::{Map, Value as Json, json};
+use warren_contract::queues::{Severity, SeverityCounts, Verdict};
 use warren_core::QueueId;
 use warren_core::queue::{QueueCounters, QueueFilter, QueueSettings, QueueStatistics};
 use warren_core::topology::{QueueRecord, Vhost};
@@ -13,7 +14,7 @@ use warren_node::statistics::{QueueReport, Rates};
 use warren_platform::blocking;
 
 use super::declared;
-use crate::diagnosis::{Loss, MEAN_INTERVALS, MeanRates, QueueFacts, Severity, Verdict};
+use crate::diagnosis::{Loss, MEAN_INTERVALS, MeanRates, QueueFacts};
 use crate::listing::Page;
 use crate::request::ApiRequest;
 use crate::response::{ApiError, ApiResponse, ApiResult};
@@ -266,18 +267,14 @@ fn sort_first<T>(items: &mut [T], count: usize, compare: impl Fn(&T, &T) -> Orde
     items[..first].sort_unstable_by(compare);
 }
 
-fn count_severities(queues: &[ListedQueue<'_>]) -> BTreeMap<Severity, u64> {
-    let all = [
-        Severity::Fine,
-        Severity::Notice,
-        Severity::Warning,
-        Severity::Critical,
-    ];
-    let mut counts = BTreeMap::from(all.map(|severity| (severity, 0)));
-    for queue in queues {
-        *counts.entry(queue.severity).or_default() += 1;
+fn count_severities(queues: &[ListedQueue<'_>]) -> SeverityCounts {
+    let count = |severity| queues.iter().filter(|it| it.severity == severity).count() as u64;
+    SeverityCounts {
+        fine: count(Severity::Fine),
+        notice: count(Severity::Notice),
+        warning: count(Severity::Warning),
+        critical: count(Severity::Critical),
     }
-    counts
 }
 
 /// Builds the response: each selected queue's `/api/queues` fields plus its diagnosis.

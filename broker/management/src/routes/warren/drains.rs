@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use serde::Deserialize;
 use serde_json::json;
+use warren_contract::drains::{Drain, DrainProgress, DrainRequest, PATH, SelectedQueues};
 use warren_core::topology::{QueueNames, QueueSelector};
 use warren_node::network::client_id::ClientId;
 
@@ -18,7 +18,7 @@ use crate::route_types::{Access, ResponseSize, Route, delete, get, put};
 
 pub(crate) const ROUTES: &[Route] = &[
     get(
-        "/api/warren/drains",
+        PATH,
         Access::Administrator,
         ResponseSize::List,
         "The drained pods and addresses.",
@@ -37,20 +37,6 @@ pub(crate) const ROUTES: &[Route] = &[
         Sync(end),
     ),
 ];
-
-#[derive(Deserialize)]
-struct Body {
-    seconds: u64,
-    queues: Option<Vec<SelectedQueues>>,
-}
-
-/// An item of `queues`, with either a name or a pattern.
-#[derive(Deserialize)]
-struct SelectedQueues {
-    vhost: String,
-    name: Option<String>,
-    pattern: Option<String>,
-}
 
 /// Validates and sorts the selectors, so that repeating a request renews the same drain.
 fn selectors(queues: Vec<SelectedQueues>) -> Result<Vec<QueueSelector>, ApiError> {
@@ -97,7 +83,10 @@ fn list(request: &ApiRequest) -> ApiResult {
             .all()
             .into_iter()
             .map(|(client, left)| {
-                json!({"client": client.to_string(), "seconds": left.as_secs_f64().ceil()})
+                json!(Drain {
+                    client: client.to_string(),
+                    seconds: left.as_secs_f64().ceil()
+                })
             })
             .collect(),
     )
@@ -105,7 +94,7 @@ fn list(request: &ApiRequest) -> ApiResult {
 
 async fn begin(request: ApiRequest) -> ApiResult {
     let client = client(&request)?;
-    let Body { seconds, queues } = request.json()?;
+    let DrainRequest { seconds, queues } = request.json()?;
     let selectors = queues.map(selectors).transpose()?;
     if !DRAIN_SECONDS.contains(&seconds) {
         let least = DRAIN_SECONDS.start();
@@ -129,13 +118,13 @@ async fn begin(request: ApiRequest) -> ApiResult {
         return Err(ApiError::stopping());
     }
     let connections = request.handles.connections.of_client(&client).len();
-    Ok(ApiResponse::Json(json!({
-        "client": client.to_string(),
-        "seconds": seconds,
-        "renewed": is_renewed,
-        "unacked": unacked,
-        "connections": connections,
-        "node_started_ms": request.handles.clock.started_ms(),
+    Ok(ApiResponse::Json(json!(DrainProgress {
+        client: client.to_string(),
+        seconds,
+        renewed: is_renewed,
+        unacked,
+        connections,
+        node_started_ms: request.handles.clock.started_ms(),
     })))
 }
 

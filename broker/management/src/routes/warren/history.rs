@@ -1,9 +1,8 @@
 //! Recent samples of the node and of its queues, for charts.
 
-use serde_json::{Value as Json, json};
+use serde_json::json;
+use warren_contract::history::{MessageHistory, NodeHistory};
 use warren_node::limits::SAMPLE_INTERVAL;
-use warren_node::statistics::history::NodeSample;
-use warren_node::statistics::queue_history::QueuePoint;
 
 use crate::request::ApiRequest;
 use crate::response::{ApiError, ApiResponse, ApiResult};
@@ -28,7 +27,6 @@ pub(crate) const ROUTES: &[Route] = &[
     ),
 ];
 
-/// Responds with one array per field, which is a third the size of an array of objects.
 fn history(request: &ApiRequest) -> ApiResult {
     let text = request.query.get("since").unwrap_or("0");
     let since = text.parse().map_err(|_| {
@@ -37,36 +35,40 @@ fn history(request: &ApiRequest) -> ApiResult {
         ))
     })?;
     let samples = request.handles.statistics.history.since(since);
-    let list = |value: fn(&NodeSample) -> Json| -> Json { samples.iter().map(value).collect() };
-    Ok(ApiResponse::Json(json!({
-        "interval_ms": SAMPLE_INTERVAL.as_millis() as u64,
-        "at": list(|sample| sample.at_ms.into()),
-        "publish": list(|sample| tenth(sample.published)),
-        "deliver": list(|sample| tenth(sample.delivered)),
-        "ack": list(|sample| tenth(sample.acknowledged)),
-        "messages_ready": list(|sample| sample.ready.into()),
-        "messages_unacknowledged": list(|sample| sample.unacked.into()),
-        "connections": list(|sample| sample.connections.into()),
-        "commit_ms": list(|sample| tenth(sample.commit_latency.as_secs_f64() * 1_000.0)),
-    })))
+    let mut history = NodeHistory {
+        interval_ms: SAMPLE_INTERVAL.as_millis() as u64,
+        ..NodeHistory::default()
+    };
+    for sample in samples {
+        let messages = &mut history.messages;
+        messages.at.push(sample.at_ms);
+        messages.publish.push(tenth(sample.published));
+        messages.deliver.push(tenth(sample.delivered));
+        messages.ack.push(tenth(sample.acknowledged));
+        messages.messages_ready.push(sample.ready);
+        messages.messages_unacknowledged.push(sample.unacked);
+        history.connections.push(sample.connections);
+        let commit_ms = sample.commit_latency.as_secs_f64() * 1_000.0;
+        history.commit_ms.push(tenth(commit_ms));
+    }
+    Ok(ApiResponse::Json(json!(history)))
 }
 
 fn queue_history(request: &ApiRequest) -> ApiResult {
     let queue = queues::named(request)?;
-    let history = request.handles.statistics.queue_history.of(queue.id);
-    let (times, points): (Vec<_>, Vec<_>) = history.into_iter().unzip();
-    let list = |value: fn(&QueuePoint) -> Json| -> Json { points.iter().map(value).collect() };
-    Ok(ApiResponse::Json(json!({
-        "at": times,
-        "publish": list(|point| tenth(point.published.into())),
-        "deliver": list(|point| tenth(point.delivered.into())),
-        "ack": list(|point| tenth(point.acknowledged.into())),
-        "messages_ready": list(|point| point.ready.into()),
-        "messages_unacknowledged": list(|point| point.unacked.into()),
-    })))
+    let mut history = MessageHistory::default();
+    for (at_ms, point) in request.handles.statistics.queue_history.of(queue.id) {
+        history.at.push(at_ms);
+        history.publish.push(tenth(point.published.into()));
+        history.deliver.push(tenth(point.delivered.into()));
+        history.ack.push(tenth(point.acknowledged.into()));
+        history.messages_ready.push(point.ready);
+        history.messages_unacknowledged.push(point.unacked);
+    }
+    Ok(ApiResponse::Json(json!(history)))
 }
 
 /// Rounds to one decimal, which keeps the response short.
-fn tenth(value: f64) -> Json {
-    ((value * 10.0).round() / 10.0).into()
+fn tenth(value: f64) -> f64 {
+    (value * 10.0).round() / 10.0
 }

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use serde::Deserialize;
-use serde_json::{Value as Json, json};
+use serde_json::json;
+use warren_contract::members::{HAND_OVER_PATH, LIMIT_PATH, Member, MembersLimit, PATH, Role};
 use warren_node::cluster::{LocalNode, MemberReport, MemberRole};
-use warren_node::observability::problems::Problem;
 use warren_replication::NodeId;
 
 use crate::request::ApiRequest;
@@ -16,7 +15,7 @@ use crate::route_types::{Access, ResponseSize, Route, delete, get, put};
 
 pub(crate) const ROUTES: &[Route] = &[
     get(
-        "/api/warren/members",
+        PATH,
         Access::Monitoring,
         ResponseSize::Fixed,
         "The nodes of the cluster with their `name`, their `role`, their `address`, their `release`, the number of records that they lack (`lag`), whether they answer the leader (`answers`), and their `problems`. The leader also has the length of its `cluster.nodes` (`listed_nodes`). Empty without other nodes.",
@@ -29,13 +28,13 @@ pub(crate) const ROUTES: &[Route] = &[
         Async(|request| Box::pin(remove(request))),
     ),
     put(
-        "/api/warren/members-limit",
+        LIMIT_PATH,
         Access::Administrator,
         "Set the maximum number of nodes, for example `{\"value\": 1}`. Without it, a removed node that still runs joins again. 0: as many as `cluster.nodes`.",
         Async(|request| Box::pin(limit(request))),
     ),
     put(
-        "/api/warren/hand-over",
+        HAND_OVER_PATH,
         Access::Administrator,
         "Let another node lead the cluster. All clients reconnect.",
         Sync(hand_over),
@@ -43,37 +42,35 @@ pub(crate) const ROUTES: &[Route] = &[
 ];
 
 fn list(request: &ApiRequest) -> ApiResult {
-    let members = request.handles.cluster.members();
-    let own_problems = request.handles.metrics.problems.list();
-    let described = members.iter().map(|member| {
-        if member.role != MemberRole::Leader {
-            return describe(member, &member.problems);
+    let mut members = Vec::new();
+    for report in request.handles.cluster.members() {
+        let mut member = describe(&report);
+        if member.role == Role::Leader {
+            member.problems = request.handles.metrics.problems.list();
+            member.listed_nodes = Some(request.handles.cluster.listed_nodes());
         }
-        let mut leader = describe(member, &own_problems);
-        leader["listed_nodes"] = request.handles.cluster.listed_nodes().into();
-        leader
-    });
-    Ok(ApiResponse::Json(described.collect()))
+        members.push(member);
+    }
+    Ok(ApiResponse::Json(json!(members)))
 }
 
-fn describe(member: &MemberReport, problems: &[Problem]) -> Json {
-    let role = match member.role {
-        MemberRole::Leader => "leader",
-        MemberRole::Follower => "follower",
-        MemberRole::Learner => "learner",
-    };
-    json!({
-        // Send the ID as a string, since JavaScript can't represent 64-bit integers.
-        "node": member.node.0.to_string(),
-        "name": member.name(),
-        "address": member.address.as_deref(),
-        "release": member.release.as_deref(),
-        "role": role,
-        "lag": member.lag,
-        "answers": member.answers,
-        "is_proven": member.is_proven,
-        "problems": problems,
-    })
+fn describe(member: &MemberReport) -> Member {
+    Member {
+        node: member.node.0.to_string(),
+        name: member.name(),
+        address: member.address.as_deref().map(str::to_owned),
+        release: member.release.as_deref().map(str::to_owned),
+        role: match member.role {
+            MemberRole::Leader => Role::Leader,
+            MemberRole::Follower => Role::Follower,
+            MemberRole::Learner => Role::Learner,
+        },
+        lag: member.lag,
+        answers: member.answers,
+        is_proven: member.is_proven,
+        problems: member.problems.clone(),
+        listed_nodes: None,
+    }
 }
 
 async fn remove(request: ApiRequest) -> ApiResult {
@@ -91,13 +88,8 @@ async fn remove(request: ApiRequest) -> ApiResult {
 }
 
 async fn limit(request: ApiRequest) -> ApiResult {
-    #[derive(Deserialize)]
-    #[serde(deny_unknown_fields)]
-    struct Limit {
-        value: u64,
-    }
     let leader = leader(&request)?;
-    let Limit { value } = request.json()?;
+    let MembersLimit { value } = request.json()?;
     match leader.limit_members(value).await {
         Ok(()) => Ok(ApiResponse::Done),
         Err(reason) => Err(ApiError::bad_request(reason)),

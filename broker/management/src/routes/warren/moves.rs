@@ -1,15 +1,14 @@
 //! Moves messages from a queue to others of the same virtual host.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::Deserialize;
-use serde_json::{Value as Json, json};
+use serde_json::json;
 use warren_amqp::Table;
+use warren_contract::queues::{MoveRequest, Moved, ReplaceRequest, Replaced};
 use warren_core::ConnectionId;
 use warren_core::queue::{DeadLettering, QueueFilter, QueueKind, QueueSettings, QueueStatistics};
 use warren_core::topology::{Action, QueueDeclaration, QueueRecord, Request, Topology};
-use warren_json::{arguments, fields};
+use warren_json::arguments;
 use warren_transfer::amqp_client::FetchedMessage;
 
 use super::mover::{
@@ -38,25 +37,8 @@ pub(crate) const ROUTES: &[Route] = &[
     ),
 ];
 
-/// The body of a move.
-#[derive(Deserialize)]
-struct Move {
-    #[serde(deserialize_with = "fields::integer")]
-    count: i64,
-    destination: String,
-}
-
-/// The body of a replacement.
-#[derive(Deserialize)]
-struct Replacement {
-    #[serde(deserialize_with = "fields::arguments")]
-    arguments: BTreeMap<String, Json>,
-    #[serde(default)]
-    publishers_are_stopped: bool,
-}
-
 async fn replace(request: ApiRequest) -> ApiResult {
-    let replacement: Replacement = request.json()?;
+    let replacement: ReplaceRequest = request.json()?;
     let old = queues::named(&request)?;
     let old_arguments = Table::new(&old.arguments);
     let is_old = |key: &str| old_arguments.get(key).is_ok_and(|value| value.is_some());
@@ -90,7 +72,7 @@ async fn replace(request: ApiRequest) -> ApiResult {
     }
     let replaced = old.replaced_name();
     request.change(&old.vhost, action).await?;
-    Ok(ApiResponse::Json(json!({ "replaced": replaced })))
+    Ok(ApiResponse::Json(json!(Replaced { replaced })))
 }
 
 /// Returns the settings that arguments and policies give the new queue. `None`: the topology refuses the replacement.
@@ -181,7 +163,7 @@ fn check_replacement(
 }
 
 async fn move_messages(request: ApiRequest) -> ApiResult {
-    let Move { count, destination } = request.json()?;
+    let MoveRequest { count, destination } = request.json()?;
     let count = message_count(count)?;
     let queue = queues::named(&request)?;
     if *destination == *queue.name {
@@ -207,5 +189,7 @@ async fn move_messages(request: ApiRequest) -> ApiResult {
         keeps_user_id: request.caller.is_administrator(),
     };
     let moved = move_first(&request, &destinations, rules, address).await?;
-    Ok(ApiResponse::Json(json!({"moved": moved})))
+    Ok(ApiResponse::Json(json!(Moved {
+        moved: moved as u64
+    })))
 }

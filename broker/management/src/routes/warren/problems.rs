@@ -1,8 +1,9 @@
 //! Health issues across all nodes that need an administrator's attention.
 
-use serde_json::{Value as Json, json};
+use serde_json::json;
 use warren_contract::node;
-use warren_node::observability::problems::{Problem, ProblemKind};
+use warren_contract::problems::{PATH, Problem};
+use warren_node::observability::problems::ProblemKind;
 
 use crate::request::ApiRequest;
 use crate::response::{ApiResponse, ApiResult};
@@ -11,7 +12,7 @@ use crate::route_types::{Access, ResponseSize, Route, get, put};
 
 pub(crate) const ROUTES: &[Route] = &[
     get(
-        "/api/warren/problems",
+        PATH,
         Access::Monitoring,
         ResponseSize::Fixed,
         "The problems of all nodes that an administrator has to solve: `node`, `kind`, `message` with the remedy, `since` in seconds since 1970, and whether the node does not store new messages (`lacks_messages`).",
@@ -43,7 +44,7 @@ fn report_refused_join(request: &ApiRequest) -> ApiResult {
 
 fn list(request: &ApiRequest) -> ApiResult {
     let own = request.handles.metrics.problems.list();
-    let mut all: Vec<Json> = own
+    let mut all: Vec<Problem> = own
         .iter()
         .map(|problem| describe(node::name(), problem))
         .collect();
@@ -51,11 +52,12 @@ fn list(request: &ApiRequest) -> ApiResult {
         let name = member.name();
         all.extend(member.problems.iter().map(|it| describe(&name, it)));
     }
-    Ok(ApiResponse::Json(all.into()))
+    Ok(ApiResponse::Json(json!(all)))
 }
 
-fn describe(node: &str, problem: &Problem) -> Json {
-    let mut fields = json!(problem);
-    fields["node"] = node.into();
-    fields
+fn describe(node: &str, problem: &Problem) -> Problem {
+    Problem {
+        node: node.to_owned(),
+        ..problem.clone()
+    }
 }

@@ -19,6 +19,7 @@ use tracing::{info, warn};
 use warren_amqp::{BasicProperties, Header, Table, TableBuilder, content, queue};
 use warren_backup::{Backup, StoredQueues, StoredRecoveryPoint};
 use warren_config::parse_time;
+use warren_contract::queue_restore::{PATH, Report, RestoredQueue, Selection, State};
 use warren_core::QueueId;
 use warren_core::command::Message;
 use warren_core::queue::{
@@ -36,13 +37,10 @@ use warren_transfer::amqp_client::{AmqpClient, CHANNEL, ClientError, ClientLogin
 
 use super::missing_definitions::{missing_definitions, omitted_bindings};
 use crate::handles::ApiHandles;
-use crate::queue_restore_report::{Report, RestoredQueue, Selection, State};
 use crate::request::ApiRequest;
 use crate::response::{ApiError, ApiResponse, ApiResult};
 use crate::route_types::Handler::Sync;
 use crate::route_types::{Access, ResponseSize, Route, get, post};
-
-const PATH: &str = "/api/warren/backup/queue-restore";
 
 pub(crate) const ROUTES: &[Route] = &[
     post(

@@ -1,37 +1,29 @@
 //! Receives the Kubernetes operator's autoscaling report, and serves it to the UI.
 
-use serde::Deserialize;
 use serde_json::{Value as Json, json};
-use warren_contract::scaling::explanation;
+use warren_contract::scaling::{ExplainedConsumer, PATH, Reason, Report, ScaledConsumer};
 
 use crate::limits::{SCALED_CONSUMERS, SCALING_REPORT_TIME};
 use crate::request::ApiRequest;
 use crate::response::{ApiError, ApiResponse, ApiResult};
 use crate::route_types::Handler::Sync;
 use crate::route_types::{Access, ResponseSize, Route, get, put};
-use crate::scaling_report::ScaledConsumer;
 
 pub(crate) const ROUTES: &[Route] = &[
     get(
-        "/api/warren/scaling",
+        PATH,
         Access::Management,
         ResponseSize::List,
         "The consumers that the operator scales, with their numbers of pods and the reason.",
         Sync(list),
     ),
     put(
-        "/api/warren/scaling",
+        PATH,
         Access::Administrator,
         "Report all consumers that the operator scales. The report is valid for three minutes.",
         Sync(report),
     ),
 ];
-
-/// The body of a report.
-#[derive(Deserialize)]
-struct Report {
-    consumers: Vec<ScaledConsumer>,
-}
 
 fn report(request: &ApiRequest) -> ApiResult {
     let Report { consumers } = request.json()?;
@@ -58,7 +50,9 @@ fn list(request: &ApiRequest) -> ApiResult {
 /// Adds a human-readable explanation to a consumer's entry.
 fn explained(consumer: &ScaledConsumer) -> Json {
     let message = consumer.message.as_deref();
-    let mut fields = json!(consumer);
-    fields["explanation"] = message.or_else(|| explanation(&consumer.reason)).into();
-    fields
+    let explanation = message.or_else(|| Reason::named(&consumer.reason)?.explanation());
+    json!(ExplainedConsumer {
+        consumer: consumer.clone(),
+        explanation: explanation.map(str::to_owned)
+    })
 }

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 use tokio::time::Instant;
+use warren_contract::session::{CODE_PATH, LoginCode, Session};
 
 use crate::caller::Proof;
 use crate::request::ApiRequest;
@@ -19,7 +20,7 @@ pub(crate) const ROUTES: &[Route] = &[
         Sync(open),
     ),
     post(
-        "/api/warren/session/code",
+        CODE_PATH,
         Access::Management,
         "Get a one-time login `code`, valid for two minutes. To open a session with it, send `Authorization: Code <code>`.",
         Sync(issue_code),
@@ -43,7 +44,7 @@ fn open(request: &ApiRequest) -> ApiResult {
     };
     let sessions = &request.handles.sessions;
     let token = sessions.open(request.caller.tenant(), authorization, Instant::now());
-    Ok(ApiResponse::Json(json!({"token": token})))
+    Ok(ApiResponse::Json(json!(Session { token })))
 }
 
 fn issue_code(request: &ApiRequest) -> ApiResult {
@@ -55,7 +56,7 @@ fn issue_code(request: &ApiRequest) -> ApiResult {
     };
     let sessions = &request.handles.sessions;
     let code = sessions.issue_code(request.caller.tenant(), authorization, Instant::now());
-    Ok(ApiResponse::Json(json!({"code": code})))
+    Ok(ApiResponse::Json(json!(LoginCode { code })))
 }
 
 fn close(request: &ApiRequest) -> ApiResult {

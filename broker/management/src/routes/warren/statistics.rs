@@ -11,9 +11,9 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures::stream;
 use percent_encoding::percent_decode_str;
-use serde::Serialize;
 use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
+use warren_contract::statistics::{Line, PATH, Peer, QueueSnapshot, Statistics};
 use warren_core::ShardId;
 use warren_core::queue::{QueueFilter, QueueKind, QueueSettings};
 use warren_core::topology::{QueueNames, QueueSelector, Topology};
@@ -28,7 +28,7 @@ use crate::route_types::Handler::Async;
 use crate::route_types::{Access, ResponseSize, Route, get};
 
 pub(crate) const ROUTES: &[Route] = &[get(
-    "/api/warren/statistics",
+    PATH,
     Access::Monitoring,
     ResponseSize::Fixed,
     "Stream the backlog and counters of the queues `queue=<vhost>/<name>` and `pattern=<vhost>/<pattern>`: one JSON line for each change.",
@@ -46,102 +46,6 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(1_000);
 
 /// Lines buffered for a slow reader.
 const LINES: usize = 16;
-
-/// A line of the response.
-#[derive(Debug, Serialize)]
-#[serde(tag = "kind", rename_all = "snake_case")]
-enum Line<'a> {
-    /// A queue has changed.
-    Queue {
-        vhost: &'a str,
-        name: &'a str,
-        /// Time of the change: milliseconds since the Unix epoch, by the broker's clock.
-        at_ms: u64,
-        /// When the counters started, which is when the broker did.
-        since_ms: u64,
-        /// Absent if the queue does not exist.
-        #[serde(flatten)]
-        statistics: Option<&'a Statistics>,
-    },
-    /// The set of queues matching a pattern has changed. Statistics for new matches precede this line.
-    Pattern {
-        vhost: &'a str,
-        pattern: &'a str,
-        /// Names of the queues, ascending.
-        queues: Vec<&'a str>,
-        /// True if the pattern selects more than [`PATTERN_QUEUES`] queues. The response leaves out the others.
-        truncated: bool,
-    },
-    /// A keepalive.
-    Alive {
-        /// The current time: milliseconds since the Unix epoch, by the broker's clock.
-        at_ms: u64,
-    },
-}
-
-/// The backlog and the counters of a queue. Counters start at `since_ms`, or when the queue is declared.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-struct Statistics {
-    /// Messages waiting for a consumer.
-    ready: u64,
-    /// Messages delivered but not yet acknowledged.
-    unacked: u64,
-    /// Messages that were routed to the queue.
-    published: u64,
-    /// Messages that were delivered.
-    delivered: u64,
-    /// Delivered messages that had been delivered before.
-    redelivered: u64,
-    /// How often the oldest redelivered message has been redelivered.
-    oldest_redeliveries: u32,
-    /// Messages that were acknowledged, rejected without requeueing, or delivered without acknowledgement.
-    completed: u64,
-    /// The integral of `unacked` over time, in message-milliseconds.
-    unacked_message_ms: u64,
-    /// How many messages can be processed concurrently. Only present for queues with an ordering key.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    parallel: Option<u64>,
-    /// True if one consumer at a time gets messages.
-    single_active_consumer: bool,
-    /// True for a stream. Its `ready` counts all messages, consumed or not.
-    stream: bool,
-    /// True if deliveries are paused.
-    paused: bool,
-    /// When the oldest ready or unacknowledged message arrived, on the same clock as `at_ms`. Absent if there is none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    oldest_arrival_ms: Option<u64>,
-    /// Number of consumers that do not acknowledge messages.
-    no_ack_consumers: u64,
-    /// The counters of [`FirstSettlements`](warren_core::queue::FirstSettlements).
-    immediate_first_settlements: u32,
-    later_first_settlements: u32,
-    /// Number of times that a client has exceeded the consumer timeout.
-    consumer_timeouts: u32,
-    /// Clients that are consuming or holding messages.
-    peers: Vec<Peer>,
-}
-
-/// The consumers of a queue from one pod or address.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-struct Peer {
-    /// The pod's UID if the client authenticated with a pod token, otherwise its IP address.
-    client: String,
-    /// Number of consumers.
-    consumers: u64,
-    /// The sum of their prefetch limits. 0 is unlimited.
-    prefetch: u64,
-    /// Unacknowledged messages, including those from `basic.get` and cancelled consumers.
-    unacked: u64,
-}
-
-impl Peer {
-    fn new(client: &ClientId) -> Self {
-        Self {
-            client: client.to_string(),
-            ..Self::default()
-        }
-    }
-}
 
 /// Virtual host and name of a queue.
 type QueueName = (String, String);
@@ -312,12 +216,19 @@ impl StatisticsWriter {
             if last.as_ref() == Some(&statistics) {
                 continue;
             }
+            let snapshot = match statistics.clone() {
+                Some(statistics) => QueueSnapshot::Present(Statistics {
+                    at_ms,
+                    since_ms,
+                    ..statistics
+                }),
+                None => QueueSnapshot::Missing { at_ms, since_ms },
+            };
+            let (vhost, name) = queue.clone();
             lines.push(line_of(&Line::Queue {
-                vhost: &queue.0,
-                name: &queue.1,
-                at_ms,
-                since_ms,
-                statistics: statistics.as_ref(),
+                vhost,
+                name,
+                snapshot,
             }));
             *last = Some(statistics);
         }
@@ -349,12 +260,12 @@ impl StatisticsWriter {
                 }
             };
             let matches = Matches::of(selector, topology);
-            let queues: Vec<&str> = matches.queues.iter().map(|name| &**name).collect();
-            selected.extend(queues.iter().map(|&name| (vhost.clone(), name.to_owned())));
+            let queues: Vec<String> = matches.queues.iter().map(|name| name.to_string()).collect();
+            selected.extend(queues.iter().map(|name| (vhost.clone(), name.clone())));
             if self.matches.get(selector) != Some(&matches) {
                 lines.push(line_of(&Line::Pattern {
-                    vhost,
-                    pattern,
+                    vhost: vhost.clone(),
+                    pattern: pattern.clone(),
                     queues,
                     truncated: matches.truncated,
                 }));
@@ -404,12 +315,15 @@ impl StatisticsWriter {
         let counters = &statistics.counters;
         let consumers = statistics.consumers.iter();
         Statistics {
+            // The times are set when a line is written, so that they don't count as a change.
+            at_ms: 0,
+            since_ms: 0,
             ready: statistics.messages.ready,
             unacked: statistics.messages.unacked,
             published: counters.published,
             delivered: counters.delivered + counters.delivered_no_ack,
             redelivered: counters.redelivered,
-            oldest_redeliveries: statistics.redeliveries.map_or(0, |it| it.count),
+            oldest_redeliveries: statistics.redeliveries.map_or(0, |it| it.count.into()),
             completed: counters.completed(),
             unacked_message_ms: statistics.unacked_message_ms,
             parallel: statistics
@@ -421,9 +335,9 @@ impl StatisticsWriter {
             paused: settings.paused,
             oldest_arrival_ms: statistics.oldest.map(|oldest| oldest.arrival_ms),
             no_ack_consumers: consumers.filter(|consumer| !consumer.ack_required).count() as u64,
-            immediate_first_settlements: statistics.first_settlements.immediate,
-            later_first_settlements: statistics.first_settlements.later,
-            consumer_timeouts: statistics.consumer_timeouts,
+            immediate_first_settlements: statistics.first_settlements.immediate.into(),
+            later_first_settlements: statistics.first_settlements.later.into(),
+            consumer_timeouts: statistics.consumer_timeouts.into(),
             peers: self.peers(report),
         }
     }
@@ -434,7 +348,7 @@ impl StatisticsWriter {
             let Some(client) = self.handles.connections.client(consumer.key.connection) else {
                 continue;
             };
-            let peer = peers.entry(client).or_insert_with_key(Peer::new);
+            let peer = peers.entry(client).or_insert_with_key(new_peer);
             // A single consumer with unlimited prefetch makes the sum unlimited.
             let is_bounded =
                 consumer.prefetch_count > 0 && (peer.consumers == 0 || peer.prefetch > 0);
@@ -448,7 +362,7 @@ impl StatisticsWriter {
         }
         for &(connection, held) in &report.statistics.other_holders {
             if let Some(client) = self.handles.connections.client(connection) {
-                peers.entry(client).or_insert_with_key(Peer::new).unacked += u64::from(held);
+                peers.entry(client).or_insert_with_key(new_peer).unacked += u64::from(held);
             }
         }
         peers.into_values().collect()
@@ -466,7 +380,14 @@ impl StatisticsWriter {
     }
 }
 
-fn line_of(line: &Line<'_>) -> Bytes {
+fn new_peer(client: &ClientId) -> Peer {
+    Peer {
+        client: client.to_string(),
+        ..Peer::default()
+    }
+}
+
+fn line_of(line: &Line) -> Bytes {
     // Serializing plain numbers, booleans and strings can't fail.
     let mut text = serde_json::to_string(line).unwrap_or_default();
     text.push('\n');

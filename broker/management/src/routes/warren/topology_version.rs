@@ -1,6 +1,7 @@
 //! The topology version, which lets a reconciling client skip its checks while nothing has changed.
 
 use serde_json::json;
+use warren_contract::topology::{PATH, TopologyVersion};
 
 use crate::request::ApiRequest;
 use crate::response::{ApiResponse, ApiResult};
@@ -8,7 +9,7 @@ use crate::route_types::Handler::Sync;
 use crate::route_types::{Access, ResponseSize, Route, get};
 
 pub(crate) const ROUTES: &[Route] = &[get(
-    "/api/warren/topology",
+    PATH,
     Access::Administrator,
     ResponseSize::Fixed,
     "The `version` of the topology. The text changes with each declaration or deletion, and at a restart.",
@@ -22,5 +23,5 @@ fn version(request: &ApiRequest) -> ApiResult {
         request.handles.clock.started_ms(),
         request.topology.version()
     );
-    Ok(ApiResponse::Json(json!({"version": version})))
+    Ok(ApiResponse::Json(json!(TopologyVersion { version })))
 }
