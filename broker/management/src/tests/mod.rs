@@ -34,6 +34,7 @@ mod drains;
 mod messages;
 mod node_user;
 mod objects;
+mod openapi;
 mod pause;
 mod peek;
 mod rights;
@@ -180,7 +181,10 @@ impl World {
         self.answered(from_here(request)).await
     }
 
+    /// Sends a request, and checks the response against the OpenAPI document.
     async fn answered(&self, request: Request<Body>) -> Answered {
+        let method = request.method().clone();
+        let uri = request.uri().clone();
         let response = self
             .router
             .clone()
@@ -192,10 +196,12 @@ impl World {
         let body = to_bytes(response.into_body(), usize::MAX)
             .await
             .expect("a body");
+        let body = serde_json::from_slice(&body).unwrap_or_default();
+        openapi::check_response(method.as_str(), uri.path(), status, &body);
         Answered {
             status,
             headers,
-            body: serde_json::from_slice(&body).unwrap_or_default(),
+            body,
         }
     }
 

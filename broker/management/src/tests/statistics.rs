@@ -39,6 +39,7 @@ impl Lines {
         loop {
             if let Some((line, rest)) = self.text.split_once('\n') {
                 let line = serde_json::from_str(line).expect("a line of JSON");
+                openapi::check_response("GET", "/api/warren/statistics", StatusCode::OK, &line);
                 self.text = rest.to_owned();
                 return line;
             }

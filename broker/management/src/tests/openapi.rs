@@ -1,0 +1,319 @@
+//! Generates `docs/reference/openapi.json`, and checks real responses against it.
+//!
+//! The route table supplies paths, summaries and access rules, and [`operation`] adds each route's types from
+//! `warren-contract`. They are kept out of the route table so that the broker binary contains no schemas.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use jsonschema::Validator;
+use schemars::generate::SchemaSettings;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use warren_contract::declared::DeclaredObject;
+use warren_contract::queues::{self, Page};
+use warren_contract::{
+    backup, drains, history, members, node, problems, queue_restore, scaling, session, statistics,
+    topology,
+};
+
+use super::*;
+use crate::route_types::Route;
+
+const PREFIX: &str = "/api/warren/";
+
+/// The migration routes have no types yet.
+const UNTYPED: &str = "/api/warren/migration";
+
+const JSON: &str = "application/json";
+
+/// Query parameters with their JSON types.
+type Parameters = &'static [(&'static str, &'static str)];
+
+const SORTING: Parameters = &[("sort", "string"), ("sort_reverse", "boolean")];
+const PAGING: Parameters = &[
+    ("page", "integer"),
+    ("page_size", "integer"),
+    ("name", "string"),
+    ("use_regex", "boolean"),
+];
+
+/// Returns the types of a route. Add a line here for each new route under `/api/warren`.
+fn operation(route: &Route) -> Operation {
+    use Method::{Delete, Get, Post, Put};
+    match (route.method, &route.path[PREFIX.len()..]) {
+        (Get, "backup") => returns::<backup::BackupOverview>(),
+        (Put | Delete, "backup/demotion") => no_content(),
+        (Post, "backup/full-backup") => returns::<backup::FullBackupRequested>(),
+        (Get, "backup/queue-restore") => returns::<queue_restore::Report>(),
+        (Post, "backup/queue-restore") => {
+            returns::<queue_restore::Report>().takes::<queue_restore::Selection>()
+        }
+        (Get, "bindings/{vhost}") => returns::<Page<queues::Binding>>().query(PAGING).query(&[
+            ("source", "string"),
+            ("destination", "string"),
+            ("destination_type", "string"),
+        ]),
+        (Get, "declared") => returns::<Vec<DeclaredObject>>().query(&[
+            ("kind", "string"),
+            ("vhost", "string"),
+            ("name", "string"),
+        ]),
+        (Get, "drains") => returns::<Vec<drains::Drain>>().query(SORTING),
+        (Put, "drains/{client}") => {
+            returns::<drains::DrainProgress>().takes::<drains::DrainRequest>()
+        }
+        (Delete, "drains/{client}") => no_content(),
+        (Put, "hand-over") => no_content(),
+        (Get, "history") => returns::<history::NodeHistory>().query(&[("since", "integer")]),
+        (Get, "members") => returns::<Vec<members::Member>>(),
+        (Put, "members-limit") => no_content().takes::<members::MembersLimit>(),
+        (Delete, "members/{node}") => no_content(),
+        (Get, "node") => returns::<node::ContactedNode>(),
+        (Get, "problems") => returns::<Vec<problems::Problem>>(),
+        (Put, "problems/join-refused") => no_content(),
+        (Get, "queues") => returns::<queues::QueuePage>()
+            .query(PAGING)
+            .query(SORTING)
+            .query(&[
+                ("vhost", "string"),
+                ("type", "string"),
+                ("dead_letters", "boolean"),
+            ]),
+        (Get, "queues/{vhost}/{queue}/history") => returns::<history::MessageHistory>(),
+        (Get, "queues/{vhost}/{queue}/messages") => {
+            returns::<Vec<queues::PeekedMessage>>().query(&[
+                ("count", "integer"),
+                ("skip", "integer"),
+                ("truncate", "integer"),
+                ("typed_headers", "boolean"),
+            ])
+        }
+        (Post, "queues/{vhost}/{queue}/move") => {
+            returns::<queues::Moved>().takes::<queues::MoveRequest>()
+        }
+        (Post, "queues/{vhost}/{queue}/replace") => {
+            returns::<queues::Replaced>().takes::<queues::ReplaceRequest>()
+        }
+        (Post, "queues/{vhost}/{queue}/replay") => {
+            returns::<queues::Replayed>().takes::<queues::ReplayRequest>()
+        }
+        (Get, "scaling") => returns::<Vec<scaling::ExplainedConsumer>>().query(SORTING),
+        (Put, "scaling") => no_content().takes::<scaling::Report>(),
+        (Post, "session") => returns::<session::Session>(),
+        (Delete, "session") => no_content(),
+        (Post, "session/code") => returns::<session::LoginCode>(),
+        (Get, "statistics") => returns_as::<statistics::Line>("application/x-ndjson")
+            .query(&[("queue", "array"), ("pattern", "array")]),
+        (Get, "topology") => returns::<topology::TopologyVersion>(),
+        (Get, "vhosts/{vhost}/metrics") => returns_as::<String>("text/plain"),
+        (method, _) => panic!(
+            "{} {} has no types: define them in warren-contract, and list them in {}",
+            method.name(),
+            route.path,
+            file!()
+        ),
+    }
+}
+
+type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
+
+/// What a route takes and returns.
+#[derive(Default)]
+struct Operation {
+    query: Vec<(&'static str, &'static str)>,
+    request: Option<SchemaFn>,
+    /// The media type and schema of a 200 response. `None` means 204.
+    response: Option<(&'static str, SchemaFn)>,
+}
+
+fn no_content() -> Operation {
+    Operation::default()
+}
+
+fn returns<T: JsonSchema>() -> Operation {
+    returns_as::<T>(JSON)
+}
+
+fn returns_as<T: JsonSchema>(media_type: &'static str) -> Operation {
+    Operation {
+        response: Some((media_type, SchemaGenerator::subschema_for::<T>)),
+        ..Operation::default()
+    }
+}
+
+impl Operation {
+    fn takes<T: JsonSchema>(mut self) -> Self {
+        self.request = Some(SchemaGenerator::subschema_for::<T>);
+        self
+    }
+
+    fn query(mut self, parameters: Parameters) -> Self {
+        self.query.extend(parameters);
+        self
+    }
+}
+
+/// The body of every error response.
+#[derive(JsonSchema)]
+#[expect(dead_code, reason = "only its schema is used")]
+struct Error {
+    /// A short name, such as `bad_request`.
+    error: String,
+    /// What went wrong.
+    reason: String,
+}
+
+fn typed_routes() -> impl Iterator<Item = &'static Route> {
+    routes::all().filter(|route| route.path.starts_with(PREFIX) && !route.path.starts_with(UNTYPED))
+}
+
+static DOCUMENT: LazyLock<Json> = LazyLock::new(|| {
+    let mut responses = SchemaSettings::draft2020_12()
+        .for_serialize()
+        .with(|settings| settings.definitions_path = "/components/schemas".into())
+        .into_generator();
+    let mut paths = json!({});
+    for route in typed_routes() {
+        paths[route.path][route.method.name().to_lowercase()] = describe(route, &mut responses);
+    }
+    json!({
+        "openapi": "3.1.0",
+        "info": {
+            "title": "Warren API",
+            "version": "v1",
+            "description": "Warren's extensions to RabbitMQ's management API. Clients should ignore fields and enum values that they don't know.",
+        },
+        "paths": paths,
+        "security": [{"password": []}, {"token": []}],
+        "components": {
+            "schemas": responses.take_definitions(true),
+            "securitySchemes": {
+                "password": {"type": "http", "scheme": "basic"},
+                "token": {"type": "http", "scheme": "bearer"},
+            },
+        },
+    })
+});
+
+/// Returns a route's OpenAPI operation, and adds the types of its responses to `responses`.
+fn describe(route: &Route, responses: &mut SchemaGenerator) -> Json {
+    let Operation {
+        query,
+        request,
+        response,
+    } = operation(route);
+    let mut parameters = Vec::new();
+    for segment in route.path.split('/').filter(|it| it.starts_with('{')) {
+        let name = segment.trim_matches(['{', '}']);
+        parameters.push(
+            json!({"name": name, "in": "path", "required": true, "schema": {"type": "string"}}),
+        );
+    }
+    for (name, kind) in query {
+        parameters.push(json!({"name": name, "in": "query", "schema": {"type": kind}}));
+    }
+    let error = responses.subschema_for::<Error>();
+    let mut described = json!({
+        "description": route.summary,
+        "x-access": format!("{:?}", route.access).to_lowercase(),
+        "parameters": parameters,
+        "responses": {"default": {"description": "An error.", "content": {JSON: {"schema": error}}}},
+    });
+    if let Some((media_type, schema)) = response {
+        described["responses"]["200"] = json!({"description": "Success.", "content": {media_type: {"schema": schema(responses)}}});
+    } else {
+        described["responses"]["204"] = json!({"description": "Success."});
+    }
+    if let Some(schema) = request {
+        // Request schemas are inlined, because a type with defaults has another schema in a request than in a response.
+        let mut requests = SchemaSettings::draft2020_12()
+            .with(|settings| settings.inline_subschemas = true)
+            .into_generator();
+        described["requestBody"] =
+            json!({"required": true, "content": {JSON: {"schema": schema(&mut requests)}}});
+    }
+    described
+}
+
+/// Validators by path, method and status.
+static VALIDATORS: LazyLock<BTreeMap<(&str, Method, &str), Validator>> = LazyLock::new(|| {
+    let mut validators = BTreeMap::new();
+    for route in typed_routes() {
+        for status in ["200", "default"] {
+            let Some(content) = documented(route)[status]["content"].as_object() else {
+                continue;
+            };
+            let mut schema = content.values().next().expect("a media type")["schema"].clone();
+            schema["components"] = DOCUMENT["components"].clone();
+            let validator = jsonschema::draft202012::new(&schema).expect("a valid schema");
+            validators.insert((route.path, route.method, status), validator);
+        }
+    }
+    validators
+});
+
+fn documented(route: &Route) -> &'static Json {
+    &DOCUMENT["paths"][route.path][route.method.name().to_lowercase()]["responses"]
+}
+
+/// Panics if a response from `/api/warren` contradicts the document. `body` is null if it wasn't JSON.
+pub(super) fn check_response(method: &str, path: &str, status: StatusCode, body: &Json) {
+    let matches = |route: &&Route| {
+        let mut segments = route.path.split('/').zip(path.split('/'));
+        route.method.name() == method
+            && route.path.split('/').count() == path.split('/').count()
+            && segments.all(|(wanted, actual)| wanted == actual || wanted.starts_with('{'))
+    };
+    let Some(route) = typed_routes().find(matches) else {
+        return;
+    };
+    let key = if status.is_success() {
+        status.as_str()
+    } else {
+        "default"
+    };
+    let response = &documented(route)[key];
+    assert!(
+        response.is_object(),
+        "{method} {path}: status {status} is not in openapi.json"
+    );
+    if body.is_null() && response["content"][JSON].is_null() {
+        return;
+    }
+    let key = if status.is_success() {
+        "200"
+    } else {
+        "default"
+    };
+    if let Err(error) = VALIDATORS[&(route.path, route.method, key)].validate(body) {
+        panic!(
+            "{method} {path} contradicts openapi.json at '{}': {error}\n{body}",
+            error.instance_path()
+        );
+    }
+}
+
+/// Fails for a route without types. Writes the document if `WARREN_UPDATE` is set.
+#[test]
+fn document_is_up_to_date() {
+    const FILE: &str = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../docs/reference/openapi.json"
+    );
+    let text = format!("{:#}\n", *DOCUMENT);
+    if std::env::var_os("WARREN_UPDATE").is_some() {
+        return std::fs::write(FILE, text).expect("written");
+    }
+    assert!(
+        std::fs::read_to_string(FILE).is_ok_and(|stored| stored == text),
+        "docs/reference/openapi.json is out of date: run WARREN_UPDATE=1 cargo test -p warren-management"
+    );
+}
+
+#[test]
+#[should_panic(expected = "contradicts openapi.json at '/0/since'")]
+fn response_of_another_shape_is_detected() {
+    let problem =
+        json!({"kind": "volume_full", "message": "", "since": "noon", "lacks_messages": true});
+    check_response("GET", problems::PATH, StatusCode::OK, &json!([problem]));
+}
