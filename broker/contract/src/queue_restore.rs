@@ -9,6 +9,7 @@ pub const PATH: &str = "/api/warren/backup/queue-restore";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "schema", schemars(rename = "RestoreSelection"))]
 pub struct Selection {
     /// The virtual host.
     pub vhost: String,
@@ -35,6 +36,7 @@ pub struct Selection {
 /// The progress of a restore.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(rename = "RestoreReport"))]
 pub struct Report {
     /// Unique to this restore.
     pub id: String,
@@ -66,6 +68,7 @@ pub struct Report {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "schema", schemars(rename = "RestoreState"))]
 pub enum State {
     /// Messages are being published.
     Running,

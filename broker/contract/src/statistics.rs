@@ -11,6 +11,7 @@ pub const PATH: &str = "/api/warren/statistics";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "kind", rename_all = "snake_case")]
+#[cfg_attr(feature = "schema", schemars(rename = "StatisticsLine"))]
 pub enum Line {
     /// A queue has changed.
     Queue {

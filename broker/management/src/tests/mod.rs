@@ -197,7 +197,10 @@ impl World {
             .await
             .expect("a body");
         let body = serde_json::from_slice(&body).unwrap_or_default();
-        openapi::check_response(method.as_str(), uri.path(), status, &body);
+        // `columns` strips fields from the response.
+        if !uri.query().is_some_and(|query| query.contains("columns=")) {
+            openapi::check_response(method.as_str(), uri.path(), status, &body);
+        }
         Answered {
             status,
             headers,

@@ -181,7 +181,7 @@ static DOCUMENT: LazyLock<Json> = LazyLock::new(|| {
         "info": {
             "title": "Warren API",
             "version": "v1",
-            "description": "Warren's extensions to RabbitMQ's management API. Clients should ignore fields and enum values that they don't know.",
+            "description": "Warren's extensions to RabbitMQ's management API. Clients should ignore fields and enum values that they don't know. With RabbitMQ's `columns` parameter, a response has only the fields that it names.",
         },
         "paths": paths,
         "security": [{"password": []}, {"token": []}],
