@@ -228,19 +228,15 @@ pub struct RestoreStatus {
     pub corruption: Option<String>,
 }
 
-/// How a broker took over from a backup. The serde aliases match the management API.
+/// How a broker took over from a backup.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Takeover {
     /// Restored to a point in time.
-    #[serde(alias = "restore")]
     Restore,
     /// Promoted from standby with a token, without message loss.
-    #[serde(alias = "switchover")]
     Switchover,
     /// Promoted from standby without a token.
-    #[serde(alias = "failover")]
     Failover,
     /// Restored automatically from the broker's own backup destination.
-    #[serde(alias = "automatic")]
     Automatic,
 }
