@@ -13,3 +13,11 @@ spec:
   step: Plan                           # then Prepare, Cutover and Finish, or Abort
   accept: [message-ttl]                # names from status.risks
   maxPauseSeconds: 120                 # how long clients wait for the backlog
+---
+apiVersion: warrenmq.dev/v1alpha1
+kind: MessageQueue
+metadata:
+  name: hello
+spec:
+  tls:
+    plainPort: true                    # port 5672, for applications without TLS

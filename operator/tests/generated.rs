@@ -14,7 +14,7 @@ use std::process::Command;
 use kube::CustomResourceExt;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use warren_crds::{MessageQueue, NamespaceQueue, QueueAccess, crds, crds_yaml, yaml_of};
+use warren_crds::{MessageQueue, Migration, NamespaceQueue, QueueAccess, crds, crds_yaml, yaml_of};
 
 fn root(path: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -328,6 +328,7 @@ fn each_sample_ends_with_its_message_queue() {
             let decoded = match object["kind"].as_str() {
                 Some("Queue") => json!(NamespaceQueue::deserialize(&object).unwrap()),
                 Some("QueueAccess") => json!(QueueAccess::deserialize(&object).unwrap()),
+                Some("Migration") => json!(Migration::deserialize(&object).unwrap()),
                 _ => continue,
             };
             check_contained(&object, &decoded, "");

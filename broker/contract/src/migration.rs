@@ -18,7 +18,9 @@ pub const DEFAULT_MAX_PAUSE_SECONDS: u32 = 60;
 
 /// A step that an administrator requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "schema", schemars(rename = "MigrationStep"))]
 pub enum Step {
     /// Copies the source's definitions and keeps them in sync.
     Prepare,
@@ -32,7 +34,9 @@ pub enum Step {
 
 /// How far a migration has got.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "schema", schemars(rename = "MigrationPhase"))]
 pub enum Phase {
     /// The source serves clients while the destination syncs its definitions.
     #[default]
@@ -74,6 +78,7 @@ impl Phase {
 
 /// A way in which a migration could lose or skip messages. Each one blocks the migration until it is accepted by name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Risk {
     /// The source deletes auto-delete queues when the cutover disconnects their consumers.
@@ -115,6 +120,7 @@ impl FromStr for Risk {
 
 /// The broker to migrate from.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SourceSettings {
     /// The management API, such as `http://old-rabbitmq:15672`.
@@ -136,6 +142,7 @@ pub struct SourceSettings {
 
 /// The body of a `PUT` to [`PATH`].
 #[derive(Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct StepRequest {
     /// The step to start or repeat.
@@ -172,7 +179,9 @@ impl StepRequest {
 
 /// What a migration would do.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
+#[cfg_attr(feature = "schema", schemars(rename = "MigrationPlan"))]
 pub struct Plan {
     /// Name and version of the source.
     pub product: String,
@@ -192,6 +201,7 @@ pub struct Plan {
 
 /// Object counts of a virtual host at the source.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 #[expect(
     missing_docs,
@@ -209,6 +219,7 @@ pub struct VhostSummary {
 
 /// A user of the source.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CopiedUser {
     /// The user name.
     pub name: String,
@@ -218,6 +229,7 @@ pub struct CopiedUser {
 
 /// A [`Risk`] that applies to this source.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RiskFinding {
     /// The name under which to accept it. A string, because a newer broker may know more risks.
     pub name: String,
@@ -227,7 +239,9 @@ pub struct RiskFinding {
 
 /// The state of a migration.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
+#[cfg_attr(feature = "schema", schemars(rename = "MigrationStatus"))]
 pub struct Status {
     /// Changes with the step, the source, the virtual hosts and the losses, but not with mere progress.
     pub revision: String,
@@ -277,6 +291,7 @@ impl Status {
 
 /// The broker that accepts the clients of the migrated virtual hosts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Serving {
     /// The old broker.
@@ -290,6 +305,8 @@ pub enum Serving {
 
 /// The progress of one queue.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(rename = "MigratedQueue"))]
 pub struct QueueStatus {
     /// The queue's virtual host.
     pub vhost: String,
@@ -320,7 +337,9 @@ impl QueueStatus {
 
 /// What is happening to a queue's messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "schema", schemars(rename = "MigratedQueueState"))]
 pub enum QueueState {
     /// The cutover hasn't begun, or the messages are unacknowledged or delayed.
     Waiting,
@@ -334,11 +353,13 @@ pub enum QueueState {
     Quarantined,
     /// A state of a newer broker.
     #[serde(other)]
+    #[cfg_attr(feature = "schema", schemars(skip))]
     Unknown,
 }
 
 /// The part that a virtual host plays in an unfinished migration. `/api/vhosts` reports it as `migration`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     /// Another broker is cutting over from this virtual host.

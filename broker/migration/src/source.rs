@@ -207,9 +207,12 @@ impl Source {
                 "{} leads to this broker. Use an address of the source that the cutover doesn't change",
                 self.address.management_uri
             ),
-            // Any error response is fine, because RabbitMQ doesn't have this endpoint.
-            Err(error) if !error.is::<Refusal>() => Err(error),
-            _ => Ok(()),
+            // RabbitMQ doesn't have this endpoint. A server error, though, can come from a proxy in front of a dead source.
+            Err(error) => match error.downcast_ref::<Refusal>() {
+                Some(refusal) if !refusal.status.is_server_error() => Ok(()),
+                _ => Err(error),
+            },
+            Ok(_) => Ok(()),
         }
     }
 

@@ -16,7 +16,7 @@ pub(super) enum DefinitionsCommand {
         file: PathBuf,
     },
     #[command(flatten)]
-    Transfer(TransferCommand),
+    Transfer(Box<TransferCommand>),
 }
 
 impl DefinitionsCommand {

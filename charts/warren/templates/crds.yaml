@@ -5344,8 +5344,9 @@ spec:
                 x-kubernetes-validations:
                 - message: source needs either secretRef or, to move tenants, messageQueue
                   rule: has(self.secretRef) != has(self.messageQueue)
+                - message: source.amqpUri applies only to secretRef
+                  rule: "!has(self.amqpUri) || has(self.secretRef)"
               step:
-                default: Plan
                 description: |-
                   Step to run. Plan is a dry run that reports blockers, risks and warnings. Prepare copies the
                   definitions. Cutover locks clients out of the source, transfers the backlog and admits them
@@ -5450,7 +5451,6 @@ spec:
                 nullable: true
                 type: integer
               phase:
-                default: Pending
                 description: |-
                   Current phase. Clients wait in Closing, Moving and Returning. The destination serves them in
                   Draining, Drained and Finished, and the source in all other phases.

@@ -126,9 +126,12 @@ pub struct LocalMessageQueueRef {
 /// The broker to migrate from.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("has(self.secretRef) != has(self.messageQueue)").message(
-    "source needs either secretRef or, to move tenants, messageQueue"
-))]
+#[x_kube(
+    validation = Rule::new("has(self.secretRef) != has(self.messageQueue)").message(
+        "source needs either secretRef or, to move tenants, messageQueue"
+    ),
+    validation = Rule::new("!has(self.amqpUri) || has(self.secretRef)").message("source.amqpUri applies only to secretRef")
+)]
 pub struct MigrationSource {
     /// Secret in the same namespace that describes a RabbitMQ: uri (the management API, such as
     /// http://old-rabbitmq:15672), an administrator's username and password, and optionally ca.crt.

@@ -1,6 +1,6 @@
 //! Drives a Migration. The broker does the work, so this only requests steps and reads back their progress.
 //!
-//! The declaration worker calls [`continue_migration`] while its MessageQueue has an unfinished Migration, and [`end_migration`]
+//! The declaration worker calls `continue_migration` while its MessageQueue has an unfinished Migration, and `end_migration`
 //! otherwise.
 
 use std::collections::BTreeSet;
@@ -190,7 +190,12 @@ pub(super) async fn continue_migration(
     if let Some(status) = &current {
         let is_ours = is_same_migration(status, spec, source.as_ref().ok());
         match status.phase {
-            Phase::Finished if is_ours => return Ok(report(current)),
+            // With an unreadable Secret, a new Migration can't be told from the one that finished.
+            Phase::Finished
+                if is_ours && (source.is_ok() || spec.step == MigrationStep::Finish) =>
+            {
+                return Ok(report(current));
+            }
             Phase::Finished => current = None,
             // Another Migration prepared this copy, or the spec has changed. Start afresh.
             Phase::Prepared if !is_ours => {
@@ -198,6 +203,11 @@ pub(super) async fn continue_migration(
                 current = read(api).await?;
             }
             Phase::Aborted if !is_ours || spec.step == MigrationStep::Plan => current = None,
+            // The source's address may change during a cutover, so don't compare that.
+            _ if !is_same_migration(status, spec, None) => {
+                let problem = "the broker is still migrating other virtual hosts. Restore the Migration that began this, and finish or abort it";
+                return Ok(report(current).with_problem(problem.to_owned()));
+            }
             _ => {}
         }
     }

@@ -65,7 +65,7 @@ impl TenantMigration<'_> {
             username: endpoint.credentials.username,
             password: endpoint.credentials.password,
             ca_certificates: endpoint.ca_certificates,
-            amqp_uri: Some(self.migration.source.amqp_uri.clone().unwrap_or(amqp_uri)),
+            amqp_uri: Some(amqp_uri),
             vhosts: self.migration.vhosts.iter().cloned().collect(),
             message_queue: Some(self.source.name.clone()),
         })

@@ -343,7 +343,11 @@ pub(super) fn go_back(old: Addresses, new: &Broker) -> Result<()> {
     };
     warren(&["migration", "finish", "--force"])?;
     old.call("DELETE", "vhost-limits/%2F/max-connections", Value::Null)?;
-    old.call("POST", "definitions/%2F", new.api("/api/definitions/%2F")?)?;
+    let mut definitions = new.api("/api/definitions/%2F")?;
+    let lists = definitions.as_object_mut().context("an object")?;
+    lists
+        .retain(|name, _| ["exchanges", "queues", "bindings", "policies"].contains(&name.as_str()));
+    old.call("POST", "definitions/%2F", definitions)?;
     let queues = new.api("/api/queues/%2F?columns=name,type,messages,exclusive")?;
     for queue in queues.as_array().into_iter().flatten() {
         if queue["messages"] != 0 && queue["type"] != "stream" && queue["exclusive"] != true {

@@ -20,7 +20,7 @@ const NAME: &str = "survivor";
 pub(crate) fn check(kubernetes: &Kubernetes) -> Result<()> {
     create(kubernetes, 3)?;
     replicas(kubernetes).wait_for(3)?;
-    let publish = ["publish", NAME, "notes"];
+    let publish = ["publish", "notes", "-m", NAME];
     // The operator may not have declared the queue yet.
     retry(KUBERNETES_HANG, || {
         let published = run(kubernetes, &publish, "kept")?;

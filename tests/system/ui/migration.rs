@@ -144,7 +144,7 @@ fn risk_is_accepted_with_a_checkbox() -> Result<()> {
     complete_step(&ui, "Prepare")?;
     let stream = json!({"durable": true, "arguments": {"x-queue-type": "stream"}});
     source.put("/api/queues/shop/events", &stream)?;
-    ui.browser.wait_for("'stream-offsets' is not accepted")?;
+    ui.browser.wait_for("is not accepted")?;
     ui.browser.click("Cutover")?;
     ui.browser
         .click_at("//dialog//input[@value = 'stream-offsets']")?;

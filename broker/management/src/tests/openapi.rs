@@ -3,26 +3,21 @@
 //! The route table supplies paths, summaries and access rules, and [`operation`] adds each route's types from
 //! `warren-contract`. They are kept out of the route table so that the broker binary contains no schemas.
 
-use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use jsonschema::Validator;
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use warren_contract::declared::DeclaredObject;
 use warren_contract::queues::{self, Page};
 use warren_contract::{
-    backup, drains, history, members, node, problems, queue_restore, scaling, session, statistics,
-    topology,
+    backup, drains, history, members, migration, node, problems, queue_restore, scaling, session,
+    statistics, topology,
 };
 
 use super::*;
 use crate::route_types::Route;
 
 const PREFIX: &str = "/api/warren/";
-
-/// The migration routes have no types yet.
-const UNTYPED: &str = "/api/warren/migration";
 
 const JSON: &str = "application/json";
 
@@ -58,6 +53,16 @@ fn operation(route: &Route) -> Operation {
             ("vhost", "string"),
             ("name", "string"),
         ]),
+        (Get, "migration") => returns::<Option<migration::Status>>(),
+        (Put, "migration") => {
+            returns::<Option<migration::Status>>().takes::<migration::StepRequest>()
+        }
+        (Post, "migration/plan") => {
+            returns::<migration::Plan>().takes::<migration::SourceSettings>()
+        }
+        (Put, "migration/source") => {
+            returns::<migration::Status>().takes::<migration::SourceSettings>()
+        }
         (Get, "drains") => returns::<Vec<drains::Drain>>().query(SORTING),
         (Put, "drains/{client}") => {
             returns::<drains::DrainProgress>().takes::<drains::DrainRequest>()
@@ -164,7 +169,7 @@ struct Error {
 }
 
 fn typed_routes() -> impl Iterator<Item = &'static Route> {
-    routes::all().filter(|route| route.path.starts_with(PREFIX) && !route.path.starts_with(UNTYPED))
+    routes::all().filter(|route| route.path.starts_with(PREFIX))
 }
 
 static DOCUMENT: LazyLock<Json> = LazyLock::new(|| {
@@ -235,22 +240,79 @@ fn describe(route: &Route, responses: &mut SchemaGenerator) -> Json {
     described
 }
 
-/// Validators by path, method and status.
-static VALIDATORS: LazyLock<BTreeMap<(&str, Method, &str), Validator>> = LazyLock::new(|| {
-    let mut validators = BTreeMap::new();
-    for route in typed_routes() {
-        for status in ["200", "default"] {
-            let Some(content) = documented(route)[status]["content"].as_object() else {
-                continue;
-            };
-            let mut schema = content.values().next().expect("a media type")["schema"].clone();
-            schema["components"] = DOCUMENT["components"].clone();
-            let validator = jsonschema::draft202012::new(&schema).expect("a valid schema");
-            validators.insert((route.path, route.method, status), validator);
+/// Checks `value` against one of the document's schemas. The error has the JSON pointer `at` of the first mismatch.
+///
+/// This covers the keywords that schemars emits for our types, and panics on any other. The jsonschema crate would add 30
+/// dependencies, and a serde_json feature that makes tested binaries parse numbers differently from shipped ones.
+fn validate(schema: &Json, value: &Json, at: &str) -> Result<(), String> {
+    for (keyword, rule) in schema.as_object().into_iter().flatten() {
+        let list = rule
+            .as_array()
+            .map_or_else(|| std::slice::from_ref(rule), Vec::as_slice);
+        let fields = value.as_object().into_iter().flatten();
+        let holds = match keyword.as_str() {
+            "description" | "default" | "format" => true,
+            "type" => list.iter().any(|name| has_type(value, name)),
+            "const" => value == rule,
+            "enum" => list.contains(value),
+            "minimum" => value.as_f64().is_none_or(|it| Some(it) >= rule.as_f64()),
+            "required" => {
+                !value.is_object()
+                    || list
+                        .iter()
+                        .all(|name| name.as_str().and_then(|it| value.get(it)).is_some())
+            }
+            "oneOf" | "anyOf" => list.iter().any(|it| validate(it, value, at).is_ok()),
+            "uniqueItems" => {
+                let items = value.as_array().map_or(&[][..], Vec::as_slice);
+                (0..items.len()).all(|index| !items[..index].contains(&items[index]))
+            }
+            "$ref" => {
+                let target = rule.as_str().and_then(|it| DOCUMENT.pointer(&it[1..]));
+                validate(target.expect("a schema in the document"), value, at)?;
+                true
+            }
+            "items" => {
+                for (index, item) in value.as_array().into_iter().flatten().enumerate() {
+                    validate(rule, item, &format!("{at}/{index}"))?;
+                }
+                true
+            }
+            "properties" => {
+                for (name, field) in fields {
+                    validate(&rule[name], field, &format!("{at}/{name}"))?;
+                }
+                true
+            }
+            "additionalProperties" => {
+                for (name, field) in fields.filter(|(name, _)| schema["properties"][name].is_null())
+                {
+                    validate(rule, field, &format!("{at}/{name}"))?;
+                }
+                true
+            }
+            other => panic!("the validator doesn't know the keyword {other}"),
+        };
+        if !holds {
+            return Err(format!("at '{at}': expected {keyword} {rule}"));
         }
     }
-    validators
-});
+    if *schema == false {
+        return Err(format!("at '{at}': unexpected field"));
+    }
+    Ok(())
+}
+
+fn has_type(value: &Json, name: &Json) -> bool {
+    match value {
+        Json::Null => name == "null",
+        Json::Bool(_) => name == "boolean",
+        Json::Number(number) => name == "number" || name == "integer" && !number.is_f64(),
+        Json::String(_) => name == "string",
+        Json::Array(_) => name == "array",
+        Json::Object(_) => name == "object",
+    }
+}
 
 fn documented(route: &Route) -> &'static Json {
     &DOCUMENT["paths"][route.path][route.method.name().to_lowercase()]["responses"]
@@ -280,16 +342,11 @@ pub(super) fn check_response(method: &str, path: &str, status: StatusCode, body:
     if body.is_null() && response["content"][JSON].is_null() {
         return;
     }
-    let key = if status.is_success() {
-        "200"
-    } else {
-        "default"
-    };
-    if let Err(error) = VALIDATORS[&(route.path, route.method, key)].validate(body) {
-        panic!(
-            "{method} {path} contradicts openapi.json at '{}': {error}\n{body}",
-            error.instance_path()
-        );
+    let content = response["content"]
+        .as_object()
+        .and_then(|it| it.values().next());
+    if let Err(error) = validate(&content.expect("a documented body")["schema"], body, "") {
+        panic!("{method} {path} contradicts openapi.json {error}\n{body}");
     }
 }
 

@@ -128,11 +128,7 @@ export async function send(method, target, body = undefined, options = {}) {
 export async function request(target, { method = 'GET', headers, ...options } = {}) {
   // The browser would resolve these segments, and so address another object.
   if (/\/\.{1,2}(\/|\?|$)/.test(target)) {
-    throw new ApiError(
-      0,
-      'bad_name',
-      'A browser cannot address the names "." and "..". Use an AMQP client for them.',
-    );
+    throw new ApiError(0, 'bad_name', 'A browser cannot address the names "." and "..". Use an AMQP client for them.');
   }
   let response;
   let text;

@@ -59,7 +59,9 @@ export const migration = {
     status && progress(status, place),
     !status &&
       !planned &&
-      empty('No migration is running. A migration moves virtual hosts and their messages here from RabbitMQ or another Warren.'),
+      empty(
+        'No migration is running. A migration moves virtual hosts and their messages here from RabbitMQ or another Warren.',
+      ),
     hint('On Kubernetes, use a Migration resource instead.'),
   ],
 };
@@ -69,7 +71,8 @@ export async function loadCopyNotice(signal) {
   const status = await get(TARGET, { columns: 'phase,vhosts' }, signal);
   if (!['prepared', 'aborted'].includes(status?.phase) || !status.vhosts.length) return null;
   const copy = `A migration has copied the definitions and users of ${listed(status.vhosts, 'virtual host')} from another broker.`;
-  if (status.phase === 'aborted') return `${copy} It was aborted, so the copy is no longer updated. Finish it to delete the copy.`;
+  if (status.phase === 'aborted')
+    return `${copy} It was aborted, so the copy is no longer updated. Finish it to delete the copy.`;
   return `${copy} Make changes there, because they overwrite changes here until the cutover.`;
 }
 
@@ -179,7 +182,9 @@ function updateSource({ source: address }) {
 
 function planSection({ source, plan: { product, vhosts, users, seconds, warnings, risks, blockers } }, status) {
   const columns = ['Exchanges', 'Queues', 'Bindings', 'Policies', 'Messages', 'Connections'];
-  const prepareButton = button('Prepare', () => prepare(source, vhosts, risks, status), { disabled: blockers.length > 0 });
+  const prepareButton = button('Prepare', () => prepare(source, vhosts, risks, status), {
+    disabled: blockers.length > 0,
+  });
   return section(
     [`Plan for ${product} at ${source.management_uri}`, prepareButton],
     problemList(blockers, 'blocker'),
@@ -245,7 +250,8 @@ function consequence(step, { phase, losses }) {
     return 'Clients are locked out of the source, and the backlog moves here. Point them at this broker. Once it admits them, you can no longer abort.';
   if (step === 'abort' && phase === 'prepared')
     return 'This broker stops syncing the source’s definitions. Finish then deletes the copy.';
-  if (step === 'abort') return 'Messages that have moved go back, and the source readmits its clients. Point them at the source.';
+  if (step === 'abort')
+    return 'Messages that have moved go back, and the source readmits its clients. Point them at the source.';
   const acceptance = losses.length ? ' You accept the reported losses.' : '';
   if (phase === 'aborted') return `This deletes the copied virtual hosts and users from this broker.${acceptance}`;
   return `This broker checks that the source is empty, closes its virtual hosts there, and deletes the temporary user.${acceptance}`;
@@ -260,7 +266,9 @@ function requestStep(label, status) {
     title: `Request the step ${step}?`,
     consequence: consequence(step, status),
     sideEffects:
-      beginsCutover && !status.partial ? ['All of the source’s virtual hosts move, including any created since the last sync.'] : [],
+      beginsCutover && !status.partial
+        ? ['All of the source’s virtual hosts move, including any created since the last sync.']
+        : [],
     fields: [
       pairs({ Source: status.source, 'Virtual hosts': status.vhosts.join(', ') }),
       beginsCutover && riskFields(status.risks, status.accepted),
