@@ -1,31 +1,30 @@
-//! Connects `object_store` to reqwest.
-//!
-//! `object_store`'s built-in connector doesn't limit response sizes, and its timeouts would abort an upload that is slow
-//! but still making progress.
+//! An HTTP client for `object_store`, built on the hyper and rustls that the workspace already uses.
 
-use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
 use async_trait::async_trait;
 use axum::body::HttpBody;
-use axum::http::header::CONTENT_LENGTH;
+use axum::http::Uri;
 use axum::http::uri::Scheme;
-use axum::http::{Response, Uri};
 use bytes::Bytes;
-use futures::{TryStreamExt, stream};
-use http_body_util::{BodyDataStream, BodyExt, Limited, StreamBody};
-use hyper::body::Frame;
+use futures::future::BoxFuture;
+use http_body_util::{BodyExt, Limited};
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_timeout::TimeoutConnector;
+use hyper_util::client::legacy::connect::proxy::Tunnel;
+use hyper_util::client::legacy::{Client, connect};
+use hyper_util::client::proxy::matcher::Matcher;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
     HttpResponse, HttpService,
 };
 use object_store::{ClientConfigKey, ClientOptions};
-use reqwest::{Body, Client, NoProxy, Proxy};
-use tokio::sync::Notify;
-use tokio::time::sleep;
-use warren_platform::https_client::{Authorities, client_builder, tls_config};
+use tokio::net::TcpStream;
+use tower::{BoxError, ServiceExt};
+use warren_platform::https_client::{Authorities, HttpsError, tls_config};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -41,41 +40,90 @@ const RESPONSE_BYTES: u64 = 8 << 20;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ObjectLimit(pub(crate) u64);
 
-/// Upload progress is tracked in chunks of this many bytes.
-const CHUNK_BYTES: usize = 16 << 10;
+type StoreClient = Client<HttpsConnector<TimeoutConnector<Dialer>>, HttpRequestBody>;
 
-/// Returns the proxy configured in the environment. It only applies to HTTPS, because plain HTTP servers are local, like
-/// the instance metadata service.
-fn proxy_from_env() -> anyhow::Result<Option<Proxy>> {
-    for name in ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"] {
-        let url = std::env::var(name).unwrap_or_default();
-        if url.is_empty() {
-            continue;
-        }
-        // reqwest silently bypasses a proxy that it cannot use. Errors omit the URL, which may contain a password.
-        let invalid = || format!("{name} is not a URL; percent-encode its user and password");
-        let uri: Uri = url.parse().ok().with_context(invalid)?;
-        ensure!(
-            matches!(uri.scheme_str(), None | Some("http" | "https")),
-            "the proxy in {name} must begin with http:// or https://"
-        );
-        let proxy = Proxy::https(&url).ok().with_context(invalid)?;
-        return Ok(Some(proxy.no_proxy(NoProxy::from_env())));
+/// Returns whether `HTTPS_PROXY` is set to something that [`Matcher`] ignores, so that requests would bypass the proxy.
+fn has_invalid_proxy() -> bool {
+    let mut values = ["HTTPS_PROXY", "https_proxy"]
+        .into_iter()
+        .flat_map(std::env::var);
+    values.next().is_some_and(|value| {
+        let matcher = Matcher::builder().https(value.clone()).build();
+        !value.is_empty()
+            && matcher
+                .intercept(&Uri::from_static("https://store"))
+                .is_none()
+    })
+}
+
+/// Opens TCP connections, through the proxy in `HTTPS_PROXY` unless `NO_PROXY` names the host.
+#[derive(Debug, Clone)]
+struct Dialer {
+    tcp: connect::HttpConnector,
+    proxies: Arc<Matcher>,
+}
+
+impl tower::Service<Uri> for Dialer {
+    type Response = TokioIo<TcpStream>;
+    type Error = BoxError;
+    type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        Poll::Ready(Ok(()))
     }
-    Ok(None)
+
+    fn call(&mut self, server: Uri) -> Self::Future {
+        let tcp = self.tcp.clone();
+        // Plain HTTP servers are local, like the instance metadata service, so they bypass the proxy.
+        let proxy = match server.scheme() == Some(&Scheme::HTTPS) {
+            true => self.proxies.intercept(&server),
+            false => None,
+        };
+        Box::pin(async move {
+            let Some(proxy) = proxy else {
+                if server.scheme() == Some(&Scheme::HTTPS) && has_invalid_proxy() {
+                    return Err(
+                        "HTTPS_PROXY is not a URL; percent-encode its user and password".into(),
+                    );
+                }
+                return Ok(tcp.oneshot(server).await?);
+            };
+            if proxy.uri().scheme() != Some(&Scheme::HTTP) {
+                return Err("the proxy in HTTPS_PROXY or ALL_PROXY must begin with http://".into());
+            }
+            let mut tunnel = Tunnel::new(proxy.uri().clone(), tcp);
+            if let Some(credentials) = proxy.basic_auth() {
+                tunnel = tunnel.with_auth(credentials.clone());
+            }
+            Ok(tunnel.oneshot(server).await?)
+        })
+    }
 }
 
 /// Creates the clients for a store and for its token services.
 #[derive(Debug)]
-pub(crate) struct Connector(Client);
+pub(crate) struct Connector(StoreClient);
 
 impl Connector {
-    pub(crate) fn new(authorities: &Authorities) -> anyhow::Result<Self> {
-        let mut client = client_builder(tls_config(authorities)?).connect_timeout(CONNECT_TIMEOUT);
-        if let Some(proxy) = proxy_from_env()? {
-            client = client.proxy(proxy);
-        }
-        Ok(Self(client.build()?))
+    pub(crate) fn new(authorities: &Authorities) -> Result<Self, HttpsError> {
+        let mut tcp = connect::HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        // hyper divides this timeout among the host's addresses.
+        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+        let proxies = Arc::new(Matcher::from_env());
+        let mut timed = TimeoutConnector::new(Dialer { tcp, proxies });
+        timed.set_connect_timeout(Some(IDLE_TIMEOUT));
+        timed.set_read_timeout(Some(IDLE_TIMEOUT));
+        timed.set_write_timeout(Some(IDLE_TIMEOUT));
+        // The server sends nothing while it receives an upload, so count writes as activity.
+        timed.set_reset_reader_on_write(true);
+        let connector = HttpsConnectorBuilder::new()
+            .with_tls_config((*tls_config(authorities)?).clone())
+            .https_or_http()
+            .enable_http1()
+            .wrap_connector(timed);
+        Ok(Self(Client::builder(TokioExecutor::new()).build(connector)))
     }
 }
 
@@ -91,7 +139,7 @@ impl HttpConnector for Connector {
 
 #[derive(Debug)]
 struct Service {
-    client: Client,
+    client: StoreClient,
     allows_http: bool,
 }
 
@@ -103,78 +151,33 @@ impl HttpService for Service {
                           AWS_ALLOW_HTTP or AZURE_ALLOW_HTTP to true";
             return Err(failure(HttpErrorKind::Unknown, reason));
         }
-        let progress = Arc::new(Notify::new());
-        let mut exchange = pin!(self.exchange(request, &progress));
-        loop {
-            tokio::select! {
-                biased;
-                response = &mut exchange => {
-                    return response.map_err(|error| failure(HttpErrorKind::Request, format!("{error:#}")));
-                }
-                () = progress.notified() => {}
-                () = sleep(IDLE_TIMEOUT) => {
-                    let reason = format!("timed out after {} s without data", IDLE_TIMEOUT.as_secs());
-                    return Err(failure(HttpErrorKind::Request, reason));
-                }
-            }
-        }
+        self.exchange(request).await
     }
 }
 
 impl Service {
-    /// Sends a request, and notifies `progress` whenever data moves in either direction.
-    ///
     /// Buffers the whole response, so that `object_store` also retries truncated ones. All backup requests are safe to
     /// retry.
-    async fn exchange(
-        &self,
-        request: HttpRequest,
-        progress: &Arc<Notify>,
-    ) -> anyhow::Result<HttpResponse> {
+    async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let object = request.extensions().get::<ObjectLimit>().copied();
-        let (mut head, body) = request.into_parts();
-        let mut request = self.client.request(head.method, head.uri.to_string());
-        if !body.is_empty() {
-            head.headers
-                .insert(CONTENT_LENGTH, body.content_length().into());
-            request = request.body(upload(body, Arc::clone(progress)));
-        }
-        let response = request.headers(head.headers).send().await;
-        // The URL may contain a SAS token.
-        let response = response.map_err(reqwest::Error::without_url)?;
-        progress.notify_one();
-        let (head, body) = Response::from(response).into_parts();
+        let response = self.client.request(request).await.map_err(|error| {
+            let causes = format!("{:#}", anyhow::Error::new(error));
+            failure(HttpErrorKind::Request, causes)
+        })?;
+        let (head, body) = response.into_parts();
         let limit = object.map_or(RESPONSE_BYTES, |object| object.0);
         if object.is_some() && body.size_hint().lower() > limit {
             // Returning an error would trigger retries. The caller sees the length in the headers and reports the
             // object.
             return Ok(HttpResponse::from_parts(head, Bytes::new().into()));
         }
-        let body = body.map_frame(|frame| {
-            progress.notify_one();
-            frame
-        });
-        let body = Limited::new(body, usize::try_from(limit).unwrap_or(usize::MAX))
+        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+        let body = Limited::new(body, limit)
             .collect()
             .await
-            .map_err(anyhow::Error::from_boxed)?;
+            .map_err(|error| failure(HttpErrorKind::Request, error.to_string()))?;
         Ok(HttpResponse::from_parts(head, body.to_bytes().into()))
     }
-}
-
-/// Splits a request body into chunks, and notifies `progress` whenever the connection takes one.
-fn upload(body: HttpRequestBody, progress: Arc<Notify>) -> Body {
-    let split = |mut bytes: Bytes| {
-        stream::iter(std::iter::from_fn(move || {
-            let chunk = bytes.split_to(bytes.len().min(CHUNK_BYTES));
-            (!chunk.is_empty()).then_some(Ok::<_, HttpError>(Frame::data(chunk)))
-        }))
-    };
-    let chunks = BodyDataStream::new(body)
-        .map_ok(split)
-        .try_flatten()
-        .inspect_ok(move |_| progress.notify_one());
-    Body::wrap(StreamBody::new(chunks))
 }
 
 fn failure(kind: HttpErrorKind, reason: impl Into<String>) -> HttpError {
@@ -185,6 +188,7 @@ fn failure(kind: HttpErrorKind, reason: impl Into<String>) -> HttpError {
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
+    use tokio::time::sleep;
 
     use super::*;
 

@@ -1,8 +1,7 @@
 //! HTTP requests to other servers, such as a token issuer or a management API.
 //!
 //! [`HttpsClient`] wraps reqwest for infrequent requests. It limits their duration and response size, and rereads the CA
-//! file each time so that a rotated CA takes effect without a restart. Callers that need a connection pool start from
-//! [`client_builder`].
+//! file each time so that a rotated CA takes effect without a restart.
 
 use std::error::Error;
 use std::io;
@@ -187,7 +186,7 @@ pub fn check_url(url: &str, plain_http: PlainHttp) -> Result<(), UrlError> {
 
 /// Starts a reqwest client that follows no redirects and ignores proxy variables, so that credentials only reach the
 /// configured server.
-pub fn client_builder(tls: Arc<ClientConfig>) -> ClientBuilder {
+fn client_builder(tls: Arc<ClientConfig>) -> ClientBuilder {
     reqwest::Client::builder()
         .tls_backend_preconfigured(Arc::unwrap_or_clone(tls))
         .redirect(redirect::Policy::none())
