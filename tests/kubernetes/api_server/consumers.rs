@@ -127,8 +127,10 @@ async fn receive_report(State(said): State<Said>, body: String) {
 async fn drain(State(said): State<Said>, Path(client): Path<String>, body: String) -> String {
     let request = serde_json::from_str(&body).unwrap();
     said.drains
-        .send_modify(|drains| drop(drains.insert(client, request)));
-    json!({"unacked": *said.unacked.lock().unwrap()}).to_string()
+        .send_modify(|drains| drop(drains.insert(client.clone(), request)));
+    let unacked = *said.unacked.lock().unwrap();
+    json!({"client": client, "seconds": 60, "renewed": false, "unacked": unacked, "connections": 1, "node_started_ms": 1})
+        .to_string()
 }
 
 fn statistics(published: u64, ready: u64, unacked: u64) -> Value {
