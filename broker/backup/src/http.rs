@@ -48,7 +48,7 @@ fn has_invalid_proxy() -> bool {
         .into_iter()
         .flat_map(std::env::var);
     values.next().is_some_and(|value| {
-        let matcher = Matcher::builder().https(value.clone()).build();
+        let matcher = Matcher::builder().https(value.clone()).build_lossy();
         !value.is_empty()
             && matcher
                 .intercept(&Uri::from_static("https://store"))
