@@ -7,7 +7,7 @@ use warren_testkit::command::output_of;
 use warren_testkit::kubernetes::KubernetesGuard;
 use warren_testkit::release::Release;
 
-use crate::{backup, recovery, shop, step, tenants, with_kubernetes};
+use crate::{backup, recovery, shop, step, tenants, tutorials, with_kubernetes};
 
 /// Cordons the node, so it needs a Kubernetes of its own.
 #[test]
@@ -58,4 +58,14 @@ fn demo_runs_each_job_once() -> Result<()> {
     let story = output_of(Command::new(demo).args(["--name", &name]))?;
     ensure!(story.contains("ran exactly once"), "{story}");
     Ok(())
+}
+
+/// Needs Debian.
+#[test]
+fn tutorials_work_when_pasted() -> Result<()> {
+    with_kubernetes(|kubernetes, _| {
+        step("quickstart", || tutorials::follow_quickstart(kubernetes))?;
+        step("Celery", || tutorials::follow_celery(kubernetes))?;
+        step("failover", || tutorials::follow_failover(kubernetes))
+    })
 }

@@ -19,6 +19,7 @@ mod shop;
 mod sidecar;
 mod stock_clients;
 mod tenants;
+mod tutorials;
 mod upgrade;
 
 use std::time::Instant;

@@ -2,6 +2,6 @@
 
 mod openssl;
 mod pika;
-mod quickstart;
 mod shop;
 mod traces;
+mod tutorials;

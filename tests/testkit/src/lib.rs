@@ -12,7 +12,7 @@
 //!
 //! | modules | contain |
 //! | --- | --- |
-//! | [`applications`] | applications with stock clients, in pods or on this machine |
+//! | [`applications`], [`tutorial`] | applications with stock clients, in pods or on this machine; a reader of the tutorials |
 //! | [`installation`], [`third_party`] | the chart and its MessageQueues; test suites of other projects |
 //! | [`kubernetes`], [`cluster`], [`fixtures`] | a real Kubernetes; several broker processes with one log; set-up steps of several suites |
 //! | [`broker`], [`services`] | a broker process and its sidecar; RabbitMQ, S3, an identity provider and a browser |
@@ -33,6 +33,7 @@ pub mod machine;
 pub mod pki;
 pub mod services;
 pub mod third_party;
+pub mod tutorial;
 
 pub use broker::{Broker, DataDirectory, DiskFault, HTTP_OK, PodFiles, PodSidecar, Settings};
 pub use cluster::{Cluster, Network, Service};

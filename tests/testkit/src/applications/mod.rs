@@ -1,5 +1,6 @@
 //! Applications that use a broker through stock AMQP clients, in pods or on this machine, and their container images.
 
+pub mod celery_image;
 pub mod client;
 mod debian;
 mod docker;
