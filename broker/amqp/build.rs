@@ -1,5 +1,5 @@
-//! Generates the methods of the module `spec` from `spec/amqp0-9-1.txt`, which describes its own
-//! grammar. `tests/spec.rs` compares the methods with the same description.
+//! Generates the AMQP method types in the `spec` module from `spec/amqp0-9-1.txt`, whose header
+//! explains its grammar. `tests/spec.rs` checks the generated code against the same file.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -63,7 +63,7 @@ impl Field {
         }
     }
 
-    /// Returns the name of the method of `wire::Reader` that reads the field.
+    /// Returns the name of the `wire::Reader` method that reads this field.
     fn reader_method(&self) -> &str {
         if self.is_binary {
             "shortstr_bytes"
@@ -110,10 +110,10 @@ impl Method {
 }
 
 impl Spec {
-    /// Parses the description.
+    /// Parses the protocol description.
     ///
     /// # Panics
-    /// A line is invalid. This code runs during development only.
+    /// Panics on an invalid line. This code only runs at build time and in tests.
     pub(crate) fn parse(text: &str) -> Self {
         let mut known = BTreeMap::new();
         let mut classes: Vec<Class> = Vec::new();
@@ -396,7 +396,7 @@ impl Method {
         out + "});\n"
     }
 
-    /// Returns the fields in groups, because consecutive bits share a byte.
+    /// Groups the fields so that consecutive bits, which share a byte, stay together.
     fn groups(&self) -> impl Iterator<Item = &[Field]> {
         self.fields
             .chunk_by(|one, next| one.kind == "bit" && next.kind == "bit")
@@ -430,7 +430,8 @@ fn method(facts: &str, doc: String, known: &BTreeMap<String, Field>) -> Method {
     }
 }
 
-/// Returns the field with this name in a method. `has_content`: header and body frames follow the method.
+/// Looks up a method's field by name. `has_content` is whether header and body frames follow the
+/// method.
 fn field(name: &str, has_content: bool, known: &BTreeMap<String, Field>) -> Field {
     if let Some(kind) = name.strip_prefix('_') {
         return Field {

@@ -74,7 +74,7 @@ impl Broker {
 
         let admission = if parameters.has_started_demoted() {
             warn!(
-                "this broker is demoted and refuses clients; `warren backup demote --end` ends that"
+                "this broker is demoted and refuses clients; run `warren backup demote --end` to accept clients again"
             );
             Admission::Closed
         } else {
@@ -98,7 +98,7 @@ impl Broker {
     pub(crate) async fn restart_requested(&self) {
         tokio::select! {
             () = self.node.restart_requested() => {}
-            () = self.parameters.demotion_changed() => info!("a demotion begins or ends; this node restarts"),
+            () = self.parameters.demotion_changed() => info!("the broker was demoted, or its demotion has ended; restarting this node"),
         }
     }
 

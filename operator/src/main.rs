@@ -41,6 +41,6 @@ fn main() -> anyhow::Result<()> {
 fn print(text: &str) -> anyhow::Result<()> {
     match std::io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
-        result => result.context("the output cannot be written to standard output"),
+        result => result.context("failed to write to standard output"),
     }
 }

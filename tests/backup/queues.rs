@@ -51,9 +51,9 @@ fn purged_queue_comes_back_and_no_other_one_changes() -> Result<()> {
     let report = restore(&node, &before, &command)?;
     assert_eq!(
         report["queues"],
-        json!([{"name": "orders", "restored": 2_500, "damaged": 0}])
+        json!([{"name": "orders", "restored": 2_500, "corrupt": 0}])
     );
-    assert_fails(restore(&node, &before, &command), "use --append");
+    assert_fails(restore(&node, &before, &command), "Use --append");
     assert_eq!(
         take_messages(node.broker.address, "orders")?,
         numbers(1..2_501)
@@ -71,10 +71,13 @@ fn purged_queue_comes_back_and_no_other_one_changes() -> Result<()> {
         [9_000, 2_499, 2_500]
     );
     let too_many = ["restore-queue", "orders", "--skip", "2501"];
-    assert_fails(restore(&node, &before, &too_many), "the moment has 2500");
+    assert_fails(
+        restore(&node, &before, &too_many),
+        "the recovery point has only 2500",
+    );
     assert_fails(
         restore(&node, &before, &["restore-queue", "order"]),
-        "no durable queue 'order'",
+        "durable queue 'order' did not exist",
     );
     Ok(())
 }
@@ -227,10 +230,7 @@ fn queue_that_has_lost_its_dead_letter_route_is_refused() -> Result<()> {
     let command = ["restore-queue", "orders"];
     for (path, object) in &objects {
         call(broker, "DELETE", path, &json!({}))?;
-        assert_fails(
-            restore(&node, &before, &command),
-            "lost its dead-letter route",
-        );
+        assert_fails(restore(&node, &before, &command), "no longer dead-letters");
         call(broker, "PUT", path, object)?;
     }
     restore(&node, &before, &command)?;
@@ -267,7 +267,7 @@ fn messages_of_a_deleted_delayed_exchange_wait_again() -> Result<()> {
     );
     assert_fails(
         restore(&node, &before, &command),
-        "'amq.delayed.later' has 1 messages",
+        "'amq.delayed.later' already has 1 messages",
     );
     assert_eq!(take_messages(broker.address, "orders")?, numbers(0..0));
     Ok(())
@@ -287,7 +287,7 @@ fn virtual_host_of_a_team_is_not_created() -> Result<()> {
     call(&node.broker, "DELETE", "/api/vhosts/shop", &json!({}))?;
     assert_fails(
         restore(&node, &before, &["restore-vhost", "shop"]),
-        "Apply the Queues",
+        "Apply the tenant's Queues",
     );
     Ok(())
 }
@@ -360,7 +360,7 @@ fn dead_letter_queue_of_another_queue_does_not_replace_a_lost_one() -> Result<()
     let command = ["restore-queue", "orders"];
     assert_fails(
         restore(&node, &before, &command),
-        "route to 'orders.failed'",
+        "dead-letters to 'orders.failed'",
     );
     restore(&node, &before, &["restore-queue", "orders.failed"])?;
     restore(&node, &before, &command)?;
@@ -412,7 +412,7 @@ fn message_that_a_consumer_held_beyond_its_ttl_needs_a_new_one() -> Result<()> {
         &["restore-queue", "orders", "--accept-loss"],
     )?;
     assert!(
-        report["lost"].to_string().contains("no time to live"),
+        report["lost"].to_string().contains("no TTL left"),
         "{report}"
     );
     Ok(())
@@ -429,7 +429,10 @@ fn restore_ends_in_a_long_memory_alarm() -> Result<()> {
     node.broker
         .wait_for_metric("rabbitmq_alarms_memory_used_watermark", |it| it == 1.0)?;
     let command = ["restore-queue", "orders", "--append"];
-    assert_fails(restore(&node, &before, &command), "ends to free its memory");
+    assert_fails(
+        restore(&node, &before, &command),
+        "aborted to free its memory",
+    );
     Ok(())
 }
 
@@ -465,7 +468,7 @@ fn restore_continues_only_with_the_same_messages_and_their_queue() -> Result<()>
     assert_fails(resume("12"), "10 messages instead of 12");
     assert_eq!(resume("10")?["queues"][0]["restored"], 6);
     call(&node.broker, "DELETE", "/api/queues/%2F/orders", &json!({}))?;
-    assert_fails(resume("10"), "was deleted or has expired");
+    assert_fails(resume("10"), "was deleted or expired");
     Ok(())
 }
 

@@ -389,13 +389,16 @@ fn move_refuses_to_lose_or_reorder_messages() -> Result<()> {
             "events orders --all",
             "a stream does not remove its messages",
         ),
-        ("events --type quorum", "would get other offsets"),
-        ("guarded --type quorum", "would drop its dead letters"),
+        ("events --type quorum", "would get different offsets"),
+        ("guarded --type quorum", "dead letters would be dropped"),
         ("orders --argument x-mesage-ttl=5", "is unknown"),
-        ("orders --argument x-max-length=2", "the queue has 3"),
+        ("orders --argument x-max-length=2", "the queue holds 3"),
         ("orders --type quorum", "max-length would be 1"),
         ("orders --argument x-max-length=3", "push out new ones"),
-        ("orders --argument x-expires=60000", "lets the queue expire"),
+        (
+            "orders --argument x-expires=60000",
+            "makes the queue expire",
+        ),
         ("orders --argument x-message-ttl=0", "expire on arrival"),
         (
             "orders --argument x-ordering-key=routing-key",
@@ -408,7 +411,7 @@ fn move_refuses_to_lose_or_reorder_messages() -> Result<()> {
         ),
         ("orders orders --all", "are already in"),
         ("once orders --to amqp://127.0.0.1:1", "auto-delete"),
-        ("orders --to amqps://app:secret@/other", "has no host"),
+        ("orders --to amqps://app:secret@/other", "is missing a host"),
         ("once --argument x-max-length=2", "auto-delete"),
     ] {
         let arguments: Vec<_> = ["move"].into_iter().chain(arguments.split(' ')).collect();

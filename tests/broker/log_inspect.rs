@@ -74,7 +74,7 @@ fn log_of_a_stopped_node_is_sound_and_stays_unchanged() -> Result<()> {
     let path = directory.path().display().to_string();
     let text = run(&["log", "inspect", "--data-dir", &path], &[])?;
     let last = format!(
-        "wal-00000000 at {}, after record {} of term {}\ndamage     none\n",
+        "wal-00000000 at {}, after record {} of term {}\ncorruption none\n",
         end["offset"], end["index"], end["term"]
     );
     ensure!(
@@ -206,7 +206,9 @@ fn flipped_bit_is_reported_and_costs_one_message() -> Result<()> {
         "{fault} for a body at {body}"
     );
     ensure!(
-        result.errors.starts_with("error: the log is damaged: ")
+        result
+            .errors
+            .starts_with("error: the message log is corrupt: ")
             && result.errors.contains("\nhint: "),
         "{}",
         result.errors
@@ -281,7 +283,7 @@ fn missing_log_has_its_own_exit_code() -> Result<()> {
         result.code == Some(3)
             && result
                 .errors
-                .contains("set --data-dir to the data directory of the node"),
+                .contains("set --data-dir to the node's data directory"),
         "{:?} {}",
         result.code,
         result.errors

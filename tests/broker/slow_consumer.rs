@@ -157,7 +157,7 @@ fn busy_consumer_outlasts_the_send_timeout_of_other_clients() -> Result<()> {
         no_ack: false,
     };
     other.send(1, ToServer::BasicGet(get))?;
-    wait_until(HANG, || Ok(broker.has_logged("the client does not read")))?;
+    wait_until(HANG, || Ok(broker.has_logged("the client is not reading")))?;
     for number in 0..2 {
         ensure!(busy.receive_message()?.body == vec![number; 12 << 20]);
     }

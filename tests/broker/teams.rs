@@ -425,7 +425,7 @@ fn login_whose_token_cannot_be_reviewed_gets_the_reason_and_causes_a_problem() -
         .err()
         .context("it was allowed")?;
     ensure!(
-        format!("{refusal:#}").contains("cannot ask the API server"),
+        format!("{refusal:#}").contains("cannot verify the token"),
         "{refusal:#}"
     );
     broker.wait_for_line(|line| line["kind"] == "token_review_failed")?;

@@ -170,7 +170,7 @@ fn invalid_files_are_rejected_and_the_old_certificate_stays() -> Result<()> {
                 crl: authority.revoke(&[], 2_021)?,
                 ..good()?
             }),
-            "has expired at",
+            "expired at",
         ),
         (
             Ok(Files {

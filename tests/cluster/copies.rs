@@ -32,7 +32,7 @@ fn copy_of_the_log_continues_after_broken_connections() -> Result<()> {
     let log_bytes = u64::from(MESSAGES) * MESSAGE_BYTES as u64;
     ensure!(transferred < 2 * log_bytes, "{transferred} bytes");
     let node = cluster.node(new)?;
-    ensure!(node.has_logged("the copy of the log is interrupted"));
+    ensure!(node.has_logged("copying the message log was interrupted"));
     ensure!(!node.has_logged("copy_failed"), "{}", cluster.last_lines());
 
     // The copy alone has all messages.

@@ -97,7 +97,7 @@ fn node_without_its_log_and_a_late_node_wait_for_the_third() -> Result<()> {
     let address = cluster.node_address(current).to_string();
     wait_until(HANG, || {
         let (_, reason) = cluster.node(first)?.http("/readyz")?;
-        Ok(reason.contains("damaged") && reason.contains(&address))
+        Ok(reason.contains("corrupt") && reason.contains(&address))
     })
     .context("the node does not say what it waits for")?;
     cluster.node(current)?.resume()?;
@@ -122,7 +122,7 @@ fn loss_through_an_old_volume_and_a_long_absence_is_reported() -> Result<()> {
     ensure!(
         cluster
             .node(leader)?
-            .has_logged("after waiting for the other nodes in vain")
+            .has_logged("after timing out waiting for the other nodes")
     );
     cluster.node(current)?.resume()?;
     let message = wait_for_problem(&cluster, &["node_stopped", "records_set_aside"])?;
@@ -182,7 +182,7 @@ fn leader_hands_over_without_a_wait_while_a_node_is_down() -> Result<()> {
         ensure!(
             !cluster
                 .node(node)?
-                .has_logged("after waiting for the other nodes")
+                .has_logged("after timing out waiting for the other nodes")
         );
     }
     Ok(())

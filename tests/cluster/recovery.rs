@@ -73,14 +73,17 @@ fn running_survivor_reports_the_lost_quorum_and_recovers() -> Result<()> {
     cluster.empty_directory(1)?;
     cluster.start_node(1)?;
     let remedy = format!(
-        "the log of {}, run `warren cluster recover",
+        "the message log of {}, run `warren cluster recover",
         cluster.node_address(2)
     );
     for node in 0..3 {
         let message = problem(&cluster, node, "quorum_lost")?;
         ensure!(message.contains(&remedy), "{message}");
     }
-    check_refused(&recover(&cluster, 0, &["--force"])?, "no whole log")?;
+    check_refused(
+        &recover(&cluster, 0, &["--force"])?,
+        "no complete message log",
+    )?;
     let recovered = recover(&cluster, 2, &[])?;
     ensure!(recovered.status.success(), "{recovered:?}");
     check_refused(&recover(&cluster, 2, &[])?, "has a leader")?;

@@ -142,7 +142,7 @@ fn leader_without_a_majority_is_not_ready_and_holds_its_answers() -> Result<()> 
     freeze(&cluster, &followers)?;
     wait_until(HANG, || {
         let (status, reason) = leader.http("/readyz")?;
-        Ok(status != HTTP_OK && reason.contains("no majority"))
+        Ok(status != HTTP_OK && reason.contains("majority of the nodes"))
     })?;
     thread::scope(|scope| {
         let requests = [

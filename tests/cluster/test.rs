@@ -319,7 +319,7 @@ fn follower_with_an_old_volume_copies_its_lost_records() -> Result<()> {
 }
 
 fn is_old_copy(message: &str) -> bool {
-    message.contains("is an old copy")
+    message.contains("an outdated copy; replicating")
 }
 
 fn wait_for_words(broker: &Broker, words: &str) -> Result<()> {
@@ -564,7 +564,9 @@ fn drain_fails_if_a_hand_over_takes_the_messages_of_its_client() -> Result<()> {
         cluster.node(cluster.followers()?[0])?.management
     );
     let mut drain = Broker::command(&["drain", "127.0.0.1", &url])?.spawn()?;
-    wait_until(HANG, || Ok(leader.has_logged("consumers are drained")))?;
+    wait_until(HANG, || {
+        Ok(leader.has_logged("draining a client's consumers"))
+    })?;
     cluster.command(&["cluster", "hand-over"])?;
     ensure!(!drain.wait()?.success());
     Ok(())

@@ -106,7 +106,7 @@ test_volume_for_the_configuration_keeps_the_management_port() {
 }
 
 test_plugin_with_a_closed_port_is_not_reported_as_enabled() {
-    refuses 'close its port' --env RABBITMQ_ENABLED_PLUGINS= "$image" rabbitmq-plugins enable rabbitmq_management
+    refuses 'its port is disabled' --env RABBITMQ_ENABLED_PLUGINS= "$image" rabbitmq-plugins enable rabbitmq_management
 }
 
 test_data_at_another_path_prevents_an_empty_start() {

@@ -1,5 +1,6 @@
-//! Measures the time for decoding and encoding a message in nanoseconds: `cargo run --release -p
-//! warren-amqp --example cost`.
+//! Benchmarks decoding and encoding, in nanoseconds per message.
+//!
+//! Run it with `cargo run --release -p warren-amqp --example cost`.
 
 #![expect(
     clippy::print_stdout,
@@ -19,7 +20,7 @@ use warren_amqp::{
 const MESSAGES: usize = 1_000;
 const ROUNDS: u32 = 2_000;
 
-/// Returns a stream of publishes with a body of 16 bytes, a delivery mode and optional headers.
+/// Returns a stream of publishes, each with a 16-byte body, a delivery mode and optional headers.
 fn publishes(headers: Option<Table<'_>>) -> Vec<u8> {
     let properties = BasicProperties {
         delivery_mode: Some(2),
@@ -45,8 +46,8 @@ fn publishes(headers: Option<Table<'_>>) -> Vec<u8> {
     stream
 }
 
-/// Runs `round` repeatedly and prints the best time per message. Other processes can only increase
-/// the time.
+/// Runs `round` repeatedly and prints the best time per message, since noise can only make a run
+/// slower.
 fn measure(what: &str, mut round: impl FnMut()) {
     let mut best = f64::INFINITY;
     for _ in 0..ROUNDS {

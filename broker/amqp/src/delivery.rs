@@ -1,5 +1,5 @@
-//! Encodes complete messages for a client: method, header and body frames. Deliveries are the most
-//! frequent operation, so this code is optimised.
+//! Encodes a whole message for a client: method, header and body frames. This is the hot path for
+//! deliveries.
 
 use alloc::vec::Vec;
 
@@ -13,15 +13,15 @@ use crate::wire::{self, FRAME_END, FRAME_METHOD};
 pub struct Content<'a> {
     /// Payload of the header frame, as received or from [`crate::content::encode_header_payload`].
     pub header_payload: &'a [u8],
-    /// The complete body. `header_payload` must contain its length as `body-size`.
+    /// The complete body. Its length must match the `body-size` in `header_payload`.
     pub body: &'a [u8],
 }
 
 /// Appends `basic.deliver`, the header frame and the body frames. For `frame_max`, see
 /// [`crate::content::encode_body_frames`].
 ///
-/// The result is the same as with [`basic::Deliver::encode`]. This function writes a few large
-/// pieces instead of single fields, which reduces the time for a small delivery by a third.
+/// The method frame is identical to that of [`basic::Deliver::encode`], but is written in a few
+/// large chunks instead of field by field, which cuts the time for a small delivery by a third.
 #[inline]
 pub fn encode_deliver(
     channel: u16,
@@ -34,7 +34,8 @@ pub fn encode_deliver(
     let (tag_length, consumer_tag) = wire::shortstr_bytes(method.consumer_tag);
     let (exchange_length, exchange) = wire::shortstr_bytes(method.exchange);
     let (key_length, routing_key) = wire::binary_shortstr(method.routing_key);
-    // IDs, three string lengths, the delivery tag, the `redelivered` bit, and the strings.
+    // The 16 fixed bytes are the IDs, three string lengths, the delivery tag and the `redelivered`
+    // bit.
     let lengths = [
         16,
         tag_length.into(),
@@ -104,12 +105,13 @@ pub fn encode_content(channel: u16, content: Content<'_>, frame_max: u32, out: &
     encode_body_frames(channel, content.body, frame_max, out);
 }
 
-/// Reserves memory for the whole message, so that a growing buffer does not copy a large body.
+/// Reserves space for the whole message, so that a large body isn't copied again when the buffer
+/// grows.
 #[inline]
 fn reserve(content: Content<'_>, frame_max: u32, out: &mut Vec<u8>) {
     let overhead = wire::to_usize(FRAME_OVERHEAD);
     let payload = body_frame_payload(frame_max);
-    // Avoid the division for small bodies, where it would take a noticeable part of the time.
+    // Skip the division for small bodies, where its cost is measurable.
     let frames = if content.body.len() <= payload {
         1
     } else {
@@ -121,6 +123,6 @@ fn reserve(content: Content<'_>, frame_max: u32, out: &mut Vec<u8>) {
     out.reserve(METHOD_FRAME_MAX.saturating_add(header).saturating_add(body));
 }
 
-/// Upper limit for the length of these method frames: three short strings of 256 bytes, and the
-/// other fields.
+/// Upper bound on the size of a deliver, get-ok or return frame: three 256-byte short strings plus
+/// the fixed fields.
 const METHOD_FRAME_MAX: usize = 3 * 256 + 32;

@@ -1,4 +1,4 @@
-//! Reply codes of AMQP, and errors from decoding the payload of a frame.
+//! AMQP reply codes, and errors from decoding frame payloads.
 
 pub(crate) type Result<T> = core::result::Result<T, DecodeError>;
 
@@ -11,7 +11,7 @@ pub enum ReplyCode {
     ReplySuccess = 200,
     /// The content exceeds the server's limit.
     ContentTooLarge = 311,
-    /// The exchange routed a mandatory message to no queue.
+    /// A mandatory message could not be routed to any queue.
     NoRoute = 312,
     /// No consumer was available for an immediate message.
     NoConsumers = 313,
@@ -25,7 +25,8 @@ pub enum ReplyCode {
     NotFound = 404,
     /// Another connection owns the object.
     ResourceLocked = 405,
-    /// The object exists with other settings, or the request is invalid in its current state.
+    /// The object exists with different settings, or the request is invalid in the object's current
+    /// state.
     PreconditionFailed = 406,
     /// A frame could not be decoded.
     FrameError = 501,
@@ -37,7 +38,7 @@ pub enum ReplyCode {
     ChannelError = 504,
     /// A valid frame of an unexpected type arrived.
     UnexpectedFrame = 505,
-    /// The request exceeds a limit of the server.
+    /// The request exceeds a server limit.
     ResourceError = 506,
     /// The server does not allow this request.
     NotAllowed = 530,
@@ -96,7 +97,7 @@ impl ReplyCode {
         Self::ALL.into_iter().find(|known| known.code() == code)
     }
 
-    /// Returns the code's name, with which reply texts start, such as `NOT_FOUND`.
+    /// Returns the code's name, such as `NOT_FOUND`, which is used as the prefix of reply texts.
     pub const fn name(self) -> &'static str {
         match self {
             Self::ReplySuccess => "REPLY_SUCCESS",
@@ -121,9 +122,9 @@ impl ReplyCode {
         }
     }
 
-    /// Returns the severity that the specification defines, or `None` for 200, which is not an
-    /// error. In some cases the broker closes the connection although the code is soft, for example
-    /// for a failed login with 403.
+    /// Returns the severity defined by the specification, or `None` for 200, which is not an error.
+    /// The broker sometimes closes the connection even for a soft code, such as 403 after a failed
+    /// login.
     pub const fn severity(self) -> Option<Severity> {
         match self {
             Self::ReplySuccess => None,
@@ -160,19 +161,19 @@ impl core::fmt::Display for ReplyCode {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The payload ended inside a field.
-    #[error("cannot decode {what}: {field} is cut short")]
+    #[error("cannot decode {what}: {field} is truncated")]
     Truncated {
         /// The method, such as `basic.publish`, or `content header`.
         what: &'static str,
         /// The incomplete field.
         field: &'static str,
     },
-    /// Bytes follow the last field of the payload.
+    /// The payload has trailing bytes after the last field.
     #[error("cannot decode {what}: {count} bytes after the last field")]
     TrailingBytes {
         /// The method, such as `basic.publish`, or `content header`.
         what: &'static str,
-        /// Number of additional bytes.
+        /// Number of trailing bytes.
         count: usize,
     },
     /// A short string is not UTF-8.
@@ -219,9 +220,9 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// Returns the code for closing the connection. All of them are [`Severity::Hard`].
+    /// Returns the reply code to close the connection with, which is always [`Severity::Hard`].
     ///
-    /// RabbitMQ differs in one case: for invalid UTF-8 in a method without content it uses 501.
+    /// RabbitMQ differs in one case: it uses 501 for invalid UTF-8 in a method without content.
     pub const fn reply_code(&self) -> ReplyCode {
         match self {
             Self::Truncated { .. } | Self::TrailingBytes { .. } => ReplyCode::FrameError,
@@ -237,8 +238,8 @@ impl DecodeError {
 /// Errors from decoding or validating a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TableError {
-    /// An entry exceeds the end of its table.
-    #[error("field table: an entry is cut short")]
+    /// An entry extends past the end of its table.
+    #[error("field table: an entry is truncated")]
     Truncated,
     /// RabbitMQ does not define this type.
     #[error("field table: unknown type octet {0:#04x}")]
@@ -250,7 +251,7 @@ pub enum TableError {
     /// either.
     #[error("field table: a floating point value is not finite")]
     NotFinite,
-    /// The table has more nested levels than [`TableLimits::depth`](crate::TableLimits::depth).
+    /// The table is nested deeper than [`TableLimits::depth`](crate::TableLimits::depth).
     #[error("field table: nested deeper than {limit} levels")]
     TooDeep {
         /// The exceeded limit.
@@ -273,8 +274,8 @@ pub enum TableError {
 }
 
 impl TableError {
-    /// Returns the code for closing the connection: 541 if RabbitMQ could not decode the table
-    /// either, 502 for an invalid name, and 506 for an exceeded limit.
+    /// Returns the reply code to close the connection with: 541 if RabbitMQ couldn't decode the
+    /// table either, 502 for an invalid name, and 506 for an exceeded limit.
     pub const fn reply_code(&self) -> ReplyCode {
         match self {
             Self::Truncated | Self::UnknownType(_) | Self::NotFinite => ReplyCode::InternalError,

@@ -14,8 +14,8 @@ use crate::error::ReplyCode;
 use crate::limits::FRAME_OVERHEAD;
 use crate::wire::{self, FRAME_BODY, FRAME_END, FRAME_HEADER, FRAME_HEARTBEAT, FRAME_METHOD};
 
-/// First bytes of a client's connection: `AMQP` and version 0-9-1. A server also sends it to reject
-/// another version.
+/// The first bytes that a client sends: `AMQP` and version 0-9-1. A server replies with it to
+/// reject other versions.
 pub const PROTOCOL_HEADER: [u8; 8] = *b"AMQP\x00\x00\x09\x01";
 
 /// Protocol header of AMQP 0-9, which RabbitMQ accepts as 0-9-1.
@@ -55,7 +55,7 @@ pub enum Frame<'a> {
     },
 }
 
-/// Errors that make the rest of the stream unreadable, so that the connection must be closed.
+/// Framing errors. They make the rest of the stream unreadable, so the connection must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The size in the frame's header exceeds the limit. Detected before the payload arrives.
@@ -78,7 +78,7 @@ pub enum FrameError {
         /// Channel number.
         channel: u16,
     },
-    /// The byte after the payload is not 0xCE, so the peer uses another frame size.
+    /// The byte after the payload is not 0xCE, so the size in the frame header can't be trusted.
     #[error("type {kind}, channel {channel}: {{invalid_frame_end_marker,{found}}}")]
     FrameEnd {
         /// Frame type.
@@ -91,8 +91,9 @@ pub enum FrameError {
 }
 
 impl FrameError {
-    /// Returns the code for closing the connection, which is always 501, as in RabbitMQ. The
-    /// error's text contains RabbitMQ's term, but not the payload that RabbitMQ quotes.
+    /// Returns the reply code to close the connection with, which is always 501, as in RabbitMQ.
+    /// The error text includes RabbitMQ's Erlang term, but unlike RabbitMQ doesn't quote the
+    /// payload.
     pub const fn reply_code(&self) -> ReplyCode {
         ReplyCode::FrameError
     }
@@ -101,13 +102,13 @@ impl FrameError {
 /// Decodes the first frame in `buffer`. Returns the frame and its length, or `None` if the frame is
 /// incomplete.
 ///
-/// `frame_max` is the negotiated frame size in bytes, including [`FRAME_OVERHEAD`]. It must not be
-/// 0, because 0 rejects every payload. RabbitMQ also accepts frames whose payload alone has this
-/// size. To do the same, add [`FRAME_OVERHEAD`].
+/// `frame_max` is the negotiated frame size in bytes, including [`FRAME_OVERHEAD`]. Here 0 doesn't
+/// mean unlimited, and rejects every payload. RabbitMQ applies the limit to the payload alone; add
+/// [`FRAME_OVERHEAD`] to match it.
 ///
 /// # Errors
-/// The frame is too large, has an unknown type, or does not end with 0xCE. The first two errors are
-/// detected when the first seven bytes have arrived.
+/// Fails if the frame is too large, has an unknown type, or doesn't end with 0xCE. The first two
+/// are detected as soon as the 7-byte header has arrived.
 #[inline]
 pub fn decode_frame(
     buffer: &[u8],
@@ -152,12 +153,12 @@ pub fn decode_frame(
         FRAME_BODY => Frame::Body { channel, payload },
         _ => Frame::Heartbeat { channel },
     };
-    // The payload has seven bytes before it and one byte after it.
+    // Add the 7-byte header and the frame-end byte.
     let len = payload.len().saturating_add(8);
     Ok(Some((frame, len)))
 }
 
-/// Error for a protocol header of another protocol or version.
+/// The peer sent the header of a different protocol or version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the peer does not speak AMQP 0-9-1: wrong protocol header")]
 pub struct WrongProtocol;
@@ -165,8 +166,8 @@ pub struct WrongProtocol;
 /// Decodes the protocol header. Returns its length (8), or `None` if it is incomplete.
 ///
 /// # Errors
-/// The received bytes differ from the supported headers. Answer with [`PROTOCOL_HEADER`] and close
-/// the connection.
+/// Fails if the bytes don't match a supported header. Reply with [`PROTOCOL_HEADER`] and close the
+/// connection.
 pub fn decode_protocol_header(buffer: &[u8]) -> Result<Option<usize>, WrongProtocol> {
     let length = PROTOCOL_HEADER.len();
     let received = buffer.get(..length).unwrap_or(buffer);

@@ -21,9 +21,9 @@
 //!
 //! | modules | contain |
 //! | --- | --- |
-//! | [`publish`], [`delivery`] | the decoder of a complete publish, and the encoder of a complete delivery |
-//! | [`frame`], [`content`] | frames; header and body frames, and changes of the properties in a header |
-//! | [`spec`], `server_properties` | the methods, which `build.rs` generates; the table of a server in `connection.start` |
+//! | [`publish`], [`delivery`] | fast paths for decoding a whole publish and encoding a whole delivery |
+//! | [`frame`], [`content`] | frames; header and body frames, and editing message properties |
+//! | [`spec`], `server_properties` | the methods, which `build.rs` generates; the `server-properties` table of `connection.start` |
 //! | [`table`] | field tables, which are read without recursion |
 //! | `wire` | integers, bits and strings |
 //! | [`error`], [`limits`] | errors and their reply codes; all limits |

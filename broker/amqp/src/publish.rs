@@ -1,11 +1,11 @@
-//! Decodes complete messages from a client: method, header and body frames. Publishes are the most
-//! frequent request, so this code is optimised.
+//! Decodes a whole message from a client in one step: method, header and body frames. This is the
+//! hot path for publishes.
 
 use crate::basic;
 use crate::frame::{Frame, decode_frame};
 use crate::wire::{self, FRAME_METHOD, Reader};
 
-/// A `basic.publish` and its content, whose frames follow each other in a buffer.
+/// A `basic.publish` and its content, decoded from consecutive frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WholePublish<'a> {
     /// Channel number.
@@ -14,7 +14,7 @@ pub struct WholePublish<'a> {
     pub exchange: &'a [u8],
     /// The routing key. May be invalid UTF-8.
     pub routing_key: &'a [u8],
-    /// Return the message if the exchange routes it to no queue.
+    /// Whether to return the message if it can't be routed to any queue.
     pub mandatory: bool,
     /// Payload of the header frame, for [`crate::Header::decode`].
     pub header_payload: &'a [u8],
@@ -24,14 +24,14 @@ pub struct WholePublish<'a> {
 
 const PUBLISH_ID: [u8; 4] = wire::method_id_bytes(basic::Publish::ID);
 
-/// Decodes a publish at the start of `buffer`, and returns it with the length of its frames.
+/// Decodes a publish at the start of `buffer`, and returns it with the total length of its frames.
 ///
-/// Returns `None` in all other cases: another method, an incomplete or invalid frame, a body in
-/// several frames, or the flag `immediate`. The caller must then use [`decode_frame`].
-/// `frame_max` has the same meaning as there.
+/// Returns `None` for anything else: another method, an incomplete or invalid frame, a body split
+/// across frames, or the `immediate` flag. The caller must then fall back to [`decode_frame`],
+/// which also documents `frame_max`.
 #[inline]
 pub fn decode_whole_publish(buffer: &[u8], frame_max: u32) -> Option<(WholePublish<'_>, usize)> {
-    // This test is cheap, so trying this function first hardly delays other frames.
+    // Bail out cheaply, so that trying this fast path first costs other frames almost nothing.
     let [kind, _, _, _, _, _, _, id @ ..] = buffer.first_chunk::<11>()?;
     if *kind != FRAME_METHOD || *id != PUBLISH_ID {
         return None;
@@ -57,7 +57,7 @@ pub fn decode_whole_publish(buffer: &[u8], frame_max: u32) -> Option<(WholePubli
     Some((publish, len))
 }
 
-/// Decodes the method frame. The header and the body of the result are empty.
+/// Decodes the method frame, leaving the result's header and body empty.
 #[inline]
 fn decode_method(frame: Frame<'_>) -> Option<WholePublish<'_>> {
     let Frame::Method { channel, payload } = frame else {

@@ -1,14 +1,15 @@
-//! The table `server-properties` of `connection.start`.
+//! The `server-properties` table sent in `connection.start`.
 
 use alloc::vec::Vec;
 
 use crate::table::{Table, TableBuilder, Value};
 
-/// The version of RabbitMQ that Warren announces to clients, which enable features by it.
+/// The RabbitMQ version that Warren announces. Clients use it to decide which features to enable.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum RabbitMqVersion {
-    /// The last version with a prefetch limit for a whole channel, which Warren has. If Celery sees a later one, a busy worker
-    /// takes tasks from each of its queues, and delayed tasks keep it from taking others.
+    /// The last version with a channel-wide prefetch limit, which Warren supports. With a later
+    /// version Celery stops using that limit, so a busy worker takes tasks from each of its queues
+    /// and delayed tasks crowd out other ones.
     #[default]
     V3_13,
     /// The first version in which `basic.nack` doesn't count towards a delivery limit.
@@ -16,7 +17,8 @@ pub enum RabbitMqVersion {
 }
 
 impl RabbitMqVersion {
-    /// Returns the version in the `server-properties` of a Warren broker, or `None` for any other.
+    /// Returns the version in a Warren broker's `server-properties`, or `None` if it isn't one that
+    /// Warren announces.
     pub fn announced_in(properties: Table<'_>) -> Option<Self> {
         let announced = properties.get("version").ok()??.as_str()?;
         [Self::V3_13, Self::V4_3]
@@ -44,12 +46,13 @@ const CAPABILITIES: [&str; 9] = [
     "direct_reply_to",
 ];
 
-/// The capability of clients and servers that know the class [`claim`](crate::claim).
+/// The capability announced by peers that can resume deliveries with the [`claim`](crate::claim)
+/// class.
 pub const CLAIM_CAPABILITY: &str = "warren.claims";
 
-/// Returns the table of a server that clients treat like RabbitMQ. Clients enable features by product
-/// and version, so both name RabbitMQ. `platform` names the program, and `extensions` its capabilities
-/// beyond those of RabbitMQ.
+/// Builds the `server-properties` table. Clients enable features based on the product and version,
+/// so both identify as RabbitMQ. `platform` names the actual program, and `extensions` lists its
+/// capabilities beyond RabbitMQ's.
 pub fn server_properties(version: RabbitMqVersion, platform: &str, extensions: &[&str]) -> Vec<u8> {
     TableBuilder::build(|table| {
         table.table("capabilities", |capabilities| {

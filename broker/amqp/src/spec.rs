@@ -1,4 +1,4 @@
-//! Methods of AMQP 0-9-1 and of the extensions of RabbitMQ and Warren, with one module for each class.
+//! The methods of AMQP 0-9-1 and of RabbitMQ's and Warren's extensions, with one module per class.
 //!
 //! `build.rs` generates them from `spec/amqp0-9-1.txt`.
 

@@ -1,5 +1,5 @@
-//! Elementary types of AMQP (AMQP 0-9-1 §4.2.5): big-endian integers, bits that share a byte, and
-//! strings and tables with a length prefix.
+//! AMQP's primitive types (AMQP 0-9-1 §4.2.5): big-endian integers, packed bits, and
+//! length-prefixed strings and tables.
 
 use alloc::vec::Vec;
 use core::str;
@@ -22,7 +22,7 @@ pub(crate) const FRAME_BODY: u8 = 3;
 /// Type of a heartbeat frame.
 pub(crate) const FRAME_HEARTBEAT: u8 = 8;
 
-/// Name of a method, header or field in errors.
+/// Name of a method, header or field, for error messages.
 type Name = &'static str;
 
 /// Reads the fields of a method or content header in order.
@@ -127,14 +127,14 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Converts a received length. On a target with 16-bit addresses the result may be too small, but
-/// it still exceeds every buffer.
+/// Converts a received length, saturating on 16-bit targets. A saturated length still exceeds every
+/// buffer.
 #[inline]
 pub(crate) fn to_usize(length: u32) -> usize {
     usize::try_from(length).unwrap_or(usize::MAX)
 }
 
-/// Converts a length for sending. Limits it to 4 GiB - 1, which no `frame-max` allows.
+/// Converts a length for sending, saturating at 4 GiB - 1, which is beyond any `frame-max`.
 #[inline]
 fn to_u32(length: usize) -> u32 {
     u32::try_from(length).unwrap_or(u32::MAX)
@@ -163,8 +163,7 @@ pub(crate) fn bits<const N: usize>(values: [bool; N]) -> u8 {
     group
 }
 
-/// Returns the bytes of a short string and their length. Longer text is truncated at a character
-/// boundary.
+/// Returns a short string's length and bytes, truncating overlong text at a character boundary.
 #[inline]
 pub(crate) fn shortstr_bytes(text: &str) -> (u8, &[u8]) {
     if let Ok(length) = u8::try_from(text.len()) {
@@ -183,7 +182,7 @@ pub(crate) fn put_shortstr(out: &mut Vec<u8>, text: &str) {
     out.extend_from_slice(bytes);
 }
 
-/// Returns the length of a short string with any bytes, and at most 255 of the bytes.
+/// Returns a binary short string's length and bytes, truncated to 255 bytes.
 #[inline]
 pub(crate) fn binary_shortstr(bytes: &[u8]) -> (u8, &[u8]) {
     let length = u8::try_from(bytes.len()).unwrap_or(u8::MAX);
@@ -205,7 +204,7 @@ pub(crate) fn put_longstr(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(truncate(bytes, length));
 }
 
-/// Appends the bytes that `write` appends, with their length as a `long` before them.
+/// Appends whatever `write` produces, prefixed with its length as a `long`.
 #[inline]
 pub(crate) fn put_with_length(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     out.extend_from_slice(&[0; 4]);
@@ -214,7 +213,7 @@ pub(crate) fn put_with_length(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>
     set_length(out, start);
 }
 
-/// Writes the number of bytes from `start` to the end into the four bytes before `start`.
+/// Backfills the 4-byte length prefix before `start` with the number of bytes written since.
 #[inline]
 fn set_length(out: &mut [u8], start: usize) {
     let Some((front, written)) = out.split_at_mut_checked(start) else {
@@ -225,7 +224,7 @@ fn set_length(out: &mut [u8], start: usize) {
     }
 }
 
-/// Returns a class and method ID as they start the payload of a method frame.
+/// Encodes the class and method ID that begin a method frame's payload.
 #[inline]
 pub(crate) const fn method_id_bytes(id: (u16, u16)) -> [u8; 4] {
     let (class, method) = id;
@@ -274,7 +273,8 @@ pub(crate) fn put_frame(out: &mut Vec<u8>, kind: u8, channel: u16, payload: &[u8
     out.push(FRAME_END);
 }
 
-/// Returns the bytes that were read: `before` without its end `after`.
+/// Returns the bytes consumed between two reader positions, given the remaining input `before` and
+/// `after`.
 pub(crate) fn between<'a>(before: &'a [u8], after: &[u8]) -> &'a [u8] {
     let len = before.len().saturating_sub(after.len());
     before.get(..len).unwrap_or_default()

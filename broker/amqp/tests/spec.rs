@@ -1,4 +1,4 @@
-//! Compares the generated methods with their description.
+//! Checks the generated methods against `spec/amqp0-9-1.txt`.
 
 #[path = "../build.rs"]
 #[expect(
@@ -25,8 +25,8 @@ fn methods(spec: &Spec) -> impl Iterator<Item = (&Class, &Method)> {
         .flat_map(|class| class.methods.iter().map(move |method| (class, method)))
 }
 
-/// Decodes the payload in each direction in which the method is sent. Returns its name, its IDs and
-/// its encoded frame on channel 7.
+/// Decodes the payload in every direction that the method is valid for. Each result has the
+/// method's name, its IDs and the frame re-encoded on channel 7.
 fn decode_and_encode(method: &Method, payload: &[u8]) -> Result<Vec<Encoded>, DecodeError> {
     let mut results = Vec::new();
     if method.to_server {

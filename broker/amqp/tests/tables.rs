@@ -9,8 +9,7 @@ fn entry(value: &[u8]) -> Vec<u8> {
     [b"\x01k", value].concat()
 }
 
-/// Returns nested tables with this number of levels. Each table is the only entry of the next outer
-/// one.
+/// Returns tables nested `levels` deep, each the only entry of its parent.
 fn nested_tables(levels: usize) -> Vec<u8> {
     nested(levels, b"\x01tF")
 }
@@ -262,7 +261,7 @@ fn nested_tables_and_arrays_round_trip() {
     );
 }
 
-/// Checks that a table at the limit is valid, and that one above it returns this error.
+/// Checks that a table at the limit is valid, and that one just above it fails with `expected`.
 fn check_limit(
     limits: &TableLimits,
     make: impl Fn(usize) -> Vec<u8>,
@@ -340,7 +339,7 @@ fn deep_nesting_uses_no_stack() {
         assert_eq!(table.validate(&everything), Ok(()));
         assert!(table.validate(&TABLE).is_err());
     };
-    // This stack of 64 KiB is too small for a recursive call per level.
+    // A 64 KiB stack would overflow if validation recursed for each level.
     std::thread::Builder::new()
         .stack_size(64 * 1_024)
         .spawn(walk)

@@ -1,4 +1,5 @@
-//! Frames and methods must have the bytes that the specification and other implementations define.
+//! Checks that frames and methods match the bytes defined by the specification and other
+//! implementations.
 
 use warren_amqp::frame::{
     Frame, FrameError, HEARTBEAT, PROTOCOL_HEADER, decode_frame, decode_protocol_header,

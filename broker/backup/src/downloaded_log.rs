@@ -30,7 +30,7 @@ impl DownloadedLog {
         let mut corrupt = BTreeMap::new();
         for name in self.used.keys() {
             if let Err(error) = self.directory.open(name) {
-                corrupt.insert(name.clone(), format!("{name} cannot be opened: {error}"));
+                corrupt.insert(name.clone(), format!("cannot open {name}: {error}"));
             }
         }
         if !corrupt.is_empty() {

@@ -145,11 +145,11 @@ fn documented_issuer_has_the_defaults_and_invalid_ones_are_refused() {
     for (text, expected) in [
         (
             plain.replace("https", "http"),
-            "issuer: it does not begin with https://",
+            "issuer: the URL must begin with https://",
         ),
         (
             format!("{plain}jwks_uri = 'http://127.0.0.1/'"),
-            "jwks_uri: it does not begin with https://",
+            "jwks_uri: the URL must begin with https://",
         ),
         (
             plain.replace("'rabbitmq'", "''"),

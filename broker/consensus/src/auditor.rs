@@ -1,19 +1,17 @@
-//! Counts the committed entries independently of the consensus algorithm, from the durable index of
-//! each voter.
+//! An independent cross-check of the commit index.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::node_id::NodeId;
 
-/// The durable index of each node, and the committed index that follows from them (Raft §5.3).
+/// Derives the commit index from each voter's durable index (Raft §5.3).
 ///
-/// The auditor is independent of the consensus algorithm on purpose: a client's confirm requires
-/// that both agree.
+/// This deliberately shares no code with the consensus algorithm. A publisher confirm is only sent if both agree.
 #[derive(Debug, Clone)]
 pub struct CommitAuditor {
     voters: Vec<NodeId>,
-    /// The last durable index of each node.
+    /// The highest index that each node has made durable.
     matched: BTreeMap<NodeId, u64>,
     committed: u64,
 }
@@ -33,21 +31,20 @@ impl CommitAuditor {
         &self.voters
     }
 
-    /// Replaces the voters. Records that are committed remain committed.
+    /// Replaces the voter set. The commit index never moves backwards.
     pub fn set_voters(&mut self, voters: impl IntoIterator<Item = NodeId>) {
         self.voters = voters.into_iter().collect();
         self.update();
     }
 
-    /// Records that the log of `node` is durable up to `index`. Ignores indexes below an earlier one, which
-    /// come from delayed messages.
+    /// Records that `node`'s log is durable up to `index`. A lower index than before comes from a delayed message and is ignored.
     pub fn matched(&mut self, node: NodeId, index: u64) {
         let matched = self.matched.entry(node).or_default();
         *matched = index.max(*matched);
         self.update();
     }
 
-    /// Returns the highest index that was durable on a majority, or 0.
+    /// Returns the commit index: the highest index that has been durable on a majority, or 0.
     pub fn committed(&self) -> u64 {
         self.committed
     }

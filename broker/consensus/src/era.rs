@@ -1,31 +1,32 @@
-//! Eras: ranges of terms that show where a leader was elected without the votes of all nodes.
+//! Eras: ranges of terms that reveal where an election may have lost records.
 //!
-//! Such a leader can lack confirmed records, and its voters can have forgotten later terms. Its election therefore skips
-//! to a random term of a later era. The term is then unlike any earlier one, and the era is the *mark* of the
-//! specification: if two records belong to different eras, such an election may have happened between them.
+//! A leader elected without hearing from every node, by voters whose volumes may be stale, can be missing confirmed records, and
+//! those voters may have forgotten later terms. Such an election therefore jumps to a random term in a later era, which avoids
+//! reusing a forgotten term. If two records belong to different eras, such an election may have happened between them. The
+//! specification calls this a *mark*.
 
 use core::time::Duration;
 
 /// Number of terms in an era.
 const TERMS: u64 = 1_000_000;
 
-/// Maximum number of eras that an election skips if the clock is behind.
+/// Maximum number of eras to skip when the wall clock is behind the current era.
 const SKIPPED_MAX: u64 = 1 << 16;
 
-/// Returns a term in a later era than `term`. `time_of_day`: the time since 1970. `random`: any random number.
+/// Picks a term in a later era than `term`. `time_of_day` is the time since the Unix epoch, and `random` is any random number.
 ///
-/// The era is the number of seconds since 1970, if possible. A node that returns with a forgotten era then has the lower
-/// term, and does not unseat a cluster that has continued without it.
+/// Where possible, the era is the Unix time in seconds. A node that returns from an era the others have forgotten then has the
+/// lower term, so it can't depose the leader of a cluster that moved on without it.
 pub(crate) fn skip(term: u64, time_of_day: Duration, random: u64) -> u64 {
     let current = term / TERMS;
-    // The limit keeps an absurd clock from using up the terms.
+    // Cap the time so that a wildly wrong clock can't exhaust the terms.
     let seconds = time_of_day.as_secs().min(u32::MAX.into());
     let era = if seconds > current {
         seconds
     } else {
         current + 1 + random % SKIPPED_MAX
     };
-    // The second half of the era remains for ordinary elections.
+    // Leave the second half of the era for ordinary elections.
     let offset = random / SKIPPED_MAX % (TERMS / 2);
     era * TERMS + offset
 }

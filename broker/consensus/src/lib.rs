@@ -1,35 +1,40 @@
-//! The consensus of a cluster: which node leads, and which records of the log are committed.
+//! Raft-based consensus: decides which node leads a cluster and which log records are committed.
 //!
-//! All nodes of a cluster have the same log. The leader appends records, and the followers copy them.
-//! A record is committed when a majority of the voters that includes the leader has synced it.
+//! All nodes share one replicated log. The leader appends records and the followers replicate them. A record is committed once a
+//! majority of the voters, including the leader, has synced it to disk.
 //!
-//! This crate has no IO, thread, clock or randomness, and does not know the payloads of records.
-//! [`Node`] is a state machine that follows Raft. The directory `spec` has a model of the rules beyond Raft, and shows why
-//! each is needed.
+//! The crate is sans-IO: it has no threads, clock or randomness, and never sees record payloads. [`Node`] is the state machine.
+//! The `spec` directory holds a model of the rules that Warren adds to Raft, and shows why each one is needed.
+//!
+//! # Terminology
+//!
+//! Unlike plain Raft, Warren doesn't assume that a node's volume survives a restart intact: it may be corrupt, or restored from
+//! an old snapshot. Every process therefore starts *unproven*. It becomes *proven* once it holds a committed record that was
+//! written after it started. A *link* is one replication stream from the leader to a follower.
 //!
 //! # Order of calls
 //!
-//! 1. [`Node::start`] takes the [`MemberFile`] from the disk and the [`LogTerms`] of the log.
-//! 2. Pass each [`Message`] to [`Node::receive`], and call [`Node::tick`] at the time of [`Node::next_tick`].
-//! 3. After each call, perform the tasks of [`Node::next_output`] in their order, and log those of [`Node::next_event`].
-//!    Report a saved member file with [`Node::saved`], because votes and acknowledgements wait for it.
-//! 4. After [`Output::Lead`], [`Node::append`] numbers new records, and [`Node::connect`] finds the first record that a
-//!    follower needs. A follower offers each [`Batch`] to [`Node::accept`] before it writes the records.
-//! 5. Both report their syncs with [`Node::synced`]. The leader may confirm the records up to [`Node::committed`], while
-//!    [`Node::serves`] is true.
+//! 1. Call [`Node::start`] with the [`MemberFile`] from disk and the log's [`LogTerms`].
+//! 2. Pass each incoming [`Message`] to [`Node::receive`], and call [`Node::tick`] when [`Node::next_tick`] is due.
+//! 3. After each call, handle everything from [`Node::next_output`] in order, and log everything from [`Node::next_event`]. Call
+//!    [`Node::saved`] once the member file is synced, because votes and acknowledgements are held back until then.
+//! 4. After [`Output::Lead`], use [`Node::append`] to assign ids to new records and [`Node::connect`] to find the first record
+//!    that a follower needs. On a follower, pass each [`Batch`] to [`Node::accept`] before writing it.
+//! 5. On both sides, report each sync with [`Node::synced`]. The leader may confirm records up to [`Node::committed`] as long as
+//!    [`Node::serves`] returns true.
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
+//! Each module imports only from the rows below it.
 //!
-//! | modules | contain |
+//! | modules | contents |
 //! | --- | --- |
-//! | `node` | the state machine [`Node`] |
-//! | `event` | its decisions as [`Event`]s, for the log of the process |
-//! | `message` | the [`Message`]s between nodes |
-//! | `member_file`, `auditor` | the durable state beside the log; [`CommitAuditor`], which counts commits independently of [`Node`] |
-//! | `log_terms`, `era` | the ids of records and the comparison of two logs; the terms that mark an election without all nodes |
-//! | `node_id`, `timing` | [`NodeId`]; the durations of heartbeats, leases and waits |
+//! | `node` | the [`Node`] state machine |
+//! | `event` | [`Event`]s for the caller to log |
+//! | `message` | the [`Message`]s that nodes exchange |
+//! | `member_file`, `auditor` | persistent Raft state; [`CommitAuditor`], which cross-checks the commit index |
+//! | `log_terms`, `era` | record ids and log comparison; term ranges that mark a potentially lossy election |
+//! | `node_id`, `timing` | [`NodeId`]; heartbeat, lease and timeout constants |
 
 #![cfg_attr(not(test), no_std)]
 

@@ -1,4 +1,4 @@
-//! The terms of a log's records. They are sufficient to compare two logs.
+//! Tracks the term of every record in a log, which is all that's needed to compare two logs.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -6,17 +6,17 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Identifies a record of the log.
+/// Identifies a log record by term and index.
 ///
-/// Two logs that contain the same record are equal up to it (Raft §5.3). Ids are ordered by term, then
-/// by index. The log with the higher last id is more complete (Raft §5.4.1).
+/// If two logs contain the same record, they are identical up to that record (Raft §5.3). Ids are ordered by term, then by index,
+/// so the log with the higher last id is the more up to date (Raft §5.4.1).
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct RecordId {
-    /// Term of the leader that created the record. 0: before the first record.
+    /// Term of the leader that created the record, or 0 for the position before the first record.
     pub term: u64,
-    /// Position in the log, from 1. 0: before the first record.
+    /// Position in the log, starting at 1. Index 0 is the position before the first record.
     pub index: u64,
 }
 
@@ -36,7 +36,7 @@ pub struct LogTerms {
     last: u64,
 }
 
-/// The terms of another node's log, before they are checked.
+/// A [`LogTerms`] received from another node and not yet validated.
 #[derive(Deserialize)]
 struct ReceivedTerms {
     first: Vec<RecordId>,
@@ -53,7 +53,7 @@ impl TryFrom<ReceivedTerms> for LogTerms {
         });
         match first.last() {
             Some(newest) if ascends && newest.index <= last => Ok(Self { first, last }),
-            _ => Err("the terms of a log must ascend"),
+            _ => Err("log terms must be non-empty and in ascending order"),
         }
     }
 }
@@ -99,11 +99,11 @@ impl LogTerms {
         self.last = last.index;
     }
 
-    /// Appends the records of `log` up to `last`, which `log` contains, and then keeps only the last `terms_max` terms.
+    /// Appends the records of `log` up to `last`, then drops all but the newest `terms_max` terms. `log` must contain `last`.
     ///
-    /// If `log` does not continue these records, its own replace them.
+    /// If `log` isn't a continuation of `self`, the existing records are discarded first.
     pub(crate) fn extend_from(&mut self, log: &Self, last: RecordId, terms_max: usize) {
-        // The log may have deleted the records between, but they have the same term.
+        // `log` may have been trimmed past our end. If the term is the same on both sides, the gap belongs to that term too.
         if self.end().term == log.oldest().term && self.last < log.oldest().index {
             self.last = log.oldest().index;
         }
@@ -126,19 +126,19 @@ impl LogTerms {
         &self.first
     }
 
-    /// Creates terms from their [first records](Self::first_records) and the last index. `None`: they do not ascend.
+    /// Rebuilds the terms from their [first records](Self::first_records) and the last index. Returns `None` unless they are in
+    /// ascending order.
     pub(crate) fn from_first_records(first: Vec<RecordId>, last: u64) -> Option<Self> {
         Self::try_from(ReceivedTerms { first, last }).ok()
     }
 
-    /// Returns whether the log contains this record. The answer is false for records before the
-    /// oldest known one.
+    /// Returns whether the log contains `record`. Always false for records before the oldest known one.
     pub fn contains(&self, record: RecordId) -> bool {
         self.run_of(record.term)
             .is_some_and(|run| (run.first..=run.last).contains(&record.index))
     }
 
-    /// Returns the record with this index, or `None` if the log does not know it.
+    /// Returns the id of the record at `index`, or `None` if that is outside the known range.
     pub fn at(&self, index: u64) -> Option<RecordId> {
         let number = self.first.partition_point(|first| first.index <= index);
         let first = self.first.get(number.checked_sub(1)?)?;
@@ -146,10 +146,10 @@ impl LogTerms {
         (index <= self.last).then_some(RecordId { term, index })
     }
 
-    /// Returns the last `count` terms of this log without its newest `skipped` terms. `None`: there are no earlier terms.
+    /// Returns one page of terms: the newest `count` after skipping the newest `skipped`. Returns `None` if no terms are left.
     ///
-    /// A log can have a million terms after many elections. A follower therefore sends them in parts, newest first, until
-    /// the leader finds a common record.
+    /// After many elections a log can span a million terms, so a follower sends them in pages, newest first, until the leader
+    /// finds a common record.
     pub fn part(&self, skipped: usize, count: usize) -> Option<Self> {
         let end = self.first.len().checked_sub(skipped)?;
         let last = self.run(end.checked_sub(1)?).last;
@@ -157,21 +157,19 @@ impl LogTerms {
         Some(Self { first, last })
     }
 
-    /// Removes all records behind `last`, which the log contains.
+    /// Truncates the log after `last`, which it must contain.
     pub fn cut(&mut self, last: RecordId) {
         self.first.retain(|first| first.index <= last.index);
         self.last = last.index;
     }
 
-    /// Removes all records before `oldest`, which the log contains. Call this after the deletion of
-    /// old segments.
+    /// Drops all records before `oldest`, which the log must contain. Call this after deleting old segments.
     pub fn trim(&mut self, oldest: RecordId) {
         self.first.retain(|first| first.index > oldest.index);
         self.first.insert(0, oldest);
     }
 
-    /// Returns the last record that both logs contain. `None`: one log begins behind the end of the
-    /// other one.
+    /// Returns the last record that both logs contain, or `None` if their known records don't overlap.
     pub fn last_common(&self, other: &Self) -> Option<RecordId> {
         for number in (0..self.first.len()).rev() {
             let run = self.run(number);
@@ -215,7 +213,7 @@ struct Run {
 }
 
 impl Run {
-    /// Returns the last record that both runs contain. They have the same term.
+    /// Returns the last record that both runs contain. The runs must belong to the same term.
     fn last_common(&self, other: &Self) -> Option<RecordId> {
         let first = self.first.max(other.first);
         let last = self.last.min(other.last);

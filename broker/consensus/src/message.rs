@@ -1,4 +1,4 @@
-//! The messages between the nodes of a cluster.
+//! The consensus messages that nodes exchange.
 
 use core::time::Duration;
 
@@ -25,61 +25,62 @@ pub enum Body {
         ballot: Ballot,
         /// The last record in the candidate's log.
         end: RecordId,
-        /// True if the receiver is a voter according to the candidate's log.
+        /// True if the candidate's membership lists the receiver as a voter.
         is_voter: bool,
     },
     /// The sender votes for the receiver.
     Vote {
         /// Type of the vote.
         ballot: Ballot,
-        /// The weight of the vote.
+        /// Which kinds of majority the vote can count towards.
         support: Support,
     },
-    /// The sender leads. A leader sends this message every [`HEARTBEAT`](crate::HEARTBEAT).
+    /// Sent by the leader every [`HEARTBEAT`](crate::HEARTBEAT) to hold off elections and renew its lease.
     Heartbeat {
-        /// The time of sending on the leader's clock.
+        /// When the heartbeat was sent, on the leader's clock.
         sent: Duration,
-        /// The last record that the leader has committed in its term. Index 0: none.
+        /// The last record that the leader has committed in its term, or index 0 if there is none yet.
         committed: RecordId,
-        /// The receiver's process, if it has acknowledged a committed record that is newer than the process.
+        /// The receiver's process, if the leader knows it to be [proven](crate::Node::is_proven).
         proves: Option<ProcessId>,
     },
-    /// Answers a heartbeat.
+    /// A follower's response to a heartbeat.
     HeartbeatAnswer {
-        /// The time in the heartbeat.
+        /// The heartbeat's `sent` time, echoed back.
         sent: Duration,
         /// The sender's process.
         process: ProcessId,
-        /// The trust in this process.
+        /// Whether the sender's process counts towards the leader's majority.
         standing: Standing,
-        /// True if the sender has stored all records that it has received, and could store more.
+        /// True if the sender has stored every record it received and is ready for more.
         is_idle: bool,
     },
-    /// Acknowledges records. The follower's log is equal to the leader's up to `index`, and synced.
+    /// The follower's log matches the leader's up to `index`, and is synced that far.
     Acknowledge {
-        /// Number of the link on which the records arrived.
+        /// The replication link on which the records arrived.
         link: u64,
         /// Index of the last acknowledged record.
         index: u64,
     },
-    /// The leader has resigned, and asks the receiver to start an election at once (thesis §3.10).
+    /// Leadership transfer: the leader has stepped down and asks the receiver to start an election immediately (`TimeoutNow` in
+    /// the Raft thesis, §3.10).
     TakeOver,
-    /// Answers a request with a lower term.
+    /// Rejects a request with a stale term.
     Outdated,
-    /// The leader has resigned without a successor, so the receiver need not wait for the election timeout.
+    /// The leader stepped down without a successor, so the receiver needn't wait for the election timeout.
     Resigned,
 }
 
 impl Body {
-    /// Returns whether the sender needs to know if its term is outdated.
+    /// Returns whether the sender expects a reply, and so should be told if its term is stale.
     pub(crate) fn is_request(&self) -> bool {
         matches!(self, Self::RequestVote { .. } | Self::Heartbeat { .. })
     }
 
-    /// Returns whether the sender has to save its term and its vote first.
+    /// Returns whether the sender must persist its term and vote before sending this message.
     ///
-    /// A vote must not be forgotten, and acknowledged records must not be replaced by those of an older leader. The other
-    /// messages do not wait for the disk, because the leader's lease depends on them.
+    /// A vote must survive a crash, and an older leader must not be able to overwrite acknowledged records. Other messages don't
+    /// wait for the disk, because the leader's lease depends on them.
     pub(crate) fn is_binding(&self) -> bool {
         match self {
             Self::Vote { ballot, .. } => *ballot != Ballot::PreVote,
@@ -89,14 +90,14 @@ impl Body {
     }
 }
 
-/// A random number that identifies one run of the broker. A node has another one after each restart.
+/// A random id for one run of the broker. It changes on every restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ProcessId(pub u64);
 
-/// The trust in a follower's process, which decides whether it counts for its leader's majority.
+/// Whether a follower's process is trusted to count towards the leader's majority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Standing {
-    /// The process counts only if the leader has proven it, or has needed its vote.
+    /// The process counts only once the leader has proven it, or if the leader needed its vote to win.
     Unproven,
     /// See [`Node::is_proven`](crate::Node::is_proven).
     Proven,
@@ -104,7 +105,7 @@ pub enum Standing {
     Stopped,
 }
 
-/// The weight of a vote, which depends on the trust in the voter's volume.
+/// Accompanies a vote and says how far the voter's volume can be trusted, which determines the majorities it counts towards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Support {
     /// The voter's process.
@@ -114,37 +115,37 @@ pub struct Support {
     /// True if the vote counts in an election [after the wait](Ballot::AfterWait). The voter's configuration allows it, its log
     /// isn't corrupt, and it knows of no newer log than the candidate's.
     pub may_omit_others: bool,
-    /// False if the voter has lost records that the candidate may lack.
+    /// False if the voter has lost records, and can't verify that the candidate has them.
     pub has_compared: bool,
 }
 
 /// Type of a vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ballot {
-    /// A promise to vote in the next term. It does not bind the voter (thesis §9.6).
+    /// Asks whether the voter would vote in the next term. Not binding (Raft thesis §9.6).
     PreVote,
-    /// A vote after the followers have not heard from a leader.
+    /// An ordinary election, held when followers stop hearing from the leader.
     Election,
-    /// A vote after the leader of the previous term has resigned. It does not wait for silence.
+    /// An election for a leadership transfer. The old leader has stepped down, so voters needn't wait for its lease to expire.
     HandOver,
-    /// A vote after a majority that is not proven has [waited](crate::WAIT) for the other nodes in vain.
+    /// An election by an unproven majority that has given up [waiting](crate::WAIT) for the other nodes.
     AfterWait,
-    /// The vote of the only voter, which asks no other node: the configuration lists none, or a person has decided so.
+    /// A sole voter elects itself, because no other nodes are configured or it has been allowed to lead without them.
     Alone,
 }
 
-/// Describes consecutive records that a leader sends to a follower. All of them have the same term,
-/// and only the last one may change the members.
+/// Describes a run of consecutive records sent from the leader to a follower. They all have the same term, and only the last one
+/// may be a membership change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Batch {
     /// The leader's term.
     pub term: u64,
-    /// Number of the link. The leader's process uses each number once.
+    /// Identifies the replication link. Unique within the leader's process.
     pub link: u64,
     /// The record before the batch.
     pub previous: RecordId,
     /// The last record of the batch.
     pub last: RecordId,
-    /// The members in the last record, if it changes them.
+    /// The new members, if the last record is a membership change.
     pub members: Option<Members>,
 }

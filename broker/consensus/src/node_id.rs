@@ -1,7 +1,7 @@
-//! The identity of a member of the cluster.
+//! Node identity.
 
 use serde::{Deserialize, Serialize};
 
-/// A member of the cluster. Its number is stored with the data and never reused for an empty disk.
+/// Identifies a cluster member. The id is stored on the node's volume, so a node with an empty volume always gets a new one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId(pub u64);

@@ -1,20 +1,19 @@
-//! The durations of the consensus.
+//! Consensus intervals and timeouts.
 
 use core::time::Duration;
 
-/// Interval between the heartbeats of a leader.
+/// Interval between leader heartbeats.
 pub const HEARTBEAT: Duration = Duration::from_millis(200);
 
-/// Time for which a heartbeat permits the leader to serve clients, if a majority answers it.
+/// How long the leader may serve clients after sending a heartbeat that a majority responds to.
 pub const LEASE: Duration = Duration::from_millis(900);
 
-/// Time without a leader after which a node may vote. It is longer than [`LEASE`] for clocks that
-/// differ in speed.
+/// How long a node refuses to vote after hearing from a leader. Longer than [`LEASE`] to allow for clock drift.
 pub const SILENCE: Duration = Duration::from_secs(1);
 
-/// Time for which a majority that is not proven waits for the other nodes.
+/// How long an unproven majority waits for the remaining nodes before electing a leader without them.
 pub const WAIT: Duration = Duration::from_secs(15);
 
-/// Default time for which followers wait for a silent leader, and a leader for a silent majority. Nodes may differ in it,
-/// because only [`LEASE`] and [`SILENCE`] keep two leaders from serving at once.
+/// Default for how long followers wait for an unresponsive leader, and a leader for an unresponsive majority. Nodes may use
+/// different values, because only [`LEASE`] and [`SILENCE`] are needed to keep two leaders from serving at once.
 pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);

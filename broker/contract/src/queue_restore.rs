@@ -87,7 +87,7 @@ pub struct RestoredQueue {
     /// Messages that the queue has confirmed.
     pub restored: u64,
     /// Messages lost to corruption.
-    pub damaged: u64,
+    pub corrupt: u64,
 }
 
 impl Report {
@@ -109,11 +109,11 @@ impl Report {
     }
 
     /// Counts messages of the queue that is being restored.
-    pub fn count(&mut self, restored: u64, damaged: u64) {
-        self.handled += restored + damaged;
+    pub fn count(&mut self, restored: u64, corrupt: u64) {
+        self.handled += restored + corrupt;
         if let Some(queue) = self.queues.last_mut() {
             queue.restored += restored;
-            queue.damaged += damaged;
+            queue.corrupt += corrupt;
         }
     }
 }
@@ -124,7 +124,7 @@ impl RestoredQueue {
         Self {
             name: name.to_owned(),
             restored: 0,
-            damaged: 0,
+            corrupt: 0,
         }
     }
 }

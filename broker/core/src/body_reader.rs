@@ -1,4 +1,4 @@
-//! Access to the messages in the log, which the owner of a shard provides.
+//! The interface through which a shard reads messages back from the message log.
 
 use alloc::vec::Vec;
 use core::task::Poll;
@@ -9,49 +9,55 @@ use crate::command::Message;
 use crate::identity::QueueId;
 use crate::location::Location;
 
-/// Reads logged messages. Each call that may deliver messages receives one.
+/// Reads messages from the message log. The shard's owner implements this trait and passes it to
+/// every call that may deliver messages.
 pub trait BodyReader {
-    /// Returns the message of the publish command at `at`, see [`Message::from_log`]. Returns
-    /// `None` if the disk has other bytes there and no other node has a good copy. The queue then
-    /// removes the message.
+    /// Reads the message in the publish command at `at` (see [`Message::from_log`]). Returns `None`
+    /// if the bytes on disk are corrupt and no other node has a good copy, in which case the queue
+    /// drops the message.
     ///
-    /// If the log is not readable, the state of the node is unknown, and the implementation ends the
-    /// process.
+    /// If the message log cannot be read at all, the node's state is unknown and the implementation
+    /// must terminate the process.
     fn read(&mut self, at: Location) -> Option<Message>;
 
-    /// Returns whether another node may still have the message for which [`read`](Self::read) has just returned `None`. The
-    /// queue then keeps the message, and reads it again later.
+    /// Returns whether another node may still be able to supply the message for which
+    /// [`read`](Self::read) just returned `None`. If so, the queue keeps the message and retries
+    /// later.
     fn awaits_repair(&self, _at: Location) -> bool {
         false
     }
 
-    /// Like [`read`](Self::read), but returns [`Poll::Pending`] instead of waiting for the disk. `is_cold`: the caller uses
-    /// [`read_ahead`](Self::read_ahead), so the reader should not guess which bytes come next.
+    /// Like [`read`](Self::read), but returns [`Poll::Pending`] instead of blocking on the disk.
+    /// Callers that prefetch with [`read_ahead`](Self::read_ahead) set `is_cold`, so that the
+    /// reader doesn't also prefetch speculatively.
     fn read_now(&mut self, at: Location, _is_cold: bool) -> Poll<Option<Message>> {
         Poll::Ready(self.read(at))
     }
 
-    /// Returns the bytes at `part`, which is the start of a publish command. They are for statistics, so the reader neither
-    /// verifies nor repairs them. Returns `None` if they are not readable, or if they are not in memory and `may_wait` is false.
+    /// Reads `part`, a prefix of a publish command. The bytes are only used for statistics, so they
+    /// are neither verified nor repaired. Returns `None` if they are unreadable, or if they are not
+    /// cached and `may_wait` is false.
     fn read_start(&mut self, _part: Location, _may_wait: bool) -> Option<Bytes> {
         None
     }
 
-    /// Starts to load a message for which [`read_now`](Self::read_now) has returned [`Poll::Pending`]. When the load has ended,
-    /// the owner of the shard must call [`Shard::loaded`](crate::queue::Shard::loaded) with `queue`.
+    /// Starts loading a message for which [`read_now`](Self::read_now) returned [`Poll::Pending`].
+    /// When the load finishes, the shard's owner must call
+    /// [`Shard::loaded`](crate::queue::Shard::loaded) with `queue`.
     fn load(&mut self, _queue: QueueId, _at: Location) {}
 
-    /// Starts to load messages that a queue will read soon.
+    /// Prefetches messages that a queue will read soon.
     fn read_ahead(&mut self, _messages: Vec<Location>) {}
 
-    /// Reserves memory for a message before it leaves its queue, if it is large or memory is short. The reservation lasts until the owner of the shard
-    /// has passed on the shard's output. If the result is false, the queue keeps the message and asks again later.
+    /// Reserves memory for a message about to leave its queue, if the message is large or memory is
+    /// low. The reservation is held until the shard's owner has forwarded the shard's output. On
+    /// `false`, the queue keeps the message and retries later.
     fn reserve(&mut self, _bytes: u32, _purpose: MemoryPurpose) -> bool {
         true
     }
 }
 
-/// The reason for which a message leaves its queue. Each has its own share of the memory.
+/// Why a message is leaving its queue. Each purpose has a separate memory budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemoryPurpose {
     /// For a consumer of this queue, or `basic.get`.

@@ -1,6 +1,6 @@
-//! Encoding of numbers in the log and in snapshots.
+//! Variable-length integer encodings used in the message log and in snapshots.
 //!
-//! A varint is LEB128 with at most ten bytes.
+//! Varints are LEB128, at most ten bytes long.
 
 use alloc::vec::Vec;
 
@@ -35,7 +35,7 @@ pub(crate) fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// Appends a signed number with its sign in the lowest bit.
+/// Appends a zigzag-encoded varint.
 pub(crate) fn put_signed(value: i64, out: &mut Vec<u8>) {
     put_varint(((value << 1) ^ (value >> 63)) as u64, out);
 }
@@ -46,7 +46,8 @@ pub(crate) fn take_signed(bytes: &mut &[u8]) -> Option<i64> {
     Some((value >> 1) as i64 ^ -((value & 1) as i64))
 }
 
-/// Appends a difference unless it is 0, and sets `bit` in the byte at `mark` if it does.
+/// Appends a non-zero `difference` and flags its presence by setting `bit` in `out[mark]`. Writes
+/// nothing for 0.
 pub(crate) fn put_marked(difference: i64, bit: u8, mark: usize, out: &mut Vec<u8>) {
     if difference != 0 {
         out[mark] |= bit;

@@ -4,7 +4,7 @@ use alloc::string::String;
 
 use warren_amqp::ReplyCode;
 
-/// An exception of AMQP 0-9-1 (spec 1.5.2.5 and 1.4.2.6).
+/// An AMQP 0-9-1 exception (spec 1.5.2.5 and 1.4.2.6).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Exception {
     /// Closes the channel. Example: `queue.declare` with `passive` for an unknown queue, 404.
@@ -12,8 +12,8 @@ pub enum Exception {
     Channel {
         /// Reply code of `channel.close`.
         code: ReplyCode,
-        /// Reply text without the name of the code. It equals RabbitMQ's text where clients match
-        /// on it.
+        /// Reply text, without the reply code's name. Identical to RabbitMQ's wherever clients
+        /// match on it.
         text: String,
     },
     /// Closes the connection. Example: a frame longer than the negotiated frame-max, 501.
@@ -21,7 +21,7 @@ pub enum Exception {
     Connection {
         /// Reply code of `connection.close`.
         code: ReplyCode,
-        /// Reply text without the name of the code.
+        /// Reply text, without the reply code's name.
         text: String,
     },
 }

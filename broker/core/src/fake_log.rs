@@ -1,4 +1,4 @@
-//! A log in memory for tests. Each payload has its own segment.
+//! An in-memory message log for tests. Each payload gets its own segment.
 
 use std::collections::BTreeSet;
 use std::task::Poll;
@@ -18,17 +18,18 @@ use crate::queue::LiveRecord;
 pub(crate) struct FakeLog {
     payloads: Vec<Bytes>,
     reads: usize,
-    /// True while another node may have the damaged messages.
+    /// Whether another node may still be able to repair corrupt messages.
     pub(crate) awaits_repair: bool,
-    /// Bytes that large messages may still reserve. `None`: any number.
+    /// Bytes still available for reservations, or `None` for unlimited.
     pub(crate) free_memory: Option<u32>,
-    /// The messages in the page cache. `None`: all of them.
+    /// The messages in the simulated page cache, or `None` if everything is cached.
     pub(crate) cached: Option<BTreeSet<Location>>,
-    /// The loads that have started.
+    /// Calls to [`BodyReader::load`] so far.
     pub(crate) loads: Vec<(QueueId, Location)>,
-    /// The batches of [`BodyReader::read_ahead`].
+    /// Calls to [`BodyReader::read_ahead`] so far.
     pub(crate) requested: Vec<Vec<Location>>,
-    /// The lengths that [`BodyReader::read_start`] has read. It has to wait unless `cached` is `None`.
+    /// Lengths read by [`BodyReader::read_start`]. Unless `cached` is `None`, those reads only
+    /// succeed with `may_wait`.
     pub(crate) start_reads: Vec<u32>,
 }
 
@@ -39,7 +40,8 @@ impl FakeLog {
         self.append_placed(entry.len(), |at| entry.place(at))
     }
 
-    /// Appends a compaction record with the bytes that the log has for `records` now. Returns its location and payload.
+    /// Appends a compaction record that copies the current bytes of `records`. Returns the new
+    /// record's location and payload.
     pub(crate) fn compact(&mut self, records: &[LiveRecord]) -> (Location, Bytes) {
         let commands: Vec<Bytes> = records
             .iter()
@@ -76,7 +78,7 @@ impl FakeLog {
         at
     }
 
-    /// Overwrites the bytes at `to` with those at `from`, like a disk that writes a block to a wrong place.
+    /// Simulates a misdirected disk write by overwriting the bytes at `to` with those at `from`.
     pub(crate) fn misdirect(&mut self, from: Location, to: Location) {
         let mut payload = self.payloads[to.segment as usize].to_vec();
         payload[to.offset as usize..][..to.len as usize].copy_from_slice(&self.bytes(from));

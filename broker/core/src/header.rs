@@ -1,7 +1,7 @@
-//! Changes of content headers.
+//! Rewriting of content headers.
 //!
-//! A message keeps the header of its publisher. The broker copies the header only if it has to
-//! change it.
+//! Messages keep the header exactly as the publisher encoded it. The broker only copies a header
+//! when it needs to modify it.
 
 use alloc::vec::Vec;
 
@@ -10,8 +10,8 @@ use warren_amqp::{Header, PropertyChanges, Table, TableBuilder};
 /// Bytes before the property flags: class id, weight and body size.
 const FIXED_LEN: usize = 12;
 
-/// Returns the payload of a content header frame with these changes. Sessions reject invalid
-/// headers, so an invalid one is returned unchanged.
+/// Applies `changes` to a content header payload. An invalid header is returned unchanged, since
+/// sessions have already rejected those.
 pub(crate) fn with_changes(payload: &[u8], changes: &PropertyChanges<'_>) -> Vec<u8> {
     let mut out = Vec::with_capacity(payload.len() + changes.with.as_bytes().len() + 4);
     let change = Header::decode(payload).and_then(|header| {
@@ -25,8 +25,8 @@ pub(crate) fn with_changes(payload: &[u8], changes: &PropertyChanges<'_>) -> Vec
     out
 }
 
-/// Returns the payload for a delivery. It contains `x-delivery-count` after failed deliveries, like
-/// in RabbitMQ's quorum queues, and `x-stream-offset` for messages of streams.
+/// Returns the content header payload to send with a delivery. Adds `x-delivery-count` after failed
+/// deliveries, as RabbitMQ's quorum queues do, and `x-stream-offset` for stream messages.
 pub(crate) fn for_delivery(payload: &[u8], delivery_count: u32, offset: Option<u64>) -> Vec<u8> {
     let with = TableBuilder::build(|table| {
         if delivery_count > 0 {

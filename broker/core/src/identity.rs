@@ -1,6 +1,6 @@
-//! Identifiers that sessions, shards and the metadata exchange.
+//! Identifiers shared between sessions, shards and the topology.
 
-/// A client connection, unique in the process. Later connections have higher numbers.
+/// Identifies a client connection within the process. Later connections get higher ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u64);
 
@@ -8,34 +8,35 @@ impl ConnectionId {
     /// The node itself, which publishes dead letters and delayed messages.
     pub const NODE: Self = Self(0);
 
-    /// Stands for the failed connections whose messages wait for claims.
+    /// Placeholder that holds the messages of failed connections until their consumers resume.
     pub(crate) const FAILED: Self = Self(u64::MAX);
 }
 
-/// The secret with which a client claims the messages of a consumer after a reconnect.
+/// The secret that a reconnecting client presents to resume a consumer and get its unacknowledged
+/// messages back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClaimToken(pub u64);
 
 impl ClaimToken {
-    /// Stands for no token, in a refused claim and in snapshots.
+    /// Encodes "no token" in snapshots and in the reply to a refused resume.
     pub(crate) const NONE: Self = Self(0);
 }
 
-/// A queue of the node. The number of a deleted logged queue is not reused. The number of a deleted
-/// transient queue is reused after all unused numbers.
+/// Identifies a queue on this node. Ids of logged queues are never reused. Ids of transient queues
+/// are reused only once the fresh ones run out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueueId(pub u32);
 
-/// A set of queues that share one log. Shard 0 contains the metadata.
+/// Identifies a shard: a set of queues that share one command log. Shard 0 holds the metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShardId(pub u16);
 
 impl ShardId {
-    /// The shard with virtual hosts, exchanges, queue records and bindings. It has no messages.
+    /// The shard that stores virtual hosts, exchanges, queue records and bindings, but no messages.
     pub const METADATA: Self = Self(0);
 }
 
-/// A channel, which holds the messages that were delivered on it.
+/// Identifies a channel. Unacknowledged messages belong to the channel they were delivered on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChannelKey {
     /// The connection.
@@ -45,21 +46,21 @@ pub struct ChannelKey {
 }
 
 impl ChannelKey {
-    /// The node itself.
+    /// Pseudo-channel for operations by the node itself.
     pub const NODE: Self = Self {
         connection: ConnectionId::NODE,
         channel: 0,
     };
 }
 
-/// A consumer.
+/// Identifies a consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConsumerKey {
     /// The connection that receives the deliveries.
     pub connection: ConnectionId,
     /// The channel of the `basic.consume`.
     pub channel: u16,
-    /// Number of the consumer on its connection. Unlike a consumer tag, it is not reused.
+    /// Serial number within the connection. Unlike a consumer tag, it is never reused.
     pub serial: u32,
 }
 

@@ -1,11 +1,13 @@
-//! The rules of the broker as state machines without I/O.
+//! The broker's core logic, as sans-I/O state machines.
 //!
-//! The crate opens no sockets or files, reads no clock, draws no random numbers and spawns no
-//! tasks. Callers pass in all of these as values. It is `no_std`, and `warren-amqp` is the only crate of Warren that it imports.
+//! This crate does no I/O, never reads a clock or generates random numbers, and spawns no tasks.
+//! Callers pass in whatever it needs as plain values. It is `no_std`, and `warren-amqp` is the only
+//! Warren crate it depends on.
 //!
 //! # Order of calls
 //!
-//! Each state machine has one owner, which carries its outputs to the others. A persistent message takes this way:
+//! Each state machine has a single owner, which forwards its outputs to the others. A persistent
+//! message takes this path:
 //!
 //! 1. [`Session::receive`](session::Session::receive) decodes the bytes of a connection, and routes the publish with a
 //!    snapshot of the [`Topology`](topology::Topology).
@@ -13,8 +15,8 @@
 //!    owner of the shard calls [`Shard::tick`](queue::Shard::tick) with the time, and then [`Shard::handle`](queue::Shard::handle).
 //! 3. [`Shard::take_entry`](queue::Shard::take_entry) returns the commands for the log. After their commit,
 //!    [`Shard::committed`](queue::Shard::committed) enqueues the message and delivers it.
-//! 4. [`Session::handle_shard_event`](session::Session::handle_shard_event) takes the events of the shard, from which the
-//!    sessions encode confirms and deliveries.
+//! 4. [`Session::handle_shard_event`](session::Session::handle_shard_event) turns the shard's
+//!    events into confirms and deliveries.
 //!
 //! A declaration goes from the session to [`Topology::prepare`](topology::Topology::prepare). Its caller logs and
 //! [applies](topology::Topology::apply) the changes, and answers with
@@ -33,7 +35,7 @@
 //! | `body_reader` | [`BodyReader`], through which a shard reads the log |
 //! | [`command`] | the format of a shard's commands in the log, and the [`Message`] in a publish command |
 //! | `queue_settings`, `location` | the settings that the topology computes and a queue applies; places in the log |
-//! | `header`, `value_text`, `stable_hash`, `encoding` | changes of content headers; texts and hashes of field values; numbers in the log |
+//! | `header`, `value_text`, `stable_hash`, `encoding` | content header rewriting; formatting and hashing of field values; varints |
 //! | `identity`, `error`, [`limits`], `time`, `secret`, `spare_capacity` | ids, AMQP exceptions, limits, time, passwords, and the shrinking of lists |
 
 #![no_std]

@@ -1,6 +1,6 @@
-//! Locations in the log.
+//! Addresses of data in the message log.
 
-/// A byte range in a segment of the node's log.
+/// A byte range within one segment of the message log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Location {
     /// Sequence number of the segment.
@@ -11,17 +11,17 @@ pub struct Location {
     pub len: u32,
 }
 
-/// All that the checksum of a logged message is bound to.
+/// A location plus a stamp, which together are mixed into a logged message's checksum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Place {
-    /// The bytes in the log.
+    /// Where the message is stored.
     pub at: Location,
-    /// A number from the log, which differs if another leader or another log has written to the same location. A reader must
-    /// not take it from the bytes that it checks.
+    /// Distinguishes writes to the same location by different leaders or different logs. Readers
+    /// must get it from the log, never from the bytes they are verifying.
     pub stamp: u32,
 }
 
-/// The place in a log whose locations are written only once, such as one in memory.
+/// Uses stamp 0, which is enough for logs that never rewrite a location, such as in-memory ones.
 impl From<Location> for Place {
     fn from(at: Location) -> Self {
         at.stamped(0)
@@ -29,13 +29,12 @@ impl From<Location> for Place {
 }
 
 impl Location {
-    /// Returns the place of this location with the log's `stamp` for it.
+    /// Combines this location with the `stamp` that the log assigned to it.
     pub fn stamped(self, stamp: u32) -> Place {
         Place { at: self, stamp }
     }
 
-    /// Returns the range of `len` bytes at offset `from` of this one. Returns `None` if it exceeds
-    /// this range.
+    /// Returns the subrange of `len` bytes starting at offset `from`, or `None` if out of bounds.
     pub fn part(self, from: u32, len: u32) -> Option<Self> {
         let end = from.checked_add(len)?;
         let offset = self.offset.checked_add(from)?;
@@ -51,8 +50,7 @@ impl Location {
         u64::from(self.offset) + u64::from(self.len)
     }
 
-    /// Returns the offset of `other` in this range. Returns `None` if this range does not contain
-    /// it.
+    /// Returns the offset of `other` within this range, or `None` if it isn't fully contained.
     pub(crate) fn offset_of(self, other: Self) -> Option<u32> {
         if self.segment != other.segment || other.end() > self.end() {
             return None;

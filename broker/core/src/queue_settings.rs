@@ -11,7 +11,7 @@
 //! field     tag u8 | len u8 | value: little-endian number without leading zero bytes
 //! ```
 //!
-//! A reader skips fields with unknown tags, so a new setting does not change the machine version:
+//! Readers skip unknown tags, so adding a setting doesn't require a new machine version:
 //!
 //! - A newer binary reads older data: the field is missing, and the setting has its default value.
 //! - An older binary reads newer data: it skips the field and does not apply the setting.
@@ -19,8 +19,8 @@
 //! To add a setting, add a field to [`QueueSettings`] and [`QueueSettings::DEFAULT`], and a row
 //! with a new tag to [`FIELDS`]. Never reuse the tag of a removed setting.
 //!
-//! A new variant of an existing enumeration needs a new machine version. Older binaries reject its
-//! value, because they apply the setting.
+//! Adding a variant to an existing enum does require a new machine version: older binaries know the
+//! tag, so they would reject the new value.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -28,7 +28,8 @@ use core::ops::Deref;
 
 use crate::stable_hash::hash_name;
 
-/// The behaviour of a queue: a [type that clients declare](crate::topology::QueueType), or one that only the broker uses.
+/// How a queue behaves: either a [type that clients can declare](crate::topology::QueueType) or an
+/// internal one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum QueueKind {
     /// `classic`
@@ -38,12 +39,13 @@ pub enum QueueKind {
     Quorum,
     /// `stream`: keeps delivered messages for other consumers.
     Stream,
-    /// Queue of a delayed exchange. It has no consumers; messages leave when their delay is over.
+    /// The internal queue behind a delayed exchange. It has no consumers and releases each message
+    /// when its delay expires.
     Delayed,
 }
 
 impl QueueKind {
-    /// All types, in the order of their numbers.
+    /// All kinds, in discriminant order.
     pub const ALL: [Self; 4] = [Self::Classic, Self::Quorum, Self::Stream, Self::Delayed];
 }
 
@@ -70,7 +72,7 @@ impl Overflow {
 /// Dead-letter strategy. The topology resolves the exchange and the routing key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DeadLettering {
-    /// The queue deletes dead letters.
+    /// Dead letters are discarded.
     #[default]
     None,
     /// Dead letters go to the dead-letter exchange. The router drops unroutable ones.
@@ -84,11 +86,11 @@ impl DeadLettering {
     const ALL: [Self; 3] = [Self::None, Self::AtMostOnce, Self::AtLeastOnce];
 }
 
-/// Delay before a returned message is ready again, for quorum queues (RabbitMQ 4.3). It is the
-/// delivery count times `min_millis`, at most `max_millis`.
+/// Backoff before a returned message becomes ready again in a quorum queue (RabbitMQ 4.3). The
+/// delay is `min_millis` times the delivery count, capped at `max_millis`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RetryDelay {
-    /// The messages that are delayed.
+    /// Which returned messages are delayed.
     pub retry_type: RetryType,
     /// The delay after the first return, in milliseconds.
     pub min_millis: u64,
@@ -96,12 +98,12 @@ pub struct RetryDelay {
     pub max_millis: u64,
 }
 
-/// Returned messages that wait for a [`RetryDelay`] (argument `x-delayed-retry-type`).
+/// Which returned messages a [`RetryDelay`] applies to (argument `x-delayed-retry-type`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RetryType {
     /// All returned messages.
     All,
-    /// Messages of failed deliveries: the consumer's channel or connection has closed.
+    /// Messages whose delivery failed because the consumer's channel or connection closed.
     Failed,
     /// Messages that the consumer requeued.
     Returned,
@@ -116,43 +118,46 @@ impl RetryType {
 pub struct Deduplication {
     /// Maximum number of keys.
     pub cache_size: u32,
-    /// Lifetime of a key in milliseconds. `None` keeps keys until newer ones replace them.
+    /// How long a key is remembered, in milliseconds. With `None`, keys stay until newer ones evict
+    /// them.
     pub cache_millis: Option<u64>,
 }
 
-/// The part of a message that is its key.
+/// Selects the part of a message that serves as its ordering key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OrderingKey(
-    /// 1 for the routing key, or a hash of the header's name. The settings in the log are numbers.
+    /// 1 for the routing key, otherwise a hash of the header name, because the log can only store
+    /// numeric settings.
     u64,
 );
 
 impl OrderingKey {
-    /// The routing key.
+    /// Orders by routing key.
     pub const ROUTING_KEY: Self = Self(1);
 
-    /// The value of a header.
+    /// Orders by the value of the header `name`.
     pub fn header(name: &str) -> Self {
         Self(hash_name(name) | 1 << 63)
     }
 }
 
-/// Settings of a queue.
+/// The effective settings of a queue, after combining its arguments with policies.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueueSettings {
-    /// Logs persistent messages and settlements.
+    /// Whether persistent messages and their settlements are written to the message log.
     pub logged: bool,
     /// Deletes the queue after its last consumer has left.
     pub auto_delete: bool,
     /// Type of the queue.
     pub kind: QueueKind,
-    /// TTL of messages, in milliseconds.
+    /// Message TTL in milliseconds.
     pub message_ttl: Option<u64>,
-    /// Time without consumers, gets and declarations before the queue is deleted, in milliseconds.
+    /// Idle time (no consumers, gets or declarations) after which the queue is deleted, in
+    /// milliseconds.
     pub expires: Option<u64>,
     /// Maximum number of ready messages.
     pub max_length: Option<u64>,
-    /// Maximum size of the bodies of ready messages in bytes. For a stream, of all messages.
+    /// Maximum total body size of the ready messages in bytes. Streams count all messages.
     pub max_length_bytes: Option<u64>,
     /// Behaviour at the length limits.
     pub overflow: Overflow,
@@ -162,9 +167,9 @@ pub struct QueueSettings {
     pub dead_lettering: DeadLettering,
     /// Maximum number of failed deliveries of a message. `None` is unlimited.
     pub delivery_limit: Option<u32>,
-    /// True if an argument or a policy has set `delivery_limit`.
+    /// Whether `delivery_limit` came from an argument or policy rather than the default.
     pub has_explicit_delivery_limit: bool,
-    /// Delay of returned messages.
+    /// Backoff before returned messages are redelivered.
     pub retry_delay: Option<RetryDelay>,
     /// Acknowledgement timeout in milliseconds.
     pub consumer_timeout: Option<u64>,
@@ -172,7 +177,7 @@ pub struct QueueSettings {
     pub single_active_consumer: bool,
     /// Drops duplicates.
     pub deduplication: Option<Deduplication>,
-    /// Keeps the order of messages with the same key.
+    /// Preserves the order of messages that share a key.
     pub ordering_key: Option<OrderingKey>,
     /// Retention time of a stream in milliseconds.
     pub max_age: Option<u64>,
@@ -220,8 +225,8 @@ impl QueueSettings {
         }
     }
 
-    /// Returns true if all settings but `logged` and `auto_delete` have their default values. The
-    /// log then omits the settings.
+    /// Returns true if everything except `logged` and `auto_delete` is at its default, in which
+    /// case the log omits the settings.
     pub(crate) fn is_plain(&self) -> bool {
         *self == PLAIN[usize::from(self.logged)][usize::from(self.auto_delete)]
     }
@@ -273,9 +278,9 @@ fn number(value: &[u8]) -> Option<u64> {
     Some(u64::from_le_bytes(bytes))
 }
 
-/// Encoding of a setting.
+/// How one setting is encoded.
 struct Field {
-    /// Identifies the setting in all versions.
+    /// Identifies the setting on disk. Must never change.
     tag: u8,
     /// Returns the value, or `None` for the default value.
     get: fn(&QueueSettings) -> Option<u64>,
@@ -283,7 +288,8 @@ struct Field {
     set: fn(&mut QueueSettings, u64) -> Option<()>,
 }
 
-/// Encodings of all settings. The first field of a nested struct creates the struct.
+/// The encoding of every setting. A nested struct is created by its first field, so that field must
+/// be listed first.
 static FIELDS: &[Field] = &[
     Field {
         tag: 1,
@@ -438,7 +444,7 @@ fn store<T>(setting: &mut T, value: T) -> Option<()> {
     Some(())
 }
 
-/// Default settings, by `logged` and `auto_delete`.
+/// Default settings, indexed by `[logged][auto_delete]`.
 static PLAIN: [[QueueSettings; 2]; 2] = [
     [
         QueueSettings::plain(false, false),
@@ -450,7 +456,7 @@ static PLAIN: [[QueueSettings; 2]; 2] = [
     ],
 ];
 
-/// Settings in memory. Queues with default settings share one copy.
+/// Compact in-memory form of the settings. Queues with default settings share a static copy.
 #[derive(Debug)]
 pub(crate) enum SharedSettings {
     Plain(&'static QueueSettings),
@@ -484,8 +490,8 @@ mod tests {
 
     use super::*;
 
-    /// Settings with all fields set, and with each field alone. Parts of a struct come with the
-    /// parts before them.
+    /// Sample settings with every field set, and with each field set individually. Fields of a
+    /// nested struct are set along with the ones before them.
     fn samples() -> Vec<QueueSettings> {
         let logged = QueueSettings::plain(true, false);
         let mut all = logged.clone();
@@ -548,7 +554,7 @@ mod tests {
         }
     }
 
-    /// Fields in the format of `Debug`, each with the start of its value.
+    /// Returns the first line of each top-level field in the `Debug` output.
     fn top_level(settings: &QueueSettings) -> Vec<String> {
         std::format!("{settings:#?}")
             .lines()
@@ -578,9 +584,9 @@ mod tests {
             &[1, 8, 2, 0, 1],
             &[1, 9, 1, 3],
             &[1, 11, 1, 3],
-            // The first part of the struct is missing.
+            // The field that creates the nested struct is missing.
             &[1, 12, 1, 1],
-            // The number has nine bytes.
+            // The value is nine bytes long.
             &[1, 3, 9, 0, 0, 0, 0, 0, 0, 0, 0, 1],
         ];
         for bytes in cases {

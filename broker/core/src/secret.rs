@@ -5,7 +5,7 @@ use core::fmt;
 
 use zeroize::Zeroizing;
 
-/// A password or token. Its memory is overwritten when it is dropped, and `Debug` does not show it.
+/// A password or token that is zeroed on drop and redacted in `Debug` output.
 #[derive(Clone)]
 pub struct Secret(Zeroizing<Vec<u8>>);
 

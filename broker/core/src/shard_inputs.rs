@@ -10,18 +10,18 @@ use crate::limits::{COPIED_MESSAGE_BYTES, PRIORITY_BYTES, PUBLISH_BATCH_BYTES, S
 use crate::queue::{BatchKind, PositionRange, PublishBatch, Receipt, Settlement, ShardInput};
 use crate::topology::{Logging, Route};
 
-/// Bytes that the head and the trailer of a usual publish command fit into.
+/// Enough bytes for the head and trailer of a typical publish command.
 const COMMAND_OVERHEAD: usize = 96;
 
-/// Inputs by shard, each list in order.
+/// Pending inputs, in one ordered list per shard.
 #[derive(Debug, Default)]
 pub(crate) struct ShardInputs {
     lists: Vec<InputList>,
-    /// Bytes of encoded publishes in all lists, with the memory that their queues will need.
+    /// Size of all pending publishes, including the memory they will need in their queues.
     publish_bytes: usize,
     /// Index of the list that got the last input.
     last: usize,
-    /// Expected bytes of publishes, to allocate batches at once.
+    /// Expected size of upcoming publishes, used to preallocate batches.
     expected: usize,
     /// Size of the last batch, as an estimate for the next one.
     last_batch_len: usize,
@@ -35,7 +35,7 @@ struct InputList {
     open: Option<OpenBatch>,
 }
 
-/// A batch that accepts more publishes.
+/// A batch that publishes can still be appended to.
 #[derive(Debug)]
 struct OpenBatch {
     kind: BatchKind,
@@ -97,11 +97,11 @@ impl Parts<'_> {
         self.exchange.len() + self.routing_key.len() + self.header.len() + self.body.len()
     }
 
-    /// Appends a publish command to `queues`.
+    /// Appends a publish command addressed to `queues`.
     pub(crate) fn encode(&self, queues: impl Iterator<Item = QueueId>, out: &mut Vec<u8>) {
         let head = PublishHead {
-            // Names come from short strings or from stored messages. Header and body are limited by frame-max and the
-            // maximum message size.
+            // The casts are lossless: names come from short strings or stored messages, and the
+            // header and body are bounded by frame-max and the maximum message size.
             exchange_len: self.exchange.len() as u8,
             routing_key_len: self.routing_key.len() as u16,
             header_len: self.header.len() as u32,
@@ -116,7 +116,7 @@ impl Parts<'_> {
     }
 }
 
-/// A message for the publish batches of its shards.
+/// A message ready to be added to the publish batch of each target shard.
 #[derive(Debug)]
 pub(crate) struct Payload<'a> {
     parts: Parts<'a>,
@@ -126,15 +126,17 @@ pub(crate) struct Payload<'a> {
     bytes_per_queue: usize,
 }
 
-/// Returns whether a message of `len` bytes exists once for its number of `queues`, instead of once for each shard.
+/// Returns whether a message of `len` bytes routed to `queues` queues is stored once and linked,
+/// rather than copied to each shard.
 pub(crate) fn is_shared(len: usize, queues: usize) -> bool {
     queues > 1 && len + queues * size_of::<QueueId>() > COPIED_MESSAGE_BYTES
 }
 
-/// Estimates the memory that each of a number of `queues` will need for a message with this `priority`.
+/// Estimates the memory that a message will need in each of its `queues` target queues.
 ///
-/// A few bytes from a client can become megabytes in thousands of queues, so all limits of messages on their way count them.
-/// A message for one queue needs about as much as it has.
+/// Fan-out to thousands of queues can turn a few bytes from a client into megabytes, so every limit
+/// on in-flight messages includes this overhead. With a single target queue, the message's own size
+/// is a good enough estimate.
 pub(crate) fn bytes_per_queue(priority: Option<u8>, queues: usize) -> usize {
     match priority {
         _ if queues < 2 => 0,
@@ -144,7 +146,8 @@ pub(crate) fn bytes_per_queue(priority: Option<u8>, queues: usize) -> usize {
 }
 
 impl ShardInputs {
-    /// Prepares a message for a number of `queues`, which [`Self::publish`] then names shard by shard.
+    /// Prepares a message routed to `queues` queues in total. Pass the result to [`Self::publish`]
+    /// for each target shard.
     #[inline]
     pub(crate) fn payload<'a>(&mut self, parts: Parts<'a>, queues: usize) -> Payload<'a> {
         let shared = if is_shared(parts.len(), queues) {
@@ -161,7 +164,7 @@ impl ShardInputs {
 
     #[inline(never)]
     fn share(&mut self, mut parts: Parts<'_>) -> Option<SharedMessage> {
-        // The links have the number.
+        // The publish number goes in the links, not in the stored message.
         parts.attributes.number = None;
         let mut command = Vec::with_capacity(parts.len() + COMMAND_OVERHEAD);
         parts.encode(core::iter::empty(), &mut command);
@@ -183,13 +186,13 @@ impl ShardInputs {
         self.lists.is_empty()
     }
 
-    /// Returns the bytes of the publishes that were not taken, see [`PublishBatch::size`].
+    /// Returns the size of the publishes not yet taken (see [`PublishBatch::size`]).
     #[inline]
     pub(crate) fn publish_bytes(&self) -> usize {
         self.publish_bytes
     }
 
-    /// Announces `bytes` of publishes, so that their batches are allocated at once.
+    /// Hints that `bytes` of publishes are coming, so that batches can be preallocated.
     pub(crate) fn reserve(&mut self, bytes: usize) {
         self.expected = bytes;
     }
@@ -214,7 +217,7 @@ impl ShardInputs {
         let len_before = batch.commands.len();
         let Payload { parts, shared, .. } = payload;
         let mut queue_bytes = 0;
-        // The encoder consumes the iterator, so the queues are counted on their way through it.
+        // The encoder consumes the iterator, so count the queues as it goes.
         let queues = queues.inspect(|_| queue_bytes += payload.bytes_per_queue);
         if let Some(shared) = shared {
             shared.encode_link(parts.attributes, queues, &mut batch.commands);
@@ -222,7 +225,7 @@ impl ShardInputs {
             batch.linked_bytes += shared.size();
         } else {
             if parts.len() > PUBLISH_BATCH_BYTES {
-                // The trailer would otherwise double the buffer.
+                // Reserve up front, or appending the trailer would double the buffer.
                 batch.commands.reserve(parts.len() + COMMAND_OVERHEAD);
             }
             parts.encode(queues, &mut batch.commands);
@@ -247,7 +250,8 @@ impl ShardInputs {
         self.last_batch_len = len;
     }
 
-    /// Records the queues of subscribers among `routes` in the batch that got the last publish of `shard`.
+    /// Records which of `routes` lead to subscribers' queues, in the batch that received the last
+    /// publish for `shard`.
     #[cold]
     pub(crate) fn mark_copies(&mut self, shard: ShardId, routes: &[Route]) {
         let Some(batch) = &mut self.list(shard).open else {
@@ -260,7 +264,7 @@ impl ShardInputs {
         }
     }
 
-    /// Settles messages. Adjacent positions share an input.
+    /// Adds a settlement, merging it into the previous input where possible.
     pub(crate) fn settle(
         &mut self,
         shard: ShardId,

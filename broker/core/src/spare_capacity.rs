@@ -1,12 +1,12 @@
-//! Returns the memory of lists that were once long.
+//! Releases the unused capacity of lists that have shrunk.
 //!
-//! The limits count what queues and channels contain now. If each of them kept the capacity of its longest list, a client could
-//! fill one after another and use all memory.
+//! Memory limits only count what queues and channels currently hold. If each kept its peak
+//! capacity, a client could exhaust memory by filling and draining them one after another.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-/// Bytes that a list may always keep, so that short lists do not allocate again and again.
+/// Capacity in bytes that a list always keeps, so that short lists don't keep reallocating.
 const KEPT_BYTES: usize = 256;
 
 /// A list that can free unused capacity.
@@ -35,7 +35,7 @@ impl<T> SpareCapacity for VecDeque<T> {
 
 #[inline]
 fn smaller_capacity<T>(len: usize, capacity: usize) -> Option<usize> {
-    // A list begins with a capacity of 4.
+    // A growing list allocates at least 4 elements anyway.
     let kept = (KEPT_BYTES / size_of::<T>()).max(4);
     if capacity <= kept || len >= capacity / 4 {
         return None;

@@ -1,23 +1,23 @@
-//! Hashes with the same result on every node and in every version.
+//! Hashes that are stable across nodes and versions.
 
 use core::hash::{BuildHasher, BuildHasherDefault, Hasher};
 
 use warren_amqp::Value;
 
-/// SipHash with a fixed key. Collisions are too expensive for an attacker to create in large numbers, so the key need not be
-/// random.
+/// SipHash with a fixed key. The key doesn't need to be random, because producing collisions in
+/// bulk is too expensive for an attacker.
 #[expect(
     deprecated,
     reason = "the standard library's other hashers are not in core"
 )]
 pub(crate) type NameHash = BuildHasherDefault<core::hash::SipHasher>;
 
-/// Creates a hasher with the same result on every node and in every version.
+/// Creates a hasher whose output is stable across nodes and versions.
 pub(crate) fn name_hasher() -> impl Hasher {
     NameHash::default().build_hasher()
 }
 
-/// Returns the same hash on every node and in every version.
+/// Hashes a field value. The result is stable across nodes and versions.
 pub(crate) fn hash_value(value: Value<'_>) -> u64 {
     match value {
         Value::LongString(bytes) | Value::Binary(bytes) => hash_bytes(bytes),

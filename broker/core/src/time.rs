@@ -1,8 +1,8 @@
-//! Time values that callers pass in.
+//! Time values and duration parsing. This crate never reads a clock; callers pass the time in.
 
 use warren_amqp::Value;
 
-/// Milliseconds since an arbitrary origin. It never decreases.
+/// Monotonic time in milliseconds since an arbitrary origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Instant(pub u64);
 
@@ -13,10 +13,10 @@ impl Instant {
     }
 }
 
-/// Decodes an interval of RabbitMQ's stream arguments to milliseconds.
+/// Parses a duration in the format of RabbitMQ's stream arguments, returning milliseconds.
 ///
-/// An interval is an integer with a unit: `Y` (365 days), `M` (30 days), `D`, `h`, `m` or `s`.
-/// Returns `None` if it is invalid. Large values saturate.
+/// The format is an integer followed by a unit: `Y` (365 days), `M` (30 days), `D`, `h`, `m` or
+/// `s`. Returns `None` for invalid input. Large values saturate.
 pub(crate) fn interval_millis(text: &[u8]) -> Option<u64> {
     let (unit, digits) = text.split_last()?;
     let seconds = match unit {

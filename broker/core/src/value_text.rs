@@ -1,11 +1,11 @@
-//! The values of field tables as short texts, for replies and statistics.
+//! Formats field table values as short strings for error replies and statistics.
 
 use alloc::borrow::Cow;
 use alloc::string::{String, ToString};
 
 use warren_amqp::Value;
 
-/// Formats a value for error texts.
+/// Formats a value for an error message.
 pub(crate) fn shown(value: Value<'_>) -> String {
     match value {
         Value::LongString(bytes) | Value::Binary(bytes) => printable(bytes).into_owned(),
@@ -19,7 +19,8 @@ pub(crate) fn shown(value: Value<'_>) -> String {
     }
 }
 
-/// Converts bytes to a text for replies, with at most 64 characters and without control characters.
+/// Makes bytes safe to quote in a reply: truncates to 64 characters and replaces control characters
+/// with `?`.
 pub(crate) fn printable(bytes: &[u8]) -> Cow<'_, str> {
     let text = String::from_utf8_lossy(bytes);
     if text.len() <= 64 && !text.contains(char::is_control) {

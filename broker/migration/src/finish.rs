@@ -99,7 +99,7 @@ impl Run<'_> {
         // That user may be the last administrator.
         ensure!(
             !self.state.copy.users.contains(user),
-            "this deletes the copied users, and your user '{user}' is one of them. Log in as another administrator"
+            "finishing deletes the copied users, and your user '{user}' is one of them. Log in as another administrator"
         );
         let shovels = self.own_shovels();
         ensure!(

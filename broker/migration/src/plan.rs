@@ -180,8 +180,8 @@ impl Run<'_> {
         }
         if !shared.is_empty() && !self.state.address.has_tenants() {
             plan.warnings.push(format!(
-                "the users {} also work in virtual hosts that stay, so the cutover removes their permissions instead of limiting \
-                 their connections. Spring listeners with these users may need a restart",
+                "the users {} also have access to virtual hosts that aren't being migrated, so the cutover removes their \
+                 permissions instead of limiting their connections. Spring listeners with these users may need a restart",
                 names(shared)
             ));
         }
@@ -215,8 +215,8 @@ impl Run<'_> {
                 continue;
             };
             plan.blockers.push(format!(
-                "virtual host '{name}' already has {content} in this broker, and a migration replaces it. Remove them, or select \
-                 other virtual hosts"
+                "virtual host '{name}' already has {content} in this broker, and the migration would replace it. Remove them, or \
+                 select other virtual hosts"
             ));
         }
     }
@@ -289,7 +289,7 @@ impl Run<'_> {
             }
             if own.is_some_and(|own| own.tags != user.tags || own.limits != user.limits) {
                 plan.warnings.push(format!(
-                    "the user '{name}' has other tags or limits at the source, and they aren't copied. If the source restricts \
+                    "the user '{name}' has different tags or limits at the source, and they aren't copied. If the source restricts \
                      this user, do the same here"
                 ));
             }

@@ -96,7 +96,7 @@ impl Listed {
             return None;
         }
         Some(format!(
-            "the {kind} {} has {} at the source but would get {} here, with other values for {}. Give the policies distinct \
+            "the {kind} {} has {} at the source but would get {} here, with different values for {}. Give the policies distinct \
              priorities, and remove keys that don't apply to this type of {kind}",
             label(&self.vhost, &self.name),
             describe(&there),

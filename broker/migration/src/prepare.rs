@@ -72,7 +72,7 @@ impl Run<'_> {
         let snapshot = Snapshot::read(&self.source, &self.state.address.vhosts).await?;
         ensure!(
             !snapshot.vhosts.is_empty() || !self.state.address.vhosts.is_empty(),
-            "the source has no virtual host"
+            "the source has no virtual hosts to migrate"
         );
         let survey = self.survey(&snapshot, tries_amqp).await?;
         self.report.risks.clone_from(&survey.plan.risks);

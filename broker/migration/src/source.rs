@@ -55,7 +55,7 @@ const FAILED_STATES: [&str; 7] = [
 ];
 
 /// The reason that clients receive when a migration closes their connections.
-pub(crate) const CLOSE_REASON: &str = "the virtual host moves to another broker";
+pub(crate) const CLOSE_REASON: &str = "the virtual host is moving to another broker";
 
 /// The management API of the source.
 pub(crate) struct Source {

@@ -77,11 +77,11 @@ pub enum PlainHttp {
 pub enum UrlError {
     /// The text is not a URL with a host, or it has a user name.
     #[error(
-        "it is not a URL with a scheme and without a user name, such as https://example.com/path"
+        "expected a URL with a scheme and without a user name, such as https://example.com/path"
     )]
     Malformed,
     /// The URL has another scheme, or plain HTTP is not allowed there.
-    #[error("it does not begin with https://")]
+    #[error("the URL must begin with https://")]
     NotHttps,
     /// The path has a `.` or `..` segment. reqwest would resolve it, even if percent-encoded, and so address another object.
     #[error("the names '.' and '..' cannot be used in a URL")]
@@ -103,7 +103,7 @@ pub enum HttpsError {
         reason: String,
     },
     /// The operating system has no trusted CA certificates.
-    #[error("the operating system has no file with CA certificates; configure one with `ca`")]
+    #[error("no system CA certificates were found; configure a CA file with `ca`")]
     NoAuthorities,
     /// TLS cannot be configured.
     #[error("cannot configure TLS: {0}")]
@@ -356,7 +356,7 @@ fn configured_authorities(path: &Path) -> Result<RootCertStore, HttpsError> {
         std::fs::metadata(path).map(|file| if file.is_file() { file.len() } else { u64::MAX });
     match size {
         Ok(size) if size > AUTHORITIES_BYTES => {
-            let reason = format!("it is not a file of at most {AUTHORITIES_BYTES} bytes");
+            let reason = format!("expected a regular file of at most {AUTHORITIES_BYTES} bytes");
             return Err(unusable_authorities(path, reason));
         }
         _ => {}
@@ -376,10 +376,10 @@ fn valid_authorities(
         let certificate = certificate.map_err(|error| unusable_authorities(path, error))?;
         roots
             .add(certificate)
-            .map_err(|_| unusable_authorities(path, "it has an invalid certificate"))?;
+            .map_err(|_| unusable_authorities(path, "one of the certificates is invalid"))?;
     }
     if roots.is_empty() {
-        return Err(unusable_authorities(path, "there is no certificate in it"));
+        return Err(unusable_authorities(path, "no certificate was found"));
     }
     Ok(roots)
 }

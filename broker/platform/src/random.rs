@@ -11,7 +11,7 @@ pub fn random() -> u128 {
     match getrandom::fill(&mut bits) {
         Ok(()) => u128::from_le_bytes(bits),
         Err(error) => {
-            error!(%error, "the operating system returns no random numbers; ending the process");
+            error!(%error, "cannot get random numbers from the operating system; ending the process");
             logging::abort();
         }
     }

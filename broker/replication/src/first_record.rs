@@ -1,23 +1,23 @@
-//! The first record of a leader. With its commit, all earlier records are committed (Raft §5.4.2).
+//! Writes the empty record with which a new leader starts its term. Committing it also commits all earlier records (Raft §5.4.2).
 
 use warren_storage::{Disk, Log, LogError, Record};
 
 use crate::member::{Member, SharedMember};
 
-/// The state of the first record of a term.
+/// The progress of a new leader's first record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FirstRecord {
-    /// The log has not appended the record yet, or has no space for it.
+    /// Not appended yet, possibly for lack of disk space.
     Missing,
-    /// Followers can copy the record.
+    /// Written but not synced. Followers can already replicate it.
     Written,
-    /// The node waits for [`View::has_committed`](crate::View::has_committed).
+    /// Synced locally. Wait for [`View::has_committed`](crate::View::has_committed).
     Synced,
 }
 
 impl FirstRecord {
-    /// Begins the term of this node in its log, which has synced all copied records. Returns `None` if the leadership has
-    /// ended while the log waited for the disk.
+    /// Starts this node's term in `log`, which must have synced all replicated records. Returns `None` if the node has lost
+    /// leadership in the meantime.
     pub fn begin<D: Disk>(log: &mut Log<D>, member: &impl SharedMember) -> Option<Self> {
         let view = member.read(Member::view);
         if !view.leads || view.must_restart {
@@ -27,10 +27,10 @@ impl FirstRecord {
         Some(Self::Missing)
     }
 
-    /// Writes the record, or syncs it.
+    /// Takes the next step: writes the record, or syncs it if it is already written.
     ///
     /// # Errors
-    /// The disk fails, or the volume is full. Call it again unless the error [is final](LogError::is_final).
+    /// Fails on a disk error or a full volume. Retry unless the error [is final](LogError::is_final).
     pub fn advance<D: Disk>(
         &mut self,
         log: &mut Log<D>,
@@ -40,7 +40,7 @@ impl FirstRecord {
             Self::Missing => {
                 log.append(&Record::first_of_term())?;
                 log.write()?;
-                // The followers can copy the record while this node syncs it.
+                // Let the followers replicate the record while we sync it.
                 member.step(|member| member.written(log.last()));
                 *self = Self::Written;
             }

@@ -1,4 +1,4 @@
-//! The log of a follower, which becomes equal to the leader's.
+//! Applies replicated records to a follower's log, so that it converges on the leader's.
 
 use alloc::borrow::ToOwned;
 use alloc::format;
@@ -9,7 +9,7 @@ use warren_storage::{CopyError, Disk, Log, LogError, Piece};
 
 use crate::member::{Member, SharedMember};
 
-/// Records from the leader.
+/// A run of records received from the leader.
 #[derive(Debug, Clone)]
 pub struct ReceivedPiece {
     /// See [`Batch::term`].
@@ -21,7 +21,7 @@ pub struct ReceivedPiece {
 }
 
 impl ReceivedPiece {
-    /// Returns the description of the records.
+    /// Returns the metadata that the consensus state machine needs to accept these records.
     pub fn batch(&self) -> Batch {
         Batch {
             term: self.term,
@@ -33,28 +33,28 @@ impl ReceivedPiece {
     }
 }
 
-/// Copies records to the log of this node. The caller is the only one that changes the log.
+/// Writes replicated records to this node's log. Nothing else may write to the log in the meantime.
 pub struct FollowerLog<D: Disk, M> {
     log: Log<D>,
     member: M,
-    /// A change that waits for disk space.
+    /// An operation to retry once disk space is available.
     waiting: Option<Waiting>,
-    /// The reason why the log did not accept a piece.
+    /// Why the log rejected a piece.
     refusal: Option<String>,
-    /// The name under which the log has last set records aside.
+    /// The name under which records were last quarantined.
     set_aside: Option<String>,
 }
 
 enum Waiting {
-    /// Remove the records that the leader does not have, and then append the received ones.
+    /// Truncate the records that conflict with the leader's, then append the received ones.
     Cut(NodeId, ReceivedPiece, OldRecords),
     Append(ReceivedPiece),
 }
 
 impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
-    /// Takes the log of this node.
+    /// Takes ownership of this node's log.
     pub fn new(log: Log<D>, member: M) -> Self {
-        // During a checkpoint, the leader uses the space of its spare segment. It needs copies of those records.
+        // The leader writes into its spare segment during a checkpoint, and we must be able to replicate those records.
         log.retention().use_spare_segment(true);
         if let Some(checkpoint) = log.checkpoint() {
             member.step(|member| member.node.note_commit(checkpoint.replay_from.last));
@@ -73,23 +73,23 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
         &self.log
     }
 
-    /// Returns the log for other changes than copies.
+    /// Returns the log, for changes other than replication.
     pub fn log_mut(&mut self) -> &mut Log<D> {
         &mut self.log
     }
 
-    /// Ends the copies.
+    /// Stops replicating and gives the log back.
     pub fn into_log(self) -> Log<D> {
         self.log
     }
 
-    /// Copies records of `leader`. They are durable after [`Self::sync`].
+    /// Writes records received from `leader`. They aren't durable until [`Self::sync`].
     ///
-    /// If the volume is full, [`Self::waits_for_space`] returns true. Then [`Self::retry`] until it returns false, before the
-    /// next call.
+    /// If the volume is full, [`Self::waits_for_space`] becomes true. Call [`Self::retry`] until it is false again before passing
+    /// in more records.
     ///
     /// # Errors
-    /// The disk fails, and the process has to end.
+    /// Fails on a fatal disk error, after which the process must exit.
     pub fn copy(&mut self, leader: NodeId, received: ReceivedPiece) -> Result<(), LogError> {
         let accepted = self
             .member
@@ -99,7 +99,7 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
             Accepted::Known => Ok(()),
             Accepted::Cut(old_records) => self.cut(leader, received, old_records),
             Accepted::Refused => {
-                self.refuse("it does not follow the log".to_owned());
+                self.refuse("the records come from a former leader or do not continue this node's message log".to_owned());
                 Ok(())
             }
         }
@@ -112,7 +112,7 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
         old_records: OldRecords,
     ) -> Result<(), LogError> {
         let last = received.piece.previous;
-        // The copy comes before the cut, so that a crash between both loses no record.
+        // Quarantine before truncating, so that a crash in between loses nothing.
         if old_records == OldRecords::SetAside {
             match self.log.set_aside(last) {
                 Ok(name) => self.set_aside = Some(name),
@@ -127,18 +127,18 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
             Ok(()) => self.copy(leader, received),
             Err(CopyError::Log(error)) if error.is_final() => Err(error),
             Err(CopyError::Log(_)) => {
-                // Records that had to be kept are set aside by now, so the retry only removes them.
+                // Anything worth keeping is quarantined by now, so the retry only has to truncate.
                 self.waiting = Some(Waiting::Cut(leader, received, OldRecords::Delete));
                 Ok(())
             }
             Err(refused) => {
-                // Damage hides the place of the cut, or a checkpoint contains the records.
+                // The truncation point is corrupt or already covered by a checkpoint, so copy the leader's whole log instead.
                 self.member.step(|member| {
                     member.node.abandon_log(old_records);
                     member.must_copy = true;
                 });
                 self.refuse(format!(
-                    "it cannot remove records that the leader does not have: {refused}"
+                    "failed to truncate records that conflict with the leader's: {refused}"
                 ));
                 Ok(())
             }
@@ -154,7 +154,7 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
                 Ok(())
             }
             Err(refused) => {
-                // The consensus has counted these records when it accepted them, and has to forget them again.
+                // The state machine counted these records when it accepted them, so roll that back.
                 self.member
                     .step(|member| member.node.cut(received.piece.previous));
                 self.refuse(refused.to_string());
@@ -163,13 +163,13 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
         }
     }
 
-    /// Returns whether a piece waits for disk space.
+    /// Returns whether a piece is waiting for disk space.
     pub fn waits_for_space(&self) -> bool {
         self.waiting.is_some()
     }
 
-    /// Repeats the change that waits for disk space, and reports the full volume to the member. [Sync](Self::sync) first, because
-    /// the checkpoint that frees space may need the earlier records.
+    /// Retries the operation that is waiting for disk space, and tells the member whether the volume is still full. Call
+    /// [`sync`](Self::sync) first, because the checkpoint that frees space may depend on the earlier records.
     ///
     /// # Errors
     /// As for [`Self::copy`].
@@ -190,23 +190,23 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
     }
 
     fn refuse(&mut self, reason: String) {
-        // The log then refuses the next pieces, too, because one is missing.
+        // Keep the first reason. Later pieces are only rejected because of the gap that it left.
         self.refusal.get_or_insert(reason);
     }
 
-    /// Returns the reason why the log has refused a piece since the last call. The link has to end then, because the next
-    /// pieces do not follow the log.
+    /// Returns why a piece was rejected, if one has been since the last call. The caller must then close the link, because the
+    /// following pieces can't be appended either.
     pub fn take_refusal(&mut self) -> Option<String> {
         self.refusal.take()
     }
 
-    /// Returns the name of records that the log has set aside since the last call. They may contain confirmed messages
-    /// that the cluster has lost, which the caller has to report.
+    /// Returns the name of any records quarantined since the last call. The caller must report them, because they may hold
+    /// confirmed messages that the cluster has lost.
     pub fn take_set_aside(&mut self) -> Option<String> {
         self.set_aside.take()
     }
 
-    /// Syncs the copied records, and acknowledges them.
+    /// Syncs the replicated records and acknowledges them to the leader.
     ///
     /// # Errors
     /// As for [`Self::copy`].
@@ -219,7 +219,7 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
 }
 
 impl Member {
-    /// Returns whether a copied record has waited for disk space for longer than a checkpoint needs to free some.
+    /// Returns whether replication has been blocked on disk space for longer than a checkpoint should take to free some.
     pub fn stays_full(&self) -> bool {
         let Some(since) = self.full_since else {
             return false;
@@ -227,12 +227,12 @@ impl Member {
         self.now.saturating_sub(since) >= self.newcomers.timeouts.full
     }
 
-    /// Decides to copy the log of the `leader`, because the volume of this node is full and that log is not longer
-    /// than `own_bytes`. `leader_bytes`: the length of the leader's log. Returns whether the process has to start again.
+    /// Recovers from a full volume by replacing the log with a copy of the leader's, provided that the leader's (`leader_bytes`)
+    /// is no larger than ours (`own_bytes`). Returns true if the process must restart to make the copy.
     ///
-    /// This log can keep segments that the leader has deleted. To delete them, the node needs all records before the
-    /// leader's checkpoint, but there is no space for them. The node then lacks committed records, which a majority
-    /// without it has. So it may delete its own log.
+    /// This breaks a deadlock. A follower may hold segments that the leader has already deleted, but can't delete them until it
+    /// has every record before the leader's checkpoint, for which it has no space. Since a majority has committed records without
+    /// this node, discarding its log is safe.
     pub fn copy_without_space(
         &mut self,
         leader: &History,
@@ -242,16 +242,16 @@ impl Member {
         let Some(leader_bytes) = leader_bytes else {
             return false;
         };
-        // A longer log would not fit either, and the node would copy it again and again.
+        // A larger log wouldn't fit either, and we would copy it over and over.
         if leader_bytes > own_bytes {
             return false;
         }
-        // Only synced records count, because the log can end with records that have no space on the disk yet.
+        // Only count synced records, because the last ones accepted may not have fit on the disk.
         let lacks_records = self.node.last_synced() < self.node.known_commit().index;
         if !lacks_records || !self.stays_full() {
             return false;
         }
-        // The records of a waiting cut are only on the disk, and may have to be set aside.
+        // Records awaiting truncation exist only on disk, and may still need to be quarantined.
         if self.node.is_cutting() {
             return false;
         }

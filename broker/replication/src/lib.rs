@@ -1,33 +1,34 @@
-//! A member of a cluster, without sockets, threads and clocks.
+//! Log replication and cluster membership for one node, without sockets, threads or clocks.
 //!
-//! All nodes of a cluster have the same log. One of them leads: it serves clients and appends records, and the others copy
-//! them. The broker and the simulation of clusters both run this code, and perform its tasks.
+//! All nodes share one replicated log. The leader serves clients and appends records, and the followers replicate them. Both the
+//! broker and the cluster simulation drive this code and perform the actions that it asks for.
 //!
 //! # Order of calls
 //!
-//! 1. [`Slots::read`] reads the member file, [`LogAtStart::find`] opens the log, and [`Member::start`] takes both.
-//! 2. Call [`Member::set_time`] before each other function. Timers are due at [`Member::next_tick`].
-//! 3. After each call, [`Member::next_output`] returns what to save and to send, [`Member::next_committed`] the records that
-//!    the shards may apply, and [`Member::view`] whether this node leads, follows or has to start again.
-//! 4. A log that is damaged at the start becomes a [`DamagedLog`], which other nodes repair with their [`OfferedLog`].
-//! 5. While the node follows, [`FollowerLog`] copies the leader's records.
-//! 6. When it is elected, it writes its [`FirstRecord`], and serves clients after the commit.
-//! 7. While it leads, the log reports each record to [`Member::written`] and [`Member::synced`], and a [`RecordSender`] for each
-//!    follower reads them. [`Member::prepare_change`] adds and removes members.
+//! 1. Read the member file with [`Slots::read`], open the log with [`LogAtStart::find`], and pass both to [`Member::start`].
+//! 2. Call [`Member::set_time`] before every other method. [`Member::next_tick`] says when the next timer is due.
+//! 3. After each call, check [`Member::next_output`] for what to save and send, [`Member::next_committed`] for records that the
+//!    shards may apply, and [`Member::view`] for whether this node leads, follows or must restart.
+//! 4. If the log is corrupt at startup, open it as a [`DamagedLog`] and repair it from the other nodes' [`OfferedLog`]s.
+//! 5. As a follower, write the leader's records with [`FollowerLog`].
+//! 6. Once elected, write the [`FirstRecord`], and start serving clients when it commits.
+//! 7. As the leader, report the log's progress to [`Member::written`] and [`Member::synced`], and run one [`RecordSender`] per
+//!    follower. Add and remove members with [`Member::prepare_change`].
 //!
-//! [`warren_consensus`] elects the leader and counts the commits. This crate exports its types.
+//! Elections and the commit index are handled by [`warren_consensus`], which also defines the terms *proven* and *link*. This
+//! crate re-exports its types.
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
+//! Each module imports only from the rows below it.
 //!
-//! | modules | contain |
+//! | modules | contents |
 //! | --- | --- |
-//! | `record_sender` | the leader's end of a link to a follower |
-//! | `follower_log`, `first_record` | the log of a follower; the first record of a new leader |
-//! | `repair`, `lost_leader` | the repair of damaged records by other nodes; the detection of a leader that has ended |
-//! | `member` | [`Member`]: the role of the node, commits, changes of the members, twins and slow leaders |
-//! | `slots`, `log_at_start` | the member file and the log, as a starting process finds them |
+//! | `record_sender` | the leader's end of a replication link |
+//! | `follower_log`, `first_record` | the follower's end of a link; a new leader's first record |
+//! | `repair`, `lost_leader` | repairing corrupt records from other nodes; detecting that the leader has exited |
+//! | `member` | [`Member`]: the node's role, commits, membership changes, duplicate node ids and slow leaders |
+//! | `slots`, `log_at_start` | loading the member file and the log at startup |
 
 #![cfg_attr(not(test), no_std)]
 

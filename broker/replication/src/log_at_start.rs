@@ -1,15 +1,15 @@
-//! Opens the log of a node when its process starts.
+//! Opens a node's log at startup, and classifies what went wrong if that fails.
 
 use warren_consensus::{Damage, MemberFile, Membership, RecordId};
 use warren_storage::{Disk, LogError, last_readable_record, synced_end};
 
-/// Notes damage in `content` if the log has [lost the file](synced_end::is_lost) that shows a loss of its last records.
-/// Returns true if it has. Save `content` before the log is opened, because that writes the file again.
+/// Marks the log as corrupt in `content` if its synced-end file [is missing](synced_end::is_lost), because a lost tail can't be
+/// detected without that file. Returns whether it did so. Save `content` before opening the log, which recreates the file.
 ///
 /// # Errors
-/// The disk fails.
+/// Fails on a disk error.
 pub fn note_lost_synced_end(content: &mut MemberFile, disk: &impl Disk) -> Result<bool, LogError> {
-    // A copy has no such file yet, and no other node has the records of an only voter.
+    // A copy in progress doesn't have the file yet, and a sole voter has no other node to recover records from.
     let is_only_voter = content.membership.current.voters == [content.node];
     if content.pending_copy.is_some() || is_only_voter || !synced_end::is_lost(disk)? {
         return Ok(false);
@@ -18,21 +18,21 @@ pub fn note_lost_synced_end(content: &mut MemberFile, disk: &impl Disk) -> Resul
     Ok(true)
 }
 
-/// The log of a node at its start.
+/// The state in which a node found its log at startup.
 #[derive(Debug)]
 pub enum LogAtStart<L> {
-    /// The node follows with this log.
+    /// The log opened normally.
     Opened(L),
-    /// Records are damaged, and this one is the last readable. Other nodes [repair](crate::DamagedLog) the log.
+    /// Some records are corrupt and need [repair](crate::DamagedLog) from other nodes. Holds the last readable record.
     Damaged(RecordId),
-    /// The end of the log is lost. The node has to copy the leader's log.
+    /// The end of the log is lost, so the node must copy the leader's log.
     Unreadable,
-    /// The node has to copy the leader's log, because it is new or an earlier process has decided so.
+    /// The node must copy the leader's log, because it is new or decided to before restarting.
     Replaced,
 }
 
 impl<L> LogAtStart<L> {
-    /// Returns the log, if the node follows with it.
+    /// Returns the log, if it opened normally.
     pub fn opened(&self) -> Option<&L> {
         match self {
             Self::Opened(log) => Some(log),
@@ -49,13 +49,13 @@ impl<L> LogAtStart<L> {
         }
     }
 
-    /// Opens the log with `open`, which updates the members with the last change in the log.
+    /// Opens the log by calling `open`, which must also apply the log's latest membership change to its argument.
     ///
-    /// `damaged_end` returns the last record of a log that `open` has refused, `None` if its end is lost, or the error if the
-    /// reason was no damage.
+    /// If `open` fails, `damaged_end` receives the error. It returns the last record of the corrupt log, `None` if the end is
+    /// lost, or the error itself if corruption wasn't the cause.
     ///
     /// # Errors
-    /// The disk fails or is full, so the process has to end.
+    /// Fails on a disk error or a full volume, after which the process must exit.
     pub fn find<E>(
         content: &mut MemberFile,
         open: impl FnOnce(&mut Membership) -> Result<L, E>,

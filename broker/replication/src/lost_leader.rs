@@ -1,10 +1,10 @@
-//! Notices the end of the process that leads the cluster.
+//! Detects that the leader's process has exited, so that failover needn't wait for the election timeout.
 
 use warren_consensus::{NodeId, ProcessId};
 
 use crate::member::SharedMember;
 
-/// The process that led the cluster when its connection to this node ended.
+/// A leader to which this node has lost its connection.
 #[derive(Debug, Clone, Copy)]
 pub struct LostLeader {
     node: NodeId,
@@ -13,7 +13,7 @@ pub struct LostLeader {
 }
 
 impl LostLeader {
-    /// Notes the end of a connection to `process` of `node`. Returns `None` if the node does not lead.
+    /// Starts tracking after the connection to `process` on `node` has closed. Returns `None` unless that node is the leader.
     pub fn new(node: NodeId, process: ProcessId, member: &impl SharedMember) -> Option<Self> {
         let view = member.read(crate::Member::view);
         if view.leader != Some(node) {
@@ -26,11 +26,12 @@ impl LostLeader {
         })
     }
 
-    /// Reports the answer to an attempt to connect. `found`: the node and its process, or `None` for a refusal. Returns `None`
-    /// when the lost process has ended. Do not report an attempt without an answer, because the machine may only stall.
+    /// Reports the result of a reconnection attempt. `found` is the node and process that responded, or `None` if the connection
+    /// was refused. Don't report timeouts, because the machine may only be stalled. Returns `None` once the old process is known
+    /// to have exited.
     ///
-    /// Only a newer process on the same node proves the end. A refused connection does not, because a firewall can refuse
-    /// those to a leader that still serves clients.
+    /// Only a new process on the same node proves that. A refused connection doesn't, because a firewall can refuse connections
+    /// to a leader that is still serving clients.
     #[must_use]
     pub fn check(
         self,

@@ -1,4 +1,4 @@
-//! The leader's end of the link on which a follower receives records.
+//! The leader's end of a replication link, which streams records to one follower.
 
 use alloc::boxed::Box;
 
@@ -13,34 +13,34 @@ use crate::follower_log::ReceivedPiece;
 use crate::member::SharedMember;
 use crate::repair::Repaired;
 
-/// A message of the leader on a link.
+/// A message that the leader sends over a replication link.
 #[derive(Debug, Clone)]
 pub enum FromLeader {
-    /// The next records. The first piece has none, and the follower acknowledges the records that it has.
+    /// The next records. The first piece on a link is empty, and prompts the follower to acknowledge what it already has.
     Piece(Box<ReceivedPiece>),
-    /// The leader has a new checkpoint, whose snapshots contain records up to this one.
+    /// The leader has a new checkpoint whose snapshots cover records up to this one.
     Checkpoint(RecordId),
 }
 
-/// The reason why a leader cannot send the next records.
+/// Why the leader can't send the next records.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
-    /// Another node leads, or the follower has begun another link.
-    #[error("this node does not lead any more, or the follower has a newer link")]
+    /// This node is no longer the leader, or the follower has opened a newer link.
+    #[error("this node is no longer the leader, or the follower has reconnected")]
     Ended,
-    /// The log has deleted the records behind this one.
-    #[error("the log does not contain the records after {0} any more")]
+    /// The records after this one have been deleted.
+    #[error("the message log no longer contains the records after record {0}")]
     Deleted(RecordId),
-    /// This segment has damaged records. Repair them, and call [`RecordSender::repaired`].
-    #[error("segment {0} of the log has damaged records")]
+    /// This segment contains corrupt records. Repair it, then call [`RecordSender::repaired`].
+    #[error("message log segment {0} contains corrupt records")]
     Damaged(u32),
-    /// No node can repair this segment now.
-    #[error("segment {0} of the log is damaged, and no node can repair it now")]
+    /// This segment is corrupt, and no node can currently repair it.
+    #[error("message log segment {0} is corrupt, and no node can currently repair it")]
     Unrepaired(u32),
-    /// The disk fails, or the records are still damaged.
+    /// Reading failed, because of a disk error or because the records are still corrupt after a repair.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The disk fails.
+    /// A disk operation failed.
     #[error(transparent)]
     Log(#[from] LogError),
 }
@@ -48,35 +48,36 @@ pub enum LinkError {
 /// The result of an attempt to read the next message.
 enum Next {
     Message(FromLeader),
-    /// The follower has all records that it may get now.
+    /// The follower has been sent everything that is currently available.
     UpToDate,
-    /// The attempt would have to wait for the disk.
+    /// Reading would block on the disk.
     WouldBlock,
 }
 
-/// Reads the log for a follower.
+/// Reads the leader's log and produces the messages for one follower.
 pub struct RecordSender<D: Disk, M> {
     member: M,
     log: LogReader<D>,
     link: u64,
-    /// The last sent record. At the begin of the link, the last one that the follower has.
+    /// The last record sent. Initially, the last record that both logs share.
     last: RecordId,
     has_begun: bool,
-    /// Absent until the log has found `last`.
+    /// `None` until `last` has been located in the log.
     pieces: Option<PieceReader<D>>,
-    /// A piece that the member does not know yet.
+    /// A piece that was read ahead of what the member has counted, and is held back until it catches up.
     next: Option<Piece>,
-    /// True after the repair of the records behind `last`.
+    /// True if a repair has already been requested for the records after `last`.
     is_repaired: bool,
-    /// Number of checkpoints that the follower knows. `None`: the follower has missed one before this link.
+    /// The checkpoint count as of the follower's last update, or `None` if it missed a checkpoint before connecting.
     checkpoints: Option<u64>,
 }
 
 impl<D: Disk, M: SharedMember> RecordSender<D, M> {
-    /// Starts a link to the `process` of the follower `from`, whose log has the `terms`. It begins behind the last common record.
+    /// Opens a link to `process` on the follower `from`, whose log has the given `terms`. Replication starts after the last
+    /// common record.
     ///
     /// # Errors
-    /// The follower cannot copy records from this node.
+    /// Fails if the follower can't replicate from this node. See [`ConnectError`].
     pub fn connect(
         member: M,
         log: LogReader<D>,
@@ -85,7 +86,8 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
         terms: &LogTerms,
     ) -> Result<Self, ConnectError> {
         let (link, last) = member.step(|member| member.connect(from, process, terms))?;
-        // Without the present checkpoint, the follower's volume can become full, and the next checkpoint may wait for this follower.
+        // Send the current checkpoint to a follower that missed it. Otherwise its volume could fill up, while the next checkpoint
+        // may be waiting for that very follower.
         let has_missed_one = terms.oldest() < member.read(|it| it.node.log().oldest());
         let checkpoints = if has_missed_one {
             None
@@ -105,9 +107,11 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
         })
     }
 
-    /// Returns the next message, or `None` until there is [progress](crate::Member::progress). Waits for the disk.
+    /// Returns the next message, or `None` if there is nothing to send until [progress](crate::Member::progress) changes. Blocks
+    /// on the disk.
     ///
-    /// A piece has at most `bytes_max` bytes of records, or one longer record. The caller also sends its [rest](Piece::rest).
+    /// A piece holds at most `bytes_max` bytes of records, or a single larger record. The caller must also send the piece's
+    /// [rest](Piece::rest).
     ///
     /// # Errors
     /// See [`LinkError`].
@@ -118,8 +122,8 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
         }
     }
 
-    /// As [`Self::next`], but never waits for the disk, so that async tasks can call it. Returns `None` if the records are not
-    /// in the page cache.
+    /// Like [`Self::next`], but never blocks on the disk, so it is safe to call from async tasks. The outer `Option` is `None` if
+    /// it would have to block, for example because the records aren't in the page cache.
     ///
     /// # Errors
     /// As for [`Self::next`].
@@ -131,21 +135,21 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
         }
     }
 
-    /// Continues after the repair of a damaged segment.
+    /// Reports the outcome of repairing a corrupt segment.
     ///
-    /// If no node has the damaged records any more, and they are committed, the follower cannot copy them. It then has to copy the files of the log, as
-    /// if the leader had deleted the segment.
+    /// If the corrupt records are committed and no node has them any more, they can't be replicated. The follower must then make
+    /// a full copy of the log files, as if the leader had deleted the segment.
     ///
     /// # Errors
-    /// The link has to end.
+    /// Fails unless the segment was fully repaired. The caller must then close the link.
     pub fn repaired(&self, segment: u32, repaired: Repaired) -> Result<(), LinkError> {
         match repaired {
             Repaired::Completely => Ok(()),
             Repaired::NotYet => Err(LinkError::Unrepaired(segment)),
             Repaired::Partly => {
                 if let Some(end) = self.record_behind_damage(segment)? {
-                    // Otherwise all followers could give up their logs for one that has lost records. Without commits, this
-                    // node resigns, and the next leader does not need the records.
+                    // Don't skip uncommitted records, or every follower could discard its log for one that has lost records. If
+                    // commits stay blocked, this node steps down, and the next leader doesn't need them.
                     if end.index > self.member.read(|member| member.node.committed()) {
                         return Err(LinkError::Unrepaired(segment));
                     }
@@ -156,7 +160,7 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
         }
     }
 
-    /// Returns a record from which on followers need none of the damaged records of a segment.
+    /// Returns a record from which followers can resume without needing any of the corrupt records in `segment`.
     fn record_behind_damage(&self, segment: u32) -> Result<Option<RecordId>, LogError> {
         if let Some(end) = self.log.end_of_segment(segment) {
             return Ok(Some(end));
@@ -167,7 +171,7 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
 
     fn read_next(&mut self, bytes_max: u32, can_wait: bool) -> Result<Next, LinkError> {
         let link = self.link;
-        // One read returns all three, so that the end of the log belongs to the term of the link.
+        // Read all three under one lock, so that the end of the log belongs to the link's term.
         let (term, end, progress) = self.member.read(|member| {
             let node = member.node();
             (node.link_term(link), node.log().end(), member.progress())
@@ -188,7 +192,8 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
         }
         if self.pieces.is_none() && can_wait {
             self.pieces = Some(self.find_last()?);
-            // Both logs can begin with the same record, because this one keeps segments for the follower.
+            // The follower may have missed the checkpoint even though both logs start at the same record, because we retain
+            // segments for it.
             if let Some(last) = self.log.last_in_checkpoint()
                 && last > self.last
             {
@@ -209,8 +214,8 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
             Ok(None) => return Ok(Next::WouldBlock),
             Err(error) => return Err(self.fail(error)),
         };
-        // During a hand-over, the member does not count new records. A follower that had them and connected again would
-        // get them twice, and first cut its log before them, although it has acknowledged them.
+        // Hold back records that the member hasn't counted, as happens during a leadership transfer. If the follower received
+        // them and then reconnected, they would be resent, and it would first truncate records that it had already acknowledged.
         if piece.last.index > end.index {
             self.next = Some(piece);
             return Ok(Next::UpToDate);
@@ -220,7 +225,8 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
         Ok(Next::Message(received(term, link, piece)))
     }
 
-    /// Returns a reader for the records after the last one that the follower has. The log does not find a damaged one.
+    /// Returns a reader positioned after the follower's last record. That record can't be located if it is corrupt, so this may
+    /// request a repair.
     fn find_last(&mut self) -> Result<PieceReader<D>, LinkError> {
         if let Some(pieces) = self.log.pieces_after(self.last)? {
             return Ok(pieces);
@@ -231,10 +237,10 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
         }
     }
 
-    /// Returns the reason why the log could not read the next records.
+    /// Converts a read error into a link error, requesting a repair if the records are corrupt.
     ///
-    /// The next call searches the log again, because the segment may have got another header. When its first followers connect,
-    /// a new leader may still have to write the first records of a segment that it has copied.
+    /// The reader is dropped so that the next call seeks again, because the segment's header may have changed. That happens when
+    /// a follower connects before a new leader has written the first replicated records of a segment.
     fn fail(&mut self, error: ReadError) -> LinkError {
         self.pieces = None;
         let damaged = match &error {
@@ -248,16 +254,16 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
         }
     }
 
-    /// Returns the error that asks the caller to repair a segment. The sender asks once for the same records, because it would
-    /// loop if the repair did not help.
+    /// Returns the error that asks the caller to repair `segment`. The sender only asks once for the same records, so that a
+    /// failed repair doesn't cause a loop.
     fn request_repair(&mut self, segment: u32) -> LinkError {
         self.is_repaired = true;
         LinkError::Damaged(segment)
     }
 }
 
-/// Returns the record that a follower needs before it installs the checkpoint of `log`. Open the file first, because a newer
-/// checkpoint can replace it. Waits for the disk.
+/// Returns the record that a follower must have before it installs `log`'s checkpoint. Open the checkpoint file before calling
+/// this, because a newer checkpoint can replace it. Blocks on the disk.
 pub fn last_for_checkpoint<D: Disk>(
     member: &impl SharedMember,
     log: &LogReader<D>,
@@ -303,7 +309,7 @@ mod tests {
         }
     }
 
-    /// Starts a link to the learner 2.
+    /// Opens a link to node 2, a learner.
     fn connect<'a>(
         leader: &'a RefCell<Member>,
         log: &Log<FaultyDisk>,

@@ -1,4 +1,4 @@
-//! Repairs damaged records of the log with those of other nodes, which have the same bytes at the same places.
+//! Repairs corrupt log records by fetching them from other nodes, which store the same bytes at the same offsets.
 
 use alloc::collections::BTreeSet;
 use alloc::vec;
@@ -13,16 +13,16 @@ use warren_storage::{
 
 use crate::member::SharedMember;
 
-/// The logs of the other members.
+/// Access to the other members' logs.
 pub trait OtherLogs {
     /// Returns the records of `part` from the first member that has them. See [`ask_members`].
     fn records(&self, part: &DamagedPart) -> FoundRecords;
 
-    /// Reports that this node depends on the other logs, because its disk does not keep their records.
+    /// Reports that a repair didn't stick on this node's disk, so the node depends on the other members' copies.
     fn report_failed_repair(&self) {}
 }
 
-/// Without other members, this node has the only copy.
+/// `None` stands for a node with no peers, which holds the only copy of its log.
 impl<T: OtherLogs> OtherLogs for Option<T> {
     fn records(&self, part: &DamagedPart) -> FoundRecords {
         match self {
@@ -38,33 +38,33 @@ impl<T: OtherLogs> OtherLogs for Option<T> {
     }
 }
 
-/// The answer of all other members.
+/// The combined result of asking the other members for records.
 #[derive(Debug)]
 pub enum FoundRecords {
     /// A member has all or some of the records.
     Records(Bytes),
     /// No member has them.
     Nobody,
-    /// No member has the records or a checkpoint with their effect, and a majority has lost them. The cluster can only continue
+    /// A majority has lost the records, and no member has them or a checkpoint that covers them. The cluster can only continue
     /// without them.
     Lost,
-    /// A member does not answer, or may get the records later.
+    /// A member didn't respond, or may receive the records later.
     Unknown,
 }
 
-/// The records of one member, or the reason why it has none. `None`: the member does not answer.
+/// One member's response: the records, or why it doesn't have them. `None` if it didn't respond.
 pub type MemberAnswer = Option<Result<Bytes, Missing>>;
 
-/// A node that may have records.
+/// A node to ask for records.
 #[derive(Debug, Clone, Copy)]
 pub enum Source<'a> {
     /// Another member.
     Member(NodeId),
-    /// The node at this listed address, which has not joined the cluster. It has a log if it has lost its id.
+    /// The node at this configured address, which hasn't joined the cluster. It may still hold a log if it has lost its id.
     Joining(&'a str),
 }
 
-/// Asks one node after the other for the records of `part`, until one has them. `ask` may wait for the answer.
+/// Asks each node in turn for the records in `part`, until one has them. `ask` may block.
 pub fn ask_members(
     member: &impl SharedMember,
     part: &DamagedPart,
@@ -96,7 +96,7 @@ pub fn ask_members(
     without_records(&reasons, &members.voters)
 }
 
-/// Returns the other members that may have damaged records, or the answer if it is known without them.
+/// Returns the members to ask for intact copies of corrupt records, or `Err` with the result if it is known without asking.
 fn members_to_ask(node: &Node) -> Result<Vec<NodeId>, FoundRecords> {
     let mut asked: Vec<NodeId> = node
         .members()
@@ -105,17 +105,18 @@ fn members_to_ask(node: &Node) -> Result<Vec<NodeId>, FoundRecords> {
         .collect();
     let own = node.id();
     if node.leader() == Some(own) {
-        // After a commit, a majority of running nodes has had all records.
+        // Only narrow the list after a commit, which shows that a majority of running nodes has had every record.
         if node.committed() == 0 || node.listed().values().any(|it| *it == Listed::Silent) {
             return Ok(asked);
         }
     } else if node.members().voters != [own] {
-        // The node would start without the records, although an unlisted voter may have them.
+        // Ask everyone. Otherwise we could start without records that a voter missing from the configuration still holds.
         return Ok(asked);
     } else if let Some(answer) = answer_for_only_voter(node) {
         return Err(answer);
     }
-    // All listed nodes answer, so a member that is none of them has lost its volume. Its removal can depend on this repair.
+    // Every configured node is responding, so any other member must have lost its volume. Don't wait for it, because removing it
+    // may depend on this repair.
     asked.retain(|member| {
         node.listed()
             .values()
@@ -124,10 +125,10 @@ fn members_to_ask(node: &Node) -> Result<Vec<NodeId>, FoundRecords> {
     Ok(asked)
 }
 
-/// Returns the last record of `part`, if this node knows it.
+/// Returns the last record in `part`, if this node knows it.
 ///
-/// Another node supplies the records only if it has the last one or the next one, too. Its log can end with the part, for
-/// example if the next record is the first one of this leader. Then only the last record shows that both logs are equal.
+/// Another node only supplies records if it can verify that the logs match, using either the part's last record or the next one.
+/// Its log may end with the part, for example when the next record is this leader's first, and then only the last record works.
 fn last_damaged_record(node: &Node, part: &DamagedPart) -> Option<RecordId> {
     if let Some(last) = part.last {
         return Some(last);
@@ -136,11 +137,11 @@ fn last_damaged_record(node: &Node, part: &DamagedPart) -> Option<RecordId> {
     node.log().at(next.index.saturating_sub(1))
 }
 
-/// Returns the answer for a node that is the only voter according to its volume, while the volume may be from before the
-/// growth of the cluster. Its members are not those that have the records then. `None`: ask the members.
+/// Handles a node whose volume lists it as the sole voter. The volume may predate a scale-up, in which case its members aren't
+/// the nodes that hold the records. Returns the result, or `None` if the members should be asked as usual.
 fn answer_for_only_voter(node: &Node) -> Option<FoundRecords> {
     let members = node.members();
-    // This node answers, too.
+    // Start at 1 to count this node.
     let mut answering = 1;
     for listed in node.listed().values() {
         match *listed {
@@ -152,25 +153,25 @@ fn answer_for_only_voter(node: &Node) -> Option<FoundRecords> {
             Listed::Node(_) | Listed::Empty => answering += 1,
         }
     }
-    // A silent node may have the records.
+    // An unresponsive node may have the records.
     if answering < node.listed().len() {
         return Some(FoundRecords::Unknown);
     }
     None
 }
 
-/// Combines the reasons of all members that have no records. `None`: the member does not answer.
+/// Decides the result when no member supplied the records. A reason of `None` means that the member didn't respond.
 fn without_records(reasons: &[(NodeId, Option<Missing>)], voters: &[NodeId]) -> FoundRecords {
     let answers: Vec<Option<Missing>> = reasons.iter().map(|(_, reason)| *reason).collect();
     if answers.contains(&None) {
         return FoundRecords::Unknown;
     }
-    // A minority may have lost records that were never committed. It has to follow the others instead.
+    // Only a majority can declare records lost. A minority may have lost uncommitted records, and must follow the others instead.
     let damaged_voters = reasons
         .iter()
         .filter(|(node, reason)| voters.contains(node) && *reason == Some(Missing::Damaged))
         .count();
-    // A member whose checkpoint has the effect of the records has lost nothing, and the others can copy its log.
+    // A member whose checkpoint covers the records has lost nothing, and the others can copy its log.
     let is_checkpointed = answers.contains(&Some(Missing::Checkpointed));
     if 2 * damaged_voters > voters.len() && !is_checkpointed {
         return FoundRecords::Lost;
@@ -181,20 +182,20 @@ fn without_records(reasons: &[(NodeId, Option<Missing>)], voters: &[NodeId]) -> 
     FoundRecords::Nobody
 }
 
-/// The log from which other nodes request intact records.
+/// This node's log, as offered to other nodes that need intact records for a repair.
 #[derive(Clone)]
 pub enum OfferedLog<D: Disk> {
-    /// The node will open its log soon.
+    /// The log isn't open yet.
     Closed,
-    /// The log is open or damaged. A damaged log remains readable until a copy replaces it, because the leader can need it.
+    /// The log can be read. Even a corrupt log stays readable until it is replaced, because the leader may need records from it.
     Readable(LogReader<D>),
-    /// The node replaces its log by a copy of another one.
+    /// The log is being replaced with a copy of the leader's.
     Replaced,
 }
 
 impl<D: Disk> OfferedLog<D> {
-    /// Notes that the node waits for a copy of the leader's log. It offers the `segments` of its own log until then, because
-    /// the next leader can need them.
+    /// Keeps offering this node's `segments` while it waits for a copy of the leader's log, because the next leader may need
+    /// them.
     ///
     /// # Errors
     /// Returns the error of `segments`.
@@ -208,12 +209,12 @@ impl<D: Disk> OfferedLog<D> {
         Ok(())
     }
 
-    /// Returns the bytes at a position without verifying them. Waits for the disk.
+    /// Returns the raw bytes at `position` without verifying them. Blocks on the disk.
     pub fn bytes(&self, position: Position) -> MemberAnswer {
         match self {
             Self::Readable(log) => match log.read_part(position) {
                 Ok(bytes) => Some(Ok(bytes)),
-                // The next read may succeed, and this can be the last copy.
+                // Don't report the bytes as missing: the error may be transient, and this could be the last copy.
                 Err(ReadError::Io { source, .. }) if !is_bad_sector(&source) => None,
                 Err(_) => Some(Err(Missing::Absent)),
             },
@@ -222,12 +223,13 @@ impl<D: Disk> OfferedLog<D> {
         }
     }
 
-    /// Searches records that are damaged on another node. `leads`: whether that node leads the cluster. Waits for the disk.
+    /// Looks up records that are corrupt on another node. `leads` is true if that node is the leader. Blocks on the disk.
     ///
-    /// A log that ends before the records may get them later, but not from a leader that lacks them itself.
+    /// A log that ends before the records normally reports that it may receive them later. That can't happen if the leader itself
+    /// is missing them, so they are then reported as absent.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Fails on a disk error.
     pub fn records(&self, part: &DamagedPart, leads: bool) -> Result<MemberAnswer, LogError> {
         let answer = match self {
             Self::Readable(log) => log.offer(part)?,
@@ -241,21 +243,21 @@ impl<D: Disk> OfferedLog<D> {
     }
 }
 
-/// State of records after their repair.
+/// The outcome of a repair, ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Repaired {
     /// All records are intact.
     Completely,
-    /// No node has some of the records.
+    /// Some records are still corrupt, and no node has them.
     Partly,
-    /// Some records are damaged, and a node that could have them does not answer.
+    /// Some records are still corrupt, but a retry may succeed, for example because a node didn't respond.
     NotYet,
 }
 
-/// Verifies all records of a segment, and replaces damaged ones. Waits for the disk and for other nodes.
+/// Verifies every record in a segment and replaces the corrupt ones. Blocks on the disk and on other nodes.
 ///
 /// # Errors
-/// The disk fails.
+/// Fails on a disk error.
 pub fn repair_segment<D: Disk>(
     reader: &LogReader<D>,
     segment: u32,
@@ -272,7 +274,8 @@ pub fn repair_segment<D: Disk>(
     Ok(repaired)
 }
 
-/// Replaces the damaged records of a segment. Returns the remaining parts, each with the last answer of the other members.
+/// Repairs as much of a segment as possible. Returns the parts that are still corrupt, each with the other members' last
+/// response.
 fn unrepaired_parts<D: Disk>(
     reader: &LogReader<D>,
     segment: u32,
@@ -292,7 +295,7 @@ fn unrepaired_parts<D: Disk>(
         if !has_replaced {
             return Ok(answers);
         }
-        // A member may have had only some records of a part, and another member has the rest.
+        // Go round again, because one member may have supplied only some of a part's records and another may have the rest.
         let remaining = reader.damaged_parts(segment)?;
         if remaining == parts {
             others.report_failed_repair();
@@ -302,16 +305,16 @@ fn unrepaired_parts<D: Disk>(
     }
 }
 
-/// A log that cannot be opened without loss, at the start of its node.
+/// A log that is too corrupt to open at startup without losing records.
 ///
-/// All nodes can have damaged records, at different places. None of them can lead then, although each record is still
-/// intact on a disk. So they repair each other before they have a log.
+/// Every node could be corrupt in a different place. None of them could lead, even though each record is intact somewhere, so
+/// nodes repair each other before opening their logs.
 pub struct DamagedLog<D: Disk> {
     log: Log<D>,
     segments: BTreeSet<u32>,
 }
 
-/// The next step of a node with a damaged log.
+/// What a node with a corrupt log should do next.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NextStep {
     /// Ask the other nodes again.
@@ -320,16 +323,16 @@ pub enum NextStep {
     Open,
     /// Open the log without these [lost parts](Options::lost_parts).
     OpenWithout(Vec<DamagedPart>),
-    /// Copy the whole log of the leader.
+    /// Make a full copy of the leader's log.
     Copy,
 }
 
 impl<D: Disk> DamagedLog<D> {
-    /// Opens the log without its damaged records. Returns `None` if these records are not sufficient, so that the node has
-    /// to copy the whole log of the leader. `last`: the last readable record.
+    /// Opens the log for repair, skipping corrupt records. `last` is the last readable record. Returns `None` if repairing
+    /// records isn't enough and the node must make a full copy of the leader's log.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Fails on a disk error.
     pub fn open(disk: D, options: Options, last: RecordId) -> Result<Option<Self>, OpenError> {
         let options = Options {
             accepts_loss: true,
@@ -344,35 +347,34 @@ impl<D: Disk> DamagedLog<D> {
         });
         match opened {
             Ok(log) if !segments.is_empty() => Ok(Some(Self { log, segments })),
-            // The checkpoint can be damaged, too.
+            // The checkpoint may be corrupt too.
             Ok(_) | Err(OpenError::Corrupt { .. }) => Ok(None),
-            // A copy frees the space of this log.
+            // Out of disk space. A full copy frees the space that this log takes up.
             Err(OpenError::Disk(LogError::Io { source, .. })) if is_no_space(&source) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// Returns a reader for other nodes that need records.
+    /// Returns a reader for serving other nodes' repair requests.
     pub fn reader(&self) -> LogReader<D> {
         self.log.reader()
     }
 
-    /// Asks the other nodes for the damaged records. `has_leader`: whether the cluster has a leader, whose log this node can
-    /// copy.
+    /// Fetches the corrupt records from other nodes. `has_leader` is true if there is a leader whose log could be copied instead.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Fails on a disk error.
     pub fn repair(&self, others: &impl OtherLogs, has_leader: bool) -> Result<NextStep, LogError> {
         let reader = self.reader();
         let mut lost_parts = Vec::new();
         for segment in &self.segments {
             if !reader.has_segment(*segment) {
-                // Its header is damaged. This log cannot be opened, but its reader still has records for other nodes.
+                // The segment header is corrupt, so this log can't be opened, although other nodes can still read from it.
                 return Ok(NextStep::Copy);
             }
             for (part, answer) in unrepaired_parts(&reader, *segment, others)? {
                 match answer {
-                    // A leader has the same damage, so a copy of its log would not help.
+                    // Any leader would be missing the same records, so copying its log wouldn't help.
                     FoundRecords::Lost => lost_parts.push(part),
                     FoundRecords::Records(_) | FoundRecords::Unknown if !has_leader => {
                         return Ok(NextStep::Repeat);

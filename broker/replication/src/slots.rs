@@ -1,18 +1,18 @@
-//! The two slots of the member file. A write always replaces the older one, so that a power cut leaves a complete slot.
+//! Double-buffers the member file. Each write replaces the older of two slots, so a power failure always leaves one intact.
 
 use alloc::vec::Vec;
 
 use warren_consensus::{MemberFile, MemberFileError, SLOT_LEN};
 
-/// The content of the member file on the disk. [`MemberFile`] describes its format.
+/// The two slots of the member file as they are on disk. See [`MemberFile`] for the format.
 #[derive(Debug)]
 pub struct Slots {
     slots: [Vec<u8>; 2],
-    /// The number of the slot with the newest content.
+    /// Index of the most recently written slot.
     newest: usize,
 }
 
-/// Bytes for the member file. Write and sync them before the next ones.
+/// A write to the member file. It must be synced before the next one starts.
 #[derive(Debug)]
 pub struct SlotWrite {
     /// Offset in the file.
@@ -22,12 +22,12 @@ pub struct SlotWrite {
 }
 
 impl Slots {
-    /// Reads the bytes of a member file.
+    /// Parses the contents of a member file.
     ///
-    /// Sync the file before the next write, because the last process may have ended between a write and its sync.
+    /// Sync the file before the next write, because the previous process may have exited between a write and its sync.
     ///
     /// # Errors
-    /// No slot is valid.
+    /// Fails if neither slot is valid.
     pub fn read(file: &[u8]) -> Result<(Self, MemberFile), MemberFileError> {
         let mut found = file.chunks(SLOT_LEN).map(<[u8]>::to_vec);
         let first = found.next().unwrap_or_default();
@@ -46,7 +46,8 @@ impl Slots {
         self.replace_older(content.encode())
     }
 
-    /// Returns the next write after which both slots have the newest content. Damage to one of them then loses no vote.
+    /// Returns the write that brings the older slot up to date, or `None` if both match. After that, corruption of one slot can't
+    /// lose a vote.
     pub fn second_copy(&mut self) -> Option<SlotWrite> {
         let content = self.slots[self.newest].clone();
         if self.slots.iter().all(|slot| *slot == content) {
@@ -73,7 +74,7 @@ mod tests {
         file[write.offset as usize..][..SLOT_LEN].copy_from_slice(&write.bytes);
     }
 
-    /// Checks that the file has `content`, and that both slots have it after the second copy.
+    /// Checks that the file decodes to `content`, and that both slots hold it after the second copy.
     fn check(mut file: Vec<u8>, content: &MemberFile) -> Vec<u8> {
         let (mut slots, found) = Slots::read(&file).expect("a slot is complete");
         assert_eq!(found, *content);

@@ -1,4 +1,4 @@
-//! The memory for messages. All applications share it.
+//! The memory budget for buffered messages, shared by all connections.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -8,7 +8,8 @@ use warren_platform::sync::Mutex;
 use warren_sidecar_protocol::UsedMemory;
 use warren_sidecar_protocol::limits::DECLARATION_BYTES;
 
-/// Counts the bytes of all relays. Publishes and deliveries have the same limit, but do not wait for each other.
+/// Tracks the memory used by all relays. Publishes and deliveries each get `limit` bytes, so
+/// neither blocks the other.
 #[derive(Debug)]
 pub(crate) struct Buffer {
     limit: usize,
@@ -17,7 +18,7 @@ pub(crate) struct Buffer {
     turn: Arc<Semaphore>,
 }
 
-/// The kinds of messages that have reached the limit.
+/// Which of the two budgets are exhausted.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Full {
     pub(crate) publishes: bool,
@@ -34,12 +35,12 @@ impl Buffer {
         }
     }
 
-    /// Returns a receiver for the moments when the buffer becomes full or has room again.
+    /// Returns a receiver that is notified when the buffer fills up or has space again.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Full> {
         self.full.subscribe()
     }
 
-    /// Waits until no other relay may exceed the limit.
+    /// Acquires the permit that lets one relay at a time exceed the limit to finish a message.
     pub(crate) async fn turn(&self) -> OwnedSemaphorePermit {
         match Arc::clone(&self.turn).acquire_owned().await {
             Ok(turn) => turn,
@@ -48,8 +49,8 @@ impl Buffer {
         }
     }
 
-    /// Records the bytes that a relay uses now. Returns false if it has more declarations than before, and those of all
-    /// relays exceed [`DECLARATION_BYTES`].
+    /// Updates a relay's memory usage from `share` to `bytes`. Returns false if its declarations
+    /// grew and the total for all relays now exceeds [`DECLARATION_BYTES`].
     pub(crate) fn update(&self, share: &mut UsedMemory, bytes: UsedMemory) -> bool {
         let before = std::mem::replace(share, bytes);
         if before == bytes {

@@ -1,4 +1,4 @@
-//! The command line of the sidecar, which `warren-sidecar` and `warren sidecar` share.
+//! The command line shared by `warren-sidecar` and `warren sidecar`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -12,22 +12,23 @@ use warren_platform::socket::socket_address;
 
 use crate::listener::{self, Options, default_addresses, is_ready};
 
-/// The flags of the sidecar.
+/// The sidecar's command-line flags.
 #[derive(Debug, Args)]
 pub struct Flags {
     /// Host and port of the MessageQueue.
     #[arg(long, value_name = "HOST:PORT", required_unless_present = "ready")]
     upstream: Option<String>,
-    /// Exit with 0 if a sidecar accepts connections, and with 1 otherwise.
+    /// Check readiness: exit with 0 if a sidecar is accepting connections, and 1 otherwise.
     #[arg(long)]
     ready: bool,
-    /// Address for applications; can be repeated. Default: 127.0.0.1:5672 and [::1]:5672.
+    /// Address to listen on for applications; can be repeated. Default: 127.0.0.1:5672 and
+    /// [::1]:5672.
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = socket_address)]
     listen: Vec<SocketAddr>,
-    /// File with the pod's ServiceAccount token.
+    /// File containing the pod's ServiceAccount token.
     #[arg(long, value_name = "FILE", default_value = "/run/warren/token")]
     token: PathBuf,
-    /// User name, if the file of --token contains a password.
+    /// User name to log in with, if the --token file contains a password.
     #[arg(
         long,
         value_name = "NAME",
@@ -35,20 +36,20 @@ pub struct Flags {
         hide_default_value = true
     )]
     user: String,
-    /// PEM file with the CA of the MessageQueue.
+    /// PEM file containing the MessageQueue's CA certificate.
     #[arg(long, value_name = "FILE", default_value = "/run/warren/ca.crt")]
     ca: PathBuf,
-    /// Virtual host of applications that open the default one.
+    /// Virtual host to use when an application asks for the default one.
     #[arg(long, value_name = "NAME", default_value = "/")]
     vhost: String,
-    /// Time for the broker to accept an application, in seconds. Then the application gets an error.
+    /// Seconds to wait for the broker to accept an application before returning an error.
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
     accept_timeout: u32,
-    /// Memory for publishes that the broker has not confirmed, and for messages that applications have not read, in MiB each.
-    /// When it is full, applications wait.
+    /// Buffer size in MiB, applied separately to unconfirmed publishes and unread deliveries.
+    /// Applications wait while it is full.
     #[arg(long, value_name = "MIB", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..))]
     buffer: u16,
-    /// Maximum size of a message in MiB. A larger one closes its channel.
+    /// Maximum message size in MiB. Publishing a larger message closes the channel.
     #[arg(long, value_name = "MIB", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=128))]
     max_message: u16,
     /// Log level, or directives such as `warn,warren=debug`.
@@ -57,17 +58,17 @@ pub struct Flags {
 }
 
 impl Flags {
-    /// Runs the sidecar until SIGTERM, or checks a running one.
+    /// Runs the sidecar until SIGTERM or, with `--ready`, probes a running one.
     ///
     /// # Errors
-    /// The addresses or the log filter cannot be used, or `--ready` finds no sidecar.
+    /// Fails if the sidecar can't listen, the log filter is invalid, or `--ready` finds no sidecar.
     pub fn run(self) -> anyhow::Result<()> {
         let listen = if self.listen.is_empty() {
             default_addresses()
         } else {
             self.listen.clone()
         };
-        // One core serves all applications of a pod, and the process stays small.
+        // One thread is enough for a pod's applications, and keeps the process small.
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -76,7 +77,7 @@ impl Flags {
             if runtime.block_on(is_ready(&listen)) {
                 return Ok(());
             }
-            bail!("no sidecar accepts connections on {listen:?}");
+            bail!("no sidecar is accepting connections on {listen:?}");
         }
         let _flush_on_exit = logging::init(&self.log, LogFormat::Text)?;
         let options = self.options(listen);
@@ -84,7 +85,7 @@ impl Flags {
     }
 
     fn options(self, listen: Vec<SocketAddr>) -> Options {
-        // Lists of connections show this name, unless the application has its own.
+        // Name connections after the pod, unless the application sets a name itself.
         let pod = std::env::var("WARREN_POD_NAME").ok();
         let properties = pod.map(|name| ("connection_name".to_owned(), name));
         Options {
@@ -102,10 +103,11 @@ impl Flags {
     }
 }
 
-/// Runs the sidecar. After SIGTERM or Ctrl-C it waits for its applications, and a further Ctrl-C ends it at
-/// once.
+/// Runs the sidecar. After SIGTERM or Ctrl-C it shuts down gracefully, and another Ctrl-C makes it
+/// exit immediately.
 ///
-/// Kubernetes sends SIGTERM after the applications have ended, and SIGKILL after the pod's grace period.
+/// Kubernetes sends SIGTERM once the application containers have exited, and SIGKILL after the
+/// pod's grace period.
 async fn serve(options: Options) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -118,7 +120,7 @@ async fn serve(options: Options) -> anyhow::Result<()> {
         _ = interrupt.recv() => {}
     }
     stop.cancel();
-    // Container runtimes may repeat SIGTERM.
+    // Ignore further SIGTERMs, which container runtimes may send.
     tokio::select! {
         result = &mut serving => Ok(result?),
         _ = interrupt.recv() => Ok(()),

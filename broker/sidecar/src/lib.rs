@@ -1,9 +1,12 @@
-//! The sidecar: plain AMQP on loopback addresses for the applications of a pod, and TLS to the broker.
+//! The sidecar: a proxy that accepts plain AMQP from a pod's applications on loopback, and connects
+//! to the broker over TLS.
 //!
-//! [`warren_sidecar_protocol::Connection`] decides, and this crate moves its bytes. A binary parses [`Flags`] and calls
-//! [`Flags::run`], which returns when the sidecar has stopped. Both `warren-sidecar` and `warren sidecar` do so.
+//! The protocol logic lives in [`warren_sidecar_protocol::Connection`], and this crate does the IO
+//! for it. Both `warren-sidecar` and `warren sidecar` parse [`Flags`] and call [`Flags::run`],
+//! which returns after shutdown.
 //!
-//! This crate imports the protocol and `warren-platform`, and no crate of the server.
+//! This crate depends on the protocol crates and `warren-platform`, but not on any of the server's
+//! crates.
 //!
 //! # Modules
 //!
@@ -11,10 +14,10 @@
 //!
 //! | modules | contain |
 //! | --- | --- |
-//! | `command` | the flags, and the signals that stop the sidecar |
-//! | `listener` | the ports for applications |
-//! | `relay` | a task for each connection of an application |
-//! | `upstream`, `buffer` | connections to the broker; the limit of memory |
+//! | `command` | command-line flags and signal handling |
+//! | `listener` | the listening sockets for applications |
+//! | `relay` | one task per application connection |
+//! | `upstream`, `buffer` | connections to the broker; the shared memory budget |
 //! | `token` | the pod's token |
 
 mod buffer;

@@ -1,4 +1,4 @@
-//! Accepts the applications of a pod, and starts a relay for each.
+//! Accepts connections from the pod's applications and spawns a relay for each.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -18,13 +18,14 @@ use crate::relay::{Relay, Shared};
 use crate::token::Token;
 use crate::upstream::Upstream;
 
-/// The port of AMQP, on which applications expect their broker.
+/// The standard AMQP port.
 const PORT: u16 = 5672;
 
-/// Applications' connections that are open at the same time. Others wait. An idle one needs 15 KB.
+/// Maximum number of concurrent application connections. Further ones wait. An idle connection uses
+/// 15 KB.
 const CONNECTIONS: usize = 2_048;
 
-/// The time to wait after the system had no file descriptor for a connection.
+/// Backoff after `accept` fails, typically because file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Settings of the sidecar.
@@ -32,23 +33,24 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct Options {
     /// Host and port of the broker, such as `orders.shop.svc:5671`.
     pub(crate) upstream: String,
-    /// Addresses for applications.
+    /// Addresses to listen on for applications.
     pub(crate) listen: Vec<SocketAddr>,
-    /// User name at the broker. Empty for a token, which names its user.
+    /// User name for the broker. Empty when logging in with a token, which identifies the user
+    /// itself.
     pub(crate) user: String,
     /// File with the pod's ServiceAccount token, or with the password of `user`.
     pub(crate) token: PathBuf,
-    /// PEM file with the CAs of the broker.
+    /// PEM file with the CA certificates used to verify the broker.
     pub(crate) ca: PathBuf,
-    /// Virtual host of applications that open the default `/`.
+    /// Virtual host to use when an application asks for the default, `/`.
     pub(crate) vhost: String,
     /// See [`Settings::accept_millis`].
     pub(crate) accept_millis: u64,
-    /// Memory for publishes, and for deliveries, in bytes.
+    /// Memory limit in bytes, applied separately to publishes and deliveries.
     pub(crate) buffer_bytes: usize,
     /// Maximum size of a message body in bytes.
     pub(crate) message_bytes: u64,
-    /// Client properties that applications do not have themselves.
+    /// Default client properties. The application's own values take precedence.
     pub(crate) properties: Vec<(String, String)>,
 }
 
@@ -71,11 +73,11 @@ pub(crate) async fn is_ready(addresses: &[SocketAddr]) -> bool {
     false
 }
 
-/// Serves applications until `stop` completes, they have left, and the broker has confirmed their
-/// publishes.
+/// Serves applications until `stop` completes, then waits for them to disconnect and for the broker
+/// to confirm their publishes.
 ///
 /// # Errors
-/// None of the addresses can be used.
+/// Fails if an address is already in use, or if none can be bound.
 pub(crate) async fn run(options: Options, stop: impl Future<Output = ()>) -> io::Result<()> {
     let listeners = bind(&options.listen).await?;
     let token = Token::follow(options.token.clone());
@@ -111,7 +113,7 @@ pub(crate) async fn run(options: Options, stop: impl Future<Output = ()>) -> io:
     }
     info!(
         connections = relays.len(),
-        "stopping after the applications have ended and the broker has confirmed their publishes"
+        "shutting down; waiting for applications to disconnect and for the broker to confirm their publishes"
     );
     relays.close();
     stopping.send_replace(true);
@@ -120,19 +122,20 @@ pub(crate) async fn run(options: Options, stop: impl Future<Output = ()>) -> io:
     Ok(())
 }
 
-/// Binds all addresses that exist. A pod may have no IPv6.
+/// Binds the addresses, skipping unavailable ones because a pod may not have IPv6.
 async fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
     let mut listeners = Vec::new();
     let mut failure = io::Error::new(io::ErrorKind::InvalidInput, "no address to listen on");
     for address in addresses {
         match TcpListener::bind(address).await {
             Ok(listener) => {
-                info!(address = %listener.local_addr()?, "accepting applications");
+                info!(address = %listener.local_addr()?, "listening for applications");
                 listeners.push(listener);
             }
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-                let text =
-                    format!("{address} is in use; another container of the pod listens there");
+                let text = format!(
+                    "cannot listen on {address}: the address is already in use, probably by another container in the pod"
+                );
                 return Err(io::Error::new(error.kind(), text));
             }
             Err(error) => {
@@ -155,8 +158,8 @@ async fn accept(
     is_stopping: watch::Receiver<bool>,
 ) {
     loop {
-        // The permit comes before `accept`, so that connections beyond the limit wait in the kernel.
-        // The semaphore is never closed.
+        // Acquire the permit before `accept`, so that excess connections wait in the kernel's
+        // backlog. The semaphore is never closed.
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
             return;
         };
@@ -169,7 +172,7 @@ async fn accept(
                 });
             }
             Err(error) => {
-                warn!(%error, "cannot accept a connection");
+                warn!(%error, "failed to accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }

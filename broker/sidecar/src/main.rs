@@ -1,8 +1,8 @@
-//! The `warren-sidecar` binary, which is `warren sidecar` without the broker.
+//! The `warren-sidecar` binary: `warren sidecar` without the broker linked in.
 //!
-//! Every pod has its own sidecar. The system loads a binary in parts of 64 KiB, and the code of the
-//! sidecar is spread over the whole broker. With 100 connections, this binary needs 6.5 MB instead
-//! of 10 MB.
+//! A separate binary saves memory in every pod. The kernel pages executables in 64 KiB at a time,
+//! and in the full binary the sidecar's code is scattered among the broker's. With 100 connections,
+//! this one uses 6.5 MB instead of 10 MB.
 
 use std::process::ExitCode;
 
@@ -10,7 +10,7 @@ use clap::Parser;
 use tikv_jemallocator::Jemalloc;
 use warren_sidecar::Flags;
 
-/// glibc's allocator would keep the memory of large messages.
+/// glibc's allocator would hold on to the memory freed by large messages.
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 

@@ -1,4 +1,5 @@
-//! Moves bytes between an application, its state machine and the broker.
+//! The IO loop for one connection: moves bytes between the application's socket, the state machine
+//! and the broker.
 
 use std::future::pending;
 use std::io::ErrorKind;
@@ -20,19 +21,20 @@ use warren_sidecar_protocol::{Connection, Output, PROTOCOL_HEADER, Settings, Use
 use crate::buffer::{Buffer, Full};
 use crate::upstream::{Connected, Upstream};
 
-/// The pause before the second attempt to connect to the broker. Each further one is twice as long.
+/// Initial reconnect backoff. It doubles with each failed attempt.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 
-/// The longest pause between two attempts.
+/// Maximum reconnect backoff.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
-/// The pause after the broker has refused a connection.
+/// Reconnect backoff after the broker has refused a connection.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 
-/// Bytes of one read. A pod has little memory, and many connections may have unsent output.
+/// Socket read size. Kept small because a pod has little memory and many connections may have
+/// unsent output.
 const READ_BYTES: usize = 64 << 10;
 
-/// Bytes of one read while memory is full. They are enough for confirms.
+/// Socket read size while the buffer is full, which is still enough for confirms.
 const SMALL_READ_BYTES: usize = 4 << 10;
 
 /// State that all relays share.
@@ -43,7 +45,7 @@ pub(crate) struct Shared {
     pub(crate) started: Instant,
 }
 
-/// Serves one connection of an application.
+/// Serves one application connection.
 pub(crate) struct Relay {
     shared: Arc<Shared>,
     connection: Connection,
@@ -67,7 +69,7 @@ enum Broker {
     Connected(Peer<Box<TlsStream<TcpStream>>>),
 }
 
-/// The second connection, while the broker is silent on the first one.
+/// A second broker connection, opened while the first is unresponsive.
 enum Replacement {
     Connecting(BoxFuture<'static, Connected>),
     /// A broker has answered the protocol header.
@@ -81,9 +83,9 @@ enum WakeReason {
     Connected(Result<Connected, String>),
     ReplacementAnswered(Connected),
     Token,
-    /// The buffer of all relays became full, or has room again.
+    /// The shared buffer filled up or has space again.
     Buffer,
-    /// This relay may finish a message although the buffer is full.
+    /// This relay may finish a message even though the buffer is full.
     Turn(OwnedSemaphorePermit),
     Deadline,
     Stopping,
@@ -142,7 +144,7 @@ impl Relay {
         }
     }
 
-    /// Returns true if the application has got all output, or has left.
+    /// Returns true if all output has been written to the application, or it has disconnected.
     fn is_flushed(&self) -> bool {
         self.application.is_none() || self.output.application.is_empty()
     }
@@ -188,7 +190,7 @@ impl Relay {
             }
         };
         tokio::select! {
-            // All relays stop reading as soon as the buffer is full.
+            // Check the buffer first, so that every relay stops reading as soon as it is full.
             biased;
             Ok(()) = full.changed() => WakeReason::Buffer,
             wake = other => wake,
@@ -202,9 +204,9 @@ impl Relay {
             WakeReason::Broker(event) => self.broker_event(event, now),
             WakeReason::Connected(Ok(connected)) => self.use_connection(connected),
             WakeReason::Connected(Err(reason)) => {
-                // One line for each outage.
+                // Log only once per outage.
                 if self.attempts == 1 {
-                    warn!(reason, "the broker is not reachable; retrying");
+                    warn!(reason, "the broker is unreachable; retrying");
                 }
                 self.connection.connect_failed(&reason, now);
                 self.broker = Broker::Disconnected;
@@ -237,7 +239,7 @@ impl Relay {
                 if let publishes @ 1.. = self.connection.entrusted_publishes() {
                     warn!(
                         publishes,
-                        "waiting for the broker to accept publishes; they are lost if the grace period of the pod ends first"
+                        "waiting for the broker to accept publishes; they will be lost if the pod's grace period ends first"
                     );
                 }
             }
@@ -260,7 +262,7 @@ impl Relay {
                 application.is_held = !connection.reads_application(output);
             }
             SocketEvent::Lost(error) => {
-                debug!(%error, "the application has closed its socket");
+                debug!(%error, "the application closed its socket");
                 self.application = None;
                 self.output.application.clear();
                 self.connection.application_left(&mut self.output);
@@ -284,7 +286,7 @@ impl Relay {
             }
             SocketEvent::Lost(error) => {
                 let reason = match error.kind() {
-                    ErrorKind::UnexpectedEof => "the broker has closed its socket".into(),
+                    ErrorKind::UnexpectedEof => "the broker closed its socket".into(),
                     _ => error.to_string(),
                 };
                 self.output.close_broker.get_or_insert(reason);
@@ -292,7 +294,7 @@ impl Relay {
         }
     }
 
-    /// Handles bytes of the application that were received before the state machine stopped reading.
+    /// Processes application data that was left over when the state machine paused reading.
     fn resume(&mut self) {
         if let Some(application) = &mut self.application
             && application.is_held
@@ -308,8 +310,8 @@ impl Relay {
         }
     }
 
-    /// Opens and closes the connection to the broker as the state machine needs it, and writes the
-    /// log.
+    /// Acts on the state machine's output: logs its warnings, and opens or closes broker
+    /// connections as needed.
     fn follow_up(&mut self) {
         for notice in self.output.notices.drain(..) {
             warn!("{notice}");
@@ -318,14 +320,15 @@ impl Relay {
             self.application = None;
         }
         if self.application.is_none() {
-            // Unread output would stop the confirms for the application's last publishes.
+            // Discard output that nobody will read, or backpressure would hold up the confirms for
+            // the last publishes.
             self.output.application.clear();
         }
         if let Some(reason) = self.output.close_broker.take() {
             self.close_broker(&reason);
         }
-        // Not when the connection opens: a broker that closes it at once would get attempts without
-        // a pause.
+        // Reset the backoff only after a full restore. Otherwise a broker that accepts and
+        // immediately closes connections would be retried in a tight loop.
         if self.connection.is_restored() {
             self.attempts = 0;
         }
@@ -339,7 +342,9 @@ impl Relay {
         if !self.connection.needs_replacement() {
             self.replacement = None;
         } else if self.replacement.is_none() {
-            warn!("the broker is silent; waiting until it continues or another one answers");
+            warn!(
+                "the broker is unresponsive; waiting for it to recover or for another node to take over"
+            );
             let connecting = connect_replacement(Arc::clone(&self.shared));
             self.replacement = Some(Replacement::Connecting(Box::pin(connecting)));
         }
@@ -349,7 +354,7 @@ impl Relay {
         let now = millis_since(self.shared.started);
         self.connection
             .broker_connected(&connected.token, now, &mut self.output);
-        // `Upstream::connect` has sent the protocol header.
+        // `Upstream::connect` has already sent the protocol header.
         self.output.broker.remove(PROTOCOL_HEADER.len());
         self.broker = Broker::Connected(Peer::new(connected.stream));
     }
@@ -358,23 +363,20 @@ impl Relay {
         if let Broker::Connected(mut broker) =
             std::mem::replace(&mut self.broker, Broker::Disconnected)
         {
-            // The broker may still accept `connection.close-ok`.
+            // Make a best-effort attempt to send a pending `connection.close-ok`.
             broker.socket.write_now(self.output.broker.first());
         }
         let now = millis_since(self.shared.started);
         self.connection.broker_lost(now, &mut self.output);
         if self.connection.needs_broker() && self.attempts <= 1 {
-            info!(
-                reason,
-                "the connection to the broker has ended; connecting again"
-            );
+            info!(reason, "lost the connection to the broker; reconnecting");
             if self.attempts == 0 && self.connection.has_temporary_queues() {
-                warn!("the temporary queues of the application may have lost their messages");
+                warn!("messages in the application's temporary queues may have been lost");
             }
         }
     }
 
-    /// Connects to the broker after a pause that grows with each failure.
+    /// Connects to the broker with exponential backoff.
     fn connect(&mut self) -> BoxFuture<'static, Result<Connected, String>> {
         let pause = if self.connection.is_refused() {
             REFUSED_PAUSE
@@ -407,7 +409,7 @@ async fn wait_for_replacement(replacement: Option<&mut Replacement>) -> WakeReas
     }
 }
 
-/// Opens connections until a broker answers one.
+/// Keeps connecting until a broker answers.
 async fn connect_replacement(shared: Arc<Shared>) -> Connected {
     let mut attempts = 0;
     loop {
@@ -419,14 +421,14 @@ async fn connect_replacement(shared: Arc<Shared>) -> Connected {
     }
 }
 
-/// Returns the pause before an attempt to connect. Half of it is random, so that many sidecars do
-/// not come back at the same moment.
+/// Returns the backoff before a connection attempt. Half of it is jitter, so that sidecars don't
+/// all reconnect at once.
 fn pause_before(attempts: u32, random: u128) -> Duration {
     if attempts == 0 {
         return Duration::ZERO;
     }
     let pause = (FIRST_PAUSE * 2_u32.saturating_pow(attempts - 1)).min(LONGEST_PAUSE);
-    // The remainder is below 1,000.
+    // The cast is lossless because the remainder is below 1,000.
     pause / 2 + pause * (random % 1_000) as u32 / 2_000
 }
 

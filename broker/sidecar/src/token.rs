@@ -1,4 +1,4 @@
-//! The ServiceAccount token of the pod.
+//! Reads the pod's ServiceAccount token and watches for renewals.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use tokio::sync::watch;
 use tracing::warn;
 use warren_platform::blocking;
 
-/// Time between two looks at the file. Kubernetes renews a token long before it expires.
+/// How often to reread the token file. Kubernetes renews a token long before it expires.
 const INTERVAL: Duration = Duration::from_secs(30);
 
-/// The token in a file that Kubernetes renews.
+/// A token file that Kubernetes renews periodically.
 #[derive(Debug, Clone)]
 pub(crate) struct Token {
     path: Arc<Path>,
@@ -27,7 +27,7 @@ struct Claims {
 }
 
 impl Token {
-    /// Reads the file now, and again when Kubernetes may have renewed it.
+    /// Reads the file and spawns a task that polls it for renewals.
     pub(crate) fn follow(path: PathBuf) -> Self {
         let path: Arc<Path> = path.into();
         let (sender, current) = watch::channel(read(&path).unwrap_or_default());
@@ -40,7 +40,7 @@ impl Token {
                 tokio::time::sleep(INTERVAL).await;
                 let path = Arc::clone(&path);
                 let Ok(Ok(token)) = blocking::run(move || read(&path)).await else {
-                    warn!("cannot read the pod's token; the sidecar uses the last one");
+                    warn!("failed to reread the pod's token; continuing with the previous one");
                     continue;
                 };
                 sender.send_if_modified(|current| {
@@ -59,7 +59,7 @@ impl Token {
         let read = blocking::run(move || read(&path)).await;
         read.map_err(|error| error.to_string())?.map_err(|error| {
             format!(
-                "cannot read the pod's token in {}: {error}",
+                "failed to read the pod's token from {}: {error}",
                 self.path.display()
             )
         })
@@ -70,7 +70,7 @@ impl Token {
         self.current.clone()
     }
 
-    /// Returns the message for a login that the broker refuses.
+    /// Returns the error text to show when the broker rejects this token.
     pub(crate) fn login_refused(&self, upstream: &str) -> String {
         let mut labels = upstream.split('.');
         let queue = labels.next().unwrap_or(upstream);
@@ -82,14 +82,14 @@ impl Token {
         };
         match service_account(&self.current.borrow()) {
             Some((namespace, name)) if home.is_some_and(|home| home != namespace) => format!(
-                "the MessageQueue {queue} does not admit the ServiceAccount {name} of the namespace {namespace}; check its QueueAccess, \
+                "MessageQueue {queue} denied access to ServiceAccount {name} in namespace {namespace}; check its QueueAccess, \
                  or restart the pod if the account was deleted"
             ),
             Some((namespace, name)) => format!(
-                "the MessageQueue {queue} does not admit the ServiceAccount {name} of the namespace {namespace}; add it to spec.auth.serviceAccounts"
+                "MessageQueue {queue} denied access to ServiceAccount {name} in namespace {namespace}; add it to spec.auth.serviceAccounts"
             ),
             None => format!(
-                "the MessageQueue {queue} does not admit the pod's ServiceAccount; add it to spec.auth.serviceAccounts"
+                "MessageQueue {queue} denied access to the pod's ServiceAccount; add it to spec.auth.serviceAccounts"
             ),
         }
     }
@@ -99,7 +99,8 @@ fn read(path: &Path) -> std::io::Result<Arc<[u8]>> {
     Ok(std::fs::read(path)?.trim_ascii_end().into())
 }
 
-/// Returns namespace and name of the ServiceAccount. The broker verifies the token, not the sidecar.
+/// Extracts the ServiceAccount's namespace and name without verifying the token, which is the
+/// broker's job.
 fn service_account(token: &[u8]) -> Option<(String, String)> {
     let claims = token.split(|byte| *byte == b'.').nth(1)?;
     let claims = BASE64_URL_SAFE_NO_PAD.decode(claims).ok()?;

@@ -1,4 +1,4 @@
-//! Connections to the broker.
+//! Opens TLS connections to the broker.
 
 use std::io;
 use std::path::PathBuf;
@@ -21,16 +21,16 @@ use warren_sidecar_protocol::limits::FRAME_MAX;
 
 use crate::token::Token;
 
-/// The time for TCP, TLS and the first answer of the broker.
+/// Timeout covering the TCP and TLS handshakes and the broker's first response.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The time for each further attempt beside a slow one.
+/// Timeout for each extra attempt that races a slow first one.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The operator puts this file next to the CA file if the broker's certificate has only a public name.
 const SERVER_NAME_FILE: &str = "server-name";
 
-/// Limits threads that read the CA file.
+/// Limits the number of blocking threads reading the CA file.
 static CA_READS: Semaphore = Semaphore::const_new(4);
 
 /// Address and credentials for the broker.
@@ -40,7 +40,7 @@ pub(crate) struct Upstream {
     ca: PathBuf,
     tls: Arc<Mutex<Option<TlsSettings>>>,
     token: Token,
-    /// What the broker announced in its last greeting.
+    /// The version that the broker announced in its last `connection.start`.
     rabbitmq_version: watch::Sender<Option<RabbitMqVersion>>,
 }
 
@@ -52,7 +52,8 @@ struct TlsSettings {
     config: Arc<ClientConfig>,
 }
 
-/// A new connection with the token for its login. The protocol header is sent, and the answer of the broker is unread.
+/// A new broker connection and the token to log in with. The protocol header has been sent, and the
+/// broker's response is waiting to be read.
 pub(crate) struct Connected {
     pub(crate) stream: Box<TlsStream<TcpStream>>,
     pub(crate) token: Arc<[u8]>,
@@ -69,8 +70,9 @@ impl Upstream {
         }
     }
 
-    /// Returns the RabbitMQ version that the broker announces. Asks the broker if it has never answered, and returns the
-    /// default if it doesn't answer now, because applications may start first.
+    /// Returns the RabbitMQ version that the broker announces, connecting to find out if it isn't
+    /// known yet. Falls back to the default if the broker doesn't respond, because applications may
+    /// start before it.
     pub(crate) async fn rabbitmq_version(&self) -> RabbitMqVersion {
         if self.rabbitmq_version.borrow().is_none() {
             let _ = timeout(SHORT_TIMEOUT, self.connect_without_limit()).await;
@@ -83,10 +85,11 @@ impl Upstream {
         self.token.renewals()
     }
 
-    /// Connects to the broker. The error is a sentence for the application and the log.
+    /// Connects to the broker. The error text is suitable for both the application and the logs.
     ///
-    /// A Service leads to the pod of a failed machine for a while, and the broker waits only 10 seconds for claims. So if the first
-    /// attempt is slow, short ones run beside it. The first one continues, because the network or the broker may just be slow.
+    /// A Service keeps routing to a pod on a failed machine for a while, but the broker only waits
+    /// 10 seconds for consumers to resume. So if the first attempt is slow, short extra attempts
+    /// race it. The first one keeps going in case the network or the broker is merely slow.
     pub(crate) async fn connect(&self) -> Result<Connected, String> {
         let result = tokio::select! {
             result = timeout(CONNECT_TIMEOUT, self.connect_without_limit()) => result,
@@ -95,7 +98,7 @@ impl Upstream {
         result.unwrap_or_else(|_| {
             let address = &self.address;
             Err(format!(
-                "{address} does not answer within {} s",
+                "{address} did not respond within {} s",
                 CONNECT_TIMEOUT.as_secs()
             ))
         })
@@ -123,21 +126,23 @@ impl Upstream {
         let token = self.token.read().await?;
         let (config, server_name) = self.tls_config().await?;
         let name = server_name.unwrap_or(host);
-        let name = ServerName::try_from(name.clone())
-            .map_err(|_| format!("cannot verify {address}, because '{name}' is not a host name"))?;
+        let name = ServerName::try_from(name.clone()).map_err(|_| {
+            format!("cannot verify the certificate of {address}: '{name}' is not a valid host name")
+        })?;
         let stream = TcpStream::connect(&**address)
             .await
             .map_err(|error| format!("cannot connect to {address}: {error}"))?;
-        // Small frames must not wait for the acknowledgement of earlier ones.
+        // Disable Nagle's algorithm so that small frames aren't delayed.
         let _ = stream.set_nodelay(true);
         let mut stream = TlsConnector::from(config)
             .connect(name, stream)
             .await
             .map_err(|error| format!("the TLS handshake with {address} failed: {error}"))?;
-        // A leader that has paused its clients still completes TLS handshakes.
-        let greeting = wait_for_greeting(&mut stream)
-            .await
-            .map_err(|error| format!("{address} has not begun the AMQP handshake: {error}"))?;
+        // A leader that has paused its clients still completes TLS handshakes, so wait for an AMQP
+        // response too.
+        let greeting = wait_for_greeting(&mut stream).await.map_err(|error| {
+            format!("failed to start the AMQP handshake with {address}: {error}")
+        })?;
         let version = announced_version(greeting).unwrap_or_default();
         self.rabbitmq_version.send_replace(Some(version));
         Ok(Connected {
@@ -146,7 +151,8 @@ impl Upstream {
         })
     }
 
-    /// Returns the TLS settings, and the name to verify if that is not the broker's host.
+    /// Returns the TLS settings, and the server name to verify if it differs from the broker's
+    /// host.
     async fn tls_config(&self) -> Result<(Arc<ClientConfig>, Option<String>), String> {
         let ca = self.ca.clone();
         let tls = Arc::clone(&self.tls);
@@ -162,7 +168,7 @@ impl Upstream {
     }
 }
 
-/// Sends the protocol header, and returns the start of the answer without consuming it.
+/// Sends the protocol header and peeks at the start of the response.
 async fn wait_for_greeting(stream: &mut TlsStream<TcpStream>) -> io::Result<&[u8]> {
     stream.write_all(&PROTOCOL_HEADER).await?;
     stream.flush().await?;
@@ -184,8 +190,8 @@ fn announced_version(greeting: &[u8]) -> Option<RabbitMqVersion> {
     RabbitMqVersion::announced_in(start.server_properties)
 }
 
-/// Returns the last settings, or new ones if the CA file has changed. The kubelet removes the file while its ConfigMap is deleted,
-/// so a missing one is no change.
+/// Returns the cached TLS config, rebuilding it if the CA file has changed. A missing file doesn't
+/// count as a change, because the kubelet removes it while its ConfigMap is deleted.
 fn current_config(
     file: PathBuf,
     tls: &Mutex<Option<TlsSettings>>,

@@ -141,7 +141,7 @@ impl Source {
     ) -> anyhow::Result<()> {
         let runtime = tokio::runtime::Runtime::new().context("cannot start threads")?;
         let result = runtime.block_on(work).map_err(|error| {
-            let what = format!("the backup cannot be {verb}");
+            let what = format!("the backup could not be {verb}");
             CommandError::new(&what, 1, with_causes(&error), ERRORS)
         })?;
         print(&self.output, &json!(result))

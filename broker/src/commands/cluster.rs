@@ -14,18 +14,19 @@ use warren_cli::stdout;
 use warren_node::cluster::{NodeAnswer, NodeRequest, recover_cluster};
 
 const RECOVER_EXAMPLES: &str = "\
-Use this command only if most nodes of the cluster are lost forever, so that the others cannot elect a leader. Run it on \
-the remaining node with the newest log (`warren cluster inspect`). Confirmed messages that only the lost nodes had are gone.
+Use this command only if a majority of the cluster's nodes are permanently lost, so that the rest cannot elect a leader. \
+Run it on the remaining node with the newest message log (see `warren cluster inspect`). Confirmed messages that were \
+stored only on the lost nodes cannot be recovered.
 
-A running node first asks the other nodes, and refuses if the cluster has a leader or may still elect one. It then restarts \
-itself, and the command waits until it leads. For a stopped node, the command cannot check this.
+A running node first checks with the other nodes, and refuses if the cluster has a leader or may still elect one. It \
+then restarts, and the command waits until it has become the leader. These checks are skipped if the node is stopped.
 
-All other nodes need empty data directories afterwards.
+Afterwards, start all other nodes with empty data directories.
 
 Example:
   warren cluster recover --data-dir /var/lib/warren --accept-loss";
 
-const NOT_RECOVERED: &str = "the cluster is not recovered";
+const NOT_RECOVERED: &str = "cannot recover the cluster";
 
 /// Time for a running node to recover and to lead. It reads its log twice meanwhile.
 const RECOVERY_TIMEOUT: Duration = Duration::from_mins(10);
@@ -79,10 +80,10 @@ impl Inspect {
     fn run(&self) -> anyhow::Result<()> {
         let directory = self.data_directory.path()?;
         let Some(NodeAnswer { survey, .. }) = NodeRequest::Survey.send(&directory)? else {
-            let why = format!("no node of a cluster runs in {}", directory.display());
-            let hint = "name the data directory with --data-dir. For a stopped node, use `warren log inspect`";
+            let why = format!("no cluster node is running in {}", directory.display());
+            let hint = "specify the data directory with --data-dir. For a stopped node, use `warren log inspect`";
             return Err(
-                CommandError::new("the nodes cannot be asked", NOT_REACHABLE, why, hint).into(),
+                CommandError::new("cannot inspect the cluster", NOT_REACHABLE, why, hint).into(),
             );
         };
         let text = match self.output.format() {
@@ -111,23 +112,23 @@ impl Recover {
                 survey,
                 ..
             }) => {
-                let hint = format!("the nodes have answered: {survey}");
+                let hint = format!("the nodes reported: {survey}");
                 return Err(CommandError::new(NOT_RECOVERED, CONFLICT, why, &hint).into());
             }
             Some(accepted) => wait_for_recovery(&directory, accepted.process)?,
             None => recover_cluster(&directory).map_err(|error| {
-                let hint = "name the data directory of the remaining node with --data-dir";
+                let hint = "specify the remaining node's data directory with --data-dir";
                 CommandError::new(NOT_RECOVERED, 1, format!("{error:#}"), hint)
             })?,
         }
-        let text = "this node is the only member of the cluster now; start the other nodes with empty data directories\n";
+        let text = "this node is now the only member of the cluster; start the other nodes with empty data directories\n";
         Ok(stdout::print(text.as_bytes())?)
     }
 }
 
 /// Waits until the node in `directory` has recovered and leads. `process`: the process that has accepted the request.
 fn wait_for_recovery(directory: &Path, process: u128) -> Result<(), CommandError> {
-    const HINT: &str = "read the log of the node";
+    const HINT: &str = "check the node's logs";
     let begin = Instant::now();
     while begin.elapsed() < RECOVERY_TIMEOUT {
         thread::sleep(POLL_INTERVAL);
@@ -145,7 +146,7 @@ fn wait_for_recovery(directory: &Path, process: u128) -> Result<(), CommandError
         if has_restarted && own.voters.contains(&own.node) {
             return Ok(());
         }
-        let why = "it has elected a leader meanwhile";
+        let why = "the cluster has elected a leader in the meantime";
         return Err(CommandError::new(
             NOT_RECOVERED,
             CONFLICT,
@@ -154,11 +155,11 @@ fn wait_for_recovery(directory: &Path, process: u128) -> Result<(), CommandError
         ));
     }
     let why = format!(
-        "the node does not lead after {} s",
+        "the node did not become the leader within {} s",
         RECOVERY_TIMEOUT.as_secs()
     );
     Err(CommandError::new(
-        "the recovery has not ended",
+        "timed out waiting for the recovery",
         TIMEOUT,
         why,
         HINT,

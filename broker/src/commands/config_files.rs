@@ -82,7 +82,7 @@ fn secret(key: &'static str, path: &Path, invalid: &mut InvalidSettings) {
     if let Err(error) = check_secret_file(path) {
         invalid.add(
             key,
-            format!("{error}; name an existing file that the broker can read"),
+            format!("{error}; specify an existing file that the broker can read"),
         );
     }
 }
@@ -92,7 +92,7 @@ fn authorities(key: &'static str, path: Option<&Path>, invalid: &mut InvalidSett
     if let Some(Err(error)) = path.map(check_authorities) {
         invalid.add(
             key,
-            format!("{error}; name a PEM file with CA certificates"),
+            format!("{error}; specify a PEM file with CA certificates"),
         );
     }
 }

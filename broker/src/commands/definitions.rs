@@ -29,7 +29,7 @@ impl DefinitionsCommand {
 }
 
 fn check(file: &Path) -> Result<(), CommandError> {
-    let purpose = "the definitions cannot be checked";
+    let purpose = "cannot check the definitions";
     let skipped = if file.is_dir() {
         warren_definitions::check_files(file).map_err(|error| error.to_string())
     } else {
@@ -48,7 +48,7 @@ fn check(file: &Path) -> Result<(), CommandError> {
         let reason = format!("invalid entries: {errors}");
         let hint = "correct them, or remove them from the file";
         return Err(CommandError::new(
-            "the definitions are incomplete",
+            "some definitions would be skipped",
             1,
             reason,
             hint,

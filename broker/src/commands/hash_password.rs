@@ -7,13 +7,13 @@ use warren_cli::stdout;
 use warren_node::authentication::password_hash;
 
 pub(super) const EXAMPLES: &str =
-    "Example:\n  warren hash-password < password.txt\n\nA line end after the password is ignored.";
+    "Example:\n  warren hash-password < password.txt\n\nA newline after the password is ignored.";
 
 pub(super) fn run() -> anyhow::Result<()> {
     let mut password = Vec::new();
     std::io::stdin()
         .read_to_end(&mut password)
-        .context("the password cannot be read from standard input")?;
+        .context("cannot read the password from standard input")?;
     while matches!(password.last(), Some(b'\n' | b'\r')) {
         password.pop();
     }

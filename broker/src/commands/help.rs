@@ -30,7 +30,7 @@ const GROUPS: &[(&str, &[&str])] = &[
 ];
 
 const END: &str = "\
-`warren COMMAND --help` has the flags and examples of a command.
+Run `warren COMMAND --help` for a command's flags and examples.
 RabbitMQ's tools work too, for example `warren rabbitmqctl set_policy …` and `warren rabbitmqadmin …`.";
 
 /// Lets the help of `root` list its subcommands in groups, each with its first sentence.
@@ -55,7 +55,7 @@ pub(super) fn with_hint(mut error: Error) -> Error {
         return error;
     };
     let hint = if matches!(name.rsplit(['/', '.']).next(), Some("sh" | "bash")) {
-        "scripts need the container image with the tag -alpine; see docs/guides/replace-the-rabbitmq-image.md"
+        "scripts need the -alpine variant of the container image; see docs/guides/replace-the-rabbitmq-image.md"
             .to_owned()
     } else if name.contains('_') && rabbitmq::is_control_command(name) {
         format!("run `warren rabbitmqctl {name}`")

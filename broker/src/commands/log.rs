@@ -19,21 +19,21 @@ Examples:
   warren log inspect --data-dir /var/lib/warren
   warren log inspect -o json
 
-The command only reads, so the node may be running.
+This command is read-only, so it is safe to use while the node is running.
 
-Exit codes: 0 the log is undamaged, 1 data is damaged or missing, 2 usage, 3 no log found, 4 another version wrote the log, \
-5 access refused.";
+Exit codes: 0 the log is intact, 1 data is corrupt or missing, 2 usage, 3 no log found, 4 another version wrote the log, \
+5 access denied.";
 
 const EXPORT_EXAMPLES: &str = "\
 Examples:
   warren log export set-aside-1201-1400-term-3 --data-dir /var/lib/warren
 
-The command only reads, so the node may be running.
+This command is read-only, so it is safe to use while the node is running.
 
 Exit codes: 0 success, 1 some records are unreadable, 2 usage, 3 no such records, 4 another version wrote them, \
-5 access refused.";
+5 access denied.";
 
-const WHAT: &str = "the log cannot be inspected";
+const WHAT: &str = "cannot inspect the message log";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum LogCommand {
@@ -78,11 +78,11 @@ impl Export {
         let names = set_aside_names(&files).map_err(|error| missing(&directory, &error))?;
         if !names.contains(&self.name) {
             let why = format!(
-                "{} has no records named {:?}",
+                "{} has no quarantined records named {:?}",
                 directory.display(),
                 self.name
             );
-            let hint = "`warren log inspect` prints the names";
+            let hint = "run `warren log inspect` to list the names";
             return Err(CommandError::new("no messages were exported", 3, why, hint).into());
         }
         let mut printed = Ok(());
@@ -96,7 +96,7 @@ impl Export {
         if skipped == 0 {
             return Ok(());
         }
-        let why = format!("{skipped} records are damaged or have another format");
+        let why = format!("{skipped} records are corrupt or in an unsupported format");
         let hint = "the output contains the messages of all other records";
         Err(CommandError::new("some messages are unreadable", 1, why, hint).into())
     }
@@ -117,26 +117,35 @@ impl Inspect {
         if found.fault_count == 0 {
             return Ok(());
         }
-        let why = format!("{} places are damaged or missing", found.fault_count);
-        let hint = "copy the data directory, then start the node: it repairs the log, or continues without the damaged records";
-        Err(CommandError::new("the log is damaged", 1, why, hint).into())
+        let why = format!("corrupt or missing sections: {}", found.fault_count);
+        let hint = "back up the data directory, then start the node: it will repair the message log, or continue without the \
+            corrupt records";
+        Err(CommandError::new("the message log is corrupt", 1, why, hint).into())
     }
 }
 
 fn missing(directory: &Path, error: &io::Error) -> CommandError {
-    let why = format!("cannot read the log in {}: {error}", directory.display());
+    let why = format!(
+        "cannot read the message log in {}: {error}",
+        directory.display()
+    );
     if error.kind() == io::ErrorKind::NotFound {
         let hint =
-            "set --data-dir to the data directory of the node, which contains the directory `log`";
+            "set --data-dir to the node's data directory, which contains the `log` directory";
         return CommandError::new(WHAT, 3, why, hint);
     }
-    CommandError::new(WHAT, 5, why, "run the command as the user of the node")
+    CommandError::new(
+        WHAT,
+        5,
+        why,
+        "run the command as the user that the node runs as",
+    )
 }
 
 fn unreadable(error: OpenError) -> CommandError {
     let (code, hint) = match error {
-        OpenError::Version { .. } => (4, "use the version of warren that wrote the log"),
-        _ => (5, "run the command as the user of the node"),
+        OpenError::Version { .. } => (4, "use the version of warren that wrote the message log"),
+        _ => (5, "run the command as the user that the node runs as"),
     };
     CommandError::new(WHAT, code, error, hint)
 }
@@ -151,14 +160,14 @@ fn text(directory: &Path, found: &Inspection, set_aside: &[String]) -> String {
         count => count.to_string(),
     };
     let mut text = format!(
-        "directory  {}\nend        {end}\ndamage     {damage}\n",
+        "directory  {}\nend        {end}\ncorruption {damage}\n",
         directory.display()
     );
     for fault in &found.faults {
         text += &format!("  {} at {}: {}\n", fault.file, fault.offset, fault.reason);
     }
     for name in set_aside {
-        text += &format!("set aside  {name}\n");
+        text += &format!("quarantine {name}\n");
     }
     text
 }
@@ -169,7 +178,7 @@ fn end_text(tail: &Tail) -> String {
         text += &format!(", after record {last}");
     }
     if tail.torn > 0 {
-        text += &format!("; a crash has interrupted the write of {} more", tail.torn);
+        text += &format!("; a crash interrupted the write of {} more", tail.torn);
     }
     text
 }

@@ -28,7 +28,7 @@ Examples:
   warren serve --data-dir /tmp/warren --amqp 5673 --management 15673 --metrics 15693
   warren serve --set log.segment_bytes=4194304
 
-The variable WARREN_DEFAULTS selects the defaults: host (default) or container, which listens on all addresses and keeps its \
+The WARREN_DEFAULTS variable selects the defaults: host (default) or container, which listens on all addresses and keeps its \
 data in /var/lib/warren. docs/reference/configuration.md describes all settings, and docs/reference/definitions.md contains an example file.";
 
 /// Memory limit up to which the allocator returns freed memory at once, in bytes. This takes a third of the
@@ -156,8 +156,7 @@ async fn restart_unless_stopped(
 
 /// Adds the remedy to [`HasOtherNodes`]. The operator recognises this error by its exit code.
 fn missing_nodes(error: &anyhow::Error) -> CommandError {
-    let hint =
-        "list them in cluster.nodes. In a MessageQueue, set spec.replicas to the earlier number";
+    let hint = "list the other nodes in cluster.nodes. For a MessageQueue, set spec.replicas back to its previous value";
     CommandError::new(
         "the node cannot start",
         CONFLICT,
@@ -199,7 +198,7 @@ async fn force_exit(grace: Duration, mut signals: StopSignals) {
     };
     error!(
         code,
-        "ending at once; messages without a durable acknowledgement will be delivered again"
+        "exiting immediately; messages without a durable acknowledgement will be redelivered"
     );
     logging::flush();
     std::process::exit(code);

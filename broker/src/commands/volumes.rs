@@ -88,14 +88,14 @@ fn check_other_data(volume: &Path, data_dir: &Path) -> Result<(), CommandError> 
                 other.display()
             ),
             // Either directory can be in the anonymous volume of the image, which the next container lacks.
-            "set WARREN_DATA_DIR to a directory in your own volume; outside it, the data ends with the container. If that is \
-             not the earlier directory, move its files there first",
+            "set WARREN_DATA_DIR to a directory in your own volume, because data outside it is lost with the container. If \
+             you choose a different directory than before, move the existing files there first",
         ));
     }
     warn!(
         unused = %other.display(),
         used = %data_dir.display(),
-        "the container has another data directory of Warren. To serve its messages instead, name it in WARREN_DATA_DIR"
+        "the container has another Warren data directory. To serve its messages instead, set WARREN_DATA_DIR to it"
     );
     Ok(())
 }
@@ -152,7 +152,8 @@ fn report_temporary_storage(data_dir: &Path) {
     if file_system.is_some_and(|found| TEMPORARY_FILE_SYSTEMS.contains(&found.f_type)) {
         warn!(
             directory = %data_dir.display(),
-            "the data directory is not in a persistent volume, so messages and definitions end with this container"
+            "the data directory is not in a persistent volume, so messages and definitions will be lost when this container \
+             is removed"
         );
     }
 }
@@ -167,8 +168,8 @@ fn report_rabbitmq_data(data_dir: &Path) {
     if let Some(data) = directories.next() {
         warn!(
             directory = %data.path().display(),
-            "the volume has a directory for messages and definitions of RabbitMQ. This broker does not read or change them, so \
-             it also lacks the users of RabbitMQ. To move them, see docs/guides/migrate-from-rabbitmq.md"
+            "the volume contains a RabbitMQ data directory. Warren does not read or change it, so RabbitMQ's messages, \
+             definitions and users are not available. To migrate them, see docs/guides/migrate-from-rabbitmq.md"
         );
     }
 }

@@ -1,8 +1,8 @@
-//! Access to the files of a log for a backup, and to a restored copy of them.
+//! File-level access to a log, for taking backups and adopting restored ones.
 //!
-//! A backup copies the checkpoint and the bytes of the segments up to a committed record. Nodes of a cluster have
-//! the same records at the same places, but their headers differ in `synced_upto`. So a copy may continue with the
-//! bytes of another node only between two records.
+//! A backup copies the checkpoint and the raw segment bytes up to a committed record. All nodes
+//! store the same records at the same offsets, but the record headers differ in `synced_upto`, so a
+//! backup may switch to another node only at a record boundary.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -19,25 +19,26 @@ use crate::segment::{
     Kind, LogEnd, LogPoint, Position, SEGMENT_HEADER_LEN, Segment, SegmentHeader, SegmentReader,
 };
 
-/// The files from which a log would be opened now. Holding this value does not keep any segment.
+/// The files that recovery would need if the log were opened now. This value does not prevent
+/// segments from being deleted.
 pub struct RecoveryFiles<D: Disk> {
-    /// The checkpoint. `None`: the log has none yet.
+    /// The checkpoint file, or `None` if the log has no checkpoint yet.
     pub checkpoint: Option<LogFile<D>>,
-    /// Number of the checkpoint, or 0.
+    /// The checkpoint's number, or 0 if there is no checkpoint.
     pub number: u64,
-    /// The log needs all records from here on.
+    /// Where replay starts. Every record from here on is needed.
     pub replay_from: LogEnd,
-    /// Earlier segments with live records.
+    /// Segments before `replay_from` that still hold live records.
     pub retained: BTreeSet<u32>,
     /// See [`lost_segments`].
     pub lost_segments: u32,
 }
 
 impl<D: Disk> Retention<D> {
-    /// Returns the checkpoint with the segments that it needs.
+    /// Returns the current checkpoint and the segments it depends on.
     ///
     /// # Errors
-    /// The disk fails, or the head of the checkpoint is damaged.
+    /// A disk operation fails, or the head of the checkpoint is corrupt.
     pub fn recovery_files(&self) -> Result<RecoveryFiles<D>, OpenError> {
         let checkpoints = self.directory().checkpoints();
         let mut files = RecoveryFiles {
@@ -68,10 +69,11 @@ impl<D: Disk> Retention<D> {
         }
     }
 
-    /// Returns the damaged records that overlap these bytes of a segment. A deleted segment has none.
+    /// Returns the ranges of corrupt records that overlap `bytes`. Empty if the segment was
+    /// deleted.
     ///
     /// # Errors
-    /// The disk fails.
+    /// A disk operation fails.
     pub fn damaged_ranges(
         &self,
         segment: u32,
@@ -80,14 +82,16 @@ impl<D: Disk> Retention<D> {
         if self.are_intact_records(segment, bytes.clone()) {
             return Ok(Vec::new());
         }
-        // Intact bytes also fail that test if they do not begin with a record, so the whole segment decides.
+        // The quick check also fails if `bytes` doesn't start at a record boundary, so scan the
+        // whole segment to be sure.
         let reader = LogReader::new(Arc::clone(self.directory()));
         let mut parts = reader.damaged_parts(segment)?;
         parts.retain(|part| part.start < bytes.end && bytes.start < part.end);
         Ok(parts.iter().map(|part| part.start..part.end).collect())
     }
 
-    /// Returns whether these bytes of a segment are records that match their checksums.
+    /// Returns whether `bytes` starts at a record boundary and holds only records with valid
+    /// checksums.
     fn are_intact_records(&self, segment: u32, bytes: Range<u32>) -> bool {
         let Some(segment) = self.directory().segment(segment) else {
             return false;
@@ -107,7 +111,7 @@ impl<D: Disk> Retention<D> {
     /// Returns bytes of a segment's file without verifying them.
     ///
     /// # Errors
-    /// The segment was deleted, or the disk fails.
+    /// The segment was deleted, or a disk operation fails.
     pub fn read_bytes(&self, position: Position) -> Result<Vec<u8>, ReadError> {
         let segment = position.segment;
         let found = self
@@ -121,11 +125,12 @@ impl<D: Disk> Retention<D> {
         Ok(bytes)
     }
 
-    /// Returns a checksum of the records of one segment up to `end`. It is the same on all nodes of a cluster, and
-    /// differs between copies of a volume that were continued separately. `None`: the segment was deleted.
+    /// Returns a checksum over the records of `end.segment` up to `end`, or `None` if the segment
+    /// was deleted. The digest is the same on all nodes of a cluster, but differs between diverged
+    /// timelines.
     ///
     /// # Errors
-    /// The disk fails.
+    /// A disk operation fails.
     pub fn digest(&self, end: LogPoint) -> Result<Option<u32>, OpenError> {
         let Some(segment) = self.directory().segment(end.segment) else {
             return Ok(None);
@@ -134,10 +139,11 @@ impl<D: Disk> Retention<D> {
     }
 }
 
-/// Returns the number of segments with live records that a log had lost before its checkpoint. It opens without them.
+/// Returns how many segments with live records were already lost when the checkpoint was written.
+/// Recovery does not expect those segments.
 ///
 /// # Errors
-/// The checkpoint is missing or cannot be read, or its head is damaged.
+/// The checkpoint is missing or cannot be read, or its head is corrupt.
 pub fn lost_segments<F: Files>(files: &F) -> Result<u32, OpenError> {
     Ok(CheckpointReader::open(files)?.head.lost_segments)
 }
@@ -145,7 +151,7 @@ pub fn lost_segments<F: Files>(files: &F) -> Result<u32, OpenError> {
 /// Like [`Retention::digest`], for the files of a log that is not open.
 ///
 /// # Errors
-/// The segment is missing or cannot be read, or its header is damaged.
+/// The segment is missing or cannot be read, or its header is corrupt.
 pub fn digest<F: Files>(files: &F, end: LogPoint) -> Result<u32, OpenError> {
     let (header, file) = read_header(files, end.segment)?;
     digest_of_segment(files, &Segment::new(&header, file), end.offset)
@@ -162,7 +168,7 @@ fn digest_of_segment<F: Files>(
     while offset < end
         && let Some(header) = reader.header(offset)?
     {
-        // The header's own checksum includes `synced_upto`, which differs between nodes.
+        // Leave out the header checksum: it covers `synced_upto`, which differs between nodes.
         for field in [header.id.term, header.id.index, header.crc_payload.into()] {
             digest = crc32c::crc32c_append(digest, &field.to_le_bytes());
         }
@@ -171,14 +177,16 @@ fn digest_of_segment<F: Files>(
     Ok(digest)
 }
 
-/// Gives the files of a log that is not open to another cluster. Call it again after a crash.
+/// Rewrites the cluster ID in the files of a closed log. Not atomic, so call it again after a
+/// crash.
 ///
 /// # Errors
-/// The disk fails, or the checkpoint or the header of a segment is damaged.
+/// A disk operation fails, or the checkpoint or the header of a segment is corrupt.
 pub fn change_owner<D: Disk>(disk: &D, cluster_id: u128) -> Result<(), OpenError> {
-    let names = disk
-        .list()
-        .map_err(LogError::io("list the files of", "the log directory"))?;
+    let names = disk.list().map_err(LogError::io(
+        "list the files of",
+        "the message log directory",
+    ))?;
     for seq in sequence_numbers(&names) {
         let (header, file) = read_header(disk, seq)?;
         let header = SegmentHeader {
@@ -193,7 +201,7 @@ pub fn change_owner<D: Disk>(disk: &D, cluster_id: u128) -> Result<(), OpenError
     Ok(())
 }
 
-/// Writes the whole checkpoint again, because each of its checksums depends on the head.
+/// Rewrites the whole checkpoint, because its checksums are chained starting from the head.
 fn change_owner_of_checkpoint<D: Disk>(disk: &D, cluster_id: u128) -> Result<(), OpenError> {
     let restored = checkpoint::read(disk)?;
     let head = Head {

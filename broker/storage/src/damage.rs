@@ -1,13 +1,14 @@
-//! Damage to records that were synced: the disk returns other bytes than the log has written.
+//! Detects and repairs corruption: synced data that reads back differently from how it was written.
 //!
-//! Checksums detect the damage, and only a second copy repairs it. The log never guesses bytes.
+//! Checksums detect corruption, and repairs always come from another copy. The log never guesses.
 //!
-//! - A record with valid checksums is damaged, too, if the log knows another term for its place.
-//! - A damaged copy of a segment's header is written again.
-//! - [`LogReader::damaged_parts`] finds damaged records in a segment. Other nodes of a cluster have the
-//!   same bytes at the same places, so one of them can [provide](LogReader::intact_records) the
-//!   records, and [`LogReader::replace`] writes them over the damaged ones.
-//! - Without another node, [recovery](crate::recovery) can skip the damaged records.
+//! - A record with valid checksums also counts as corrupt if the log expects a different term at
+//!   its offset.
+//! - A corrupt copy of a segment header is rewritten from the other copy.
+//! - [`LogReader::damaged_parts`] finds the corrupt records in a segment. All nodes store the same
+//!   records at the same offsets, so a peer can [provide](LogReader::intact_records) them, and
+//!   [`LogReader::replace`] writes them back in place.
+//! - If there is no peer, [recovery](crate::recovery) can skip the corrupt records.
 
 use std::io::IoSlice;
 use std::ops::Range;
@@ -27,34 +28,35 @@ use crate::segment::{
     SegmentReader, file_name,
 };
 
-/// The reason why a log has none of the records that another node asks for.
+/// Why a log can't supply any of the records that a peer requested for a repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Missing {
-    /// The log ends before the records, and may get them later.
+    /// The log hasn't reached these records yet, but may receive them later.
     Behind,
-    /// The checkpoint of the log contains the effect of the records, so the log does not need them.
+    /// The records are covered by this log's checkpoint, so it no longer needs them.
     Checkpointed,
-    /// The log is damaged at the same place.
+    /// This log is corrupt in the same range.
     Damaged,
-    /// The log has other records there, or not this segment.
+    /// The log holds different records in that range, or doesn't have the segment.
     Absent,
 }
 
 impl<D: Disk> LogReader<D> {
-    /// Verifies all records of a segment, and repairs its header. Returns the parts that are
-    /// damaged. A deleted segment has none. Reads the whole segment, so do not call this from async
-    /// tasks.
+    /// Verifies every record in a segment, repairs the segment header if needed, and returns the
+    /// corrupt ranges (none for a deleted segment). Blocks while it reads the whole segment, so do
+    /// not call it from async tasks.
     ///
     /// # Errors
-    /// The disk fails.
+    /// A disk operation fails.
     pub fn damaged_parts(&self, segment: u32) -> Result<Vec<DamagedPart>, LogError> {
         self.check_slowly(segment, |_| ())
     }
 
-    /// As [`Self::damaged_parts`], but calls `pause` with the length of each record in bytes.
+    /// Like [`Self::damaged_parts`], but calls `pause` with the length in bytes of each intact
+    /// record, so that the caller can throttle the scan.
     ///
     /// # Errors
-    /// The disk fails.
+    /// A disk operation fails.
     pub fn check_slowly(
         &self,
         segment: u32,
@@ -113,7 +115,8 @@ impl<D: Disk> LogReader<D> {
         Ok(parts)
     }
 
-    /// Returns the [`DamagedPart::last`] of a part that ends at `offset`, if the log or the segment ends there.
+    /// Returns the ID of the record that ends at `offset`, for [`DamagedPart::last`]. It is known
+    /// only at the end of the log or of the segment.
     fn known_last(&self, segment: &Segment<D::File>, offset: u32) -> Option<RecordId> {
         let written = self.directory().ends().written;
         if written.point == segment.point(offset) {
@@ -127,27 +130,31 @@ impl<D: Disk> LogReader<D> {
         Some(next.previous)
     }
 
-    /// Returns whether this log may get the records of a part later.
+    /// Returns whether this log has yet to catch up with `part`, and so may receive its records
+    /// later.
     pub fn is_before(&self, part: &DamagedPart) -> bool {
         let end = part.end_point();
         let written = self.directory().ends().written;
         if written.point < end {
             return true;
         }
-        // A log that ends with other records has to replace them.
+        // This log may end with conflicting records, which the leader has yet to replace.
         if written.point == end && part.last != Some(written.last) {
             return true;
         }
-        // Without ids, only the later segment shows that the records are equal, and this log can still get it.
+        // Without record IDs, only the later segment can prove that the records match, and this log
+        // may not have received it yet.
         match part.later_segment {
             Some((later, _)) => written.point.segment < later && !self.has_same_segment(part),
             None => false,
         }
     }
 
-    /// Returns whether this log has the same segment as a node that has deleted the next one after a checkpoint.
+    /// Returns whether this log's copy of the segment is known to match the requester's, when a
+    /// checkpoint has deleted the requester's following segment.
     ///
-    /// The segment of that node is committed. In the log of a former leader, it can end with other records.
+    /// The requester's segment is committed, but on a former leader the same segment can end with
+    /// different records.
     fn has_same_segment(&self, part: &DamagedPart) -> bool {
         let Some((later, previous)) = part.later_segment else {
             return false;
@@ -160,17 +167,17 @@ impl<D: Disk> LogReader<D> {
         {
             return true;
         }
-        // After a checkpoint of this log, its own segment is committed, too.
+        // If a checkpoint deleted one of these later segments here, our copy is committed too.
         [later, part.segment.saturating_add(1)]
             .into_iter()
             .any(|seq| seq < last && directory.segment(seq).is_none())
     }
 
-    /// Returns the records at this place for a node on whose disk they are damaged. Returns `None` if
-    /// this log does not have exactly these records, or has damaged ones.
+    /// Returns the records of `part`, so that a peer can repair its log. Returns `None` unless this
+    /// log holds exactly those records, all intact.
     ///
     /// # Errors
-    /// The disk fails.
+    /// A disk operation fails.
     pub fn intact_records(&self, part: &DamagedPart) -> Result<Option<Bytes>, LogError> {
         let Some(segment) = self.segment_of(part) else {
             return Ok(None);
@@ -185,18 +192,19 @@ impl<D: Disk> LogReader<D> {
         let Some(last) = last_of_intact(&segment, part, &records) else {
             return Ok(None);
         };
-        // Valid checksums are not sufficient, because a former leader can have other records at the same place.
+        // Valid checksums are not enough: a former leader may hold different records at the same
+        // offsets.
         let is_equal = self.has_same_segment(part)
             || part.last == Some(last)
             || (part.next.is_some() && part.next == record_at(&mut segment_reader, part.end)?);
         Ok(is_equal.then_some(records))
     }
 
-    /// Returns the bytes of a part for a node on whose disk it is damaged, with zeros instead of the records that this log
-    /// lacks. If it has none of them, returns the reason.
+    /// Answers a peer's repair request with the bytes of `part`, zeroing any records that this log
+    /// can't supply. If it can supply none, the inner error says why.
     ///
     /// # Errors
-    /// The disk fails.
+    /// A disk operation fails.
     pub fn offer(&self, part: &DamagedPart) -> Result<Result<Bytes, Missing>, LogError> {
         if let Some(records) = self.intact_records(part)? {
             return Ok(Ok(records));
@@ -211,7 +219,8 @@ impl<D: Disk> LogReader<D> {
         if checkpoint.is_some_and(|checkpoint| part.end_point() <= checkpoint.replay_from.point) {
             return Ok(Err(Missing::Checkpointed));
         }
-        // A log without a known end waits for a copy. Without that end, damaged records look like unused space.
+        // A log that was not opened has no known end, so corrupt records are indistinguishable from
+        // unused space.
         let has_end = self.directory().ends().written.point != UNKNOWN_END;
         if has_end && self.segment_of(part).is_some() {
             let own_parts = self.damaged_parts(part.segment)?;
@@ -225,7 +234,8 @@ impl<D: Disk> LogReader<D> {
         Ok(Err(Missing::Absent))
     }
 
-    /// Returns the bytes of a part of which this log has only some records, with zeros instead of the others.
+    /// Returns the bytes of `part` with the records that this log can vouch for, and zeros
+    /// elsewhere.
     fn some_records(&self, part: &DamagedPart) -> Result<Option<Bytes>, LogError> {
         let Some(segment) = self.segment_of(part) else {
             return Ok(None);
@@ -234,8 +244,8 @@ impl<D: Disk> LogReader<D> {
         let Some(bytes) = disk_error(segment_reader.bytes(part.start, part.len()))? else {
             return Ok(None);
         };
-        // One leader has written all records of a term. So if the other log has a later record of the same term, it also had
-        // this one.
+        // All records of a term come from one leader. If the requester has a later record of the
+        // same term, it must also have had this one.
         let later_records = [part.last, part.next];
         let mut records = intact_ranges(&segment, part, &bytes);
         records.retain(|(header, _)| {
@@ -254,20 +264,21 @@ impl<D: Disk> LogReader<D> {
         Ok(Some(offered.into()))
     }
 
-    /// Replaces damaged records by the `records` of another node, as far as these are valid at this place. Returns false if
-    /// none of them is.
+    /// Overwrites corrupt records with `records` from a peer, skipping any that are not valid at
+    /// their offset. Returns false if nothing was written.
     ///
     /// # Errors
-    /// The disk fails.
+    /// A disk operation fails.
     pub fn replace(&self, part: &DamagedPart, records: &[u8]) -> Result<bool, LogError> {
         let directory = self.directory();
-        // Checkpoints and cuts hold this lock, too. They could otherwise delete or shorten the segment between the checks
-        // below and the writes.
+        // Hold the lock so that no checkpoint or truncation deletes or shortens the segment between
+        // the checks below and the writes.
         let _checkpoints = directory.checkpoints();
         let Some(segment) = self.segment_of(part) else {
             return Ok(false);
         };
-        // The log may have been cut meanwhile. Records behind its end could return after a power cut.
+        // The log may have been truncated since. Records written past its end could reappear after
+        // a power cut.
         let is_behind_end = part.end_point() > directory.ends().written.point;
         if is_behind_end || records.len() != part.len() as usize {
             return Ok(false);
@@ -301,16 +312,16 @@ impl<D: Disk> LogReader<D> {
         Ok(true)
     }
 
-    /// Returns whether another node could open a copy of this log, because no segment of the checkpoint is lost, and no
-    /// later record is damaged. Reads all these records.
+    /// Returns whether another node could open a copy of this log: no segment that the checkpoint
+    /// needs is lost, and every record after the checkpoint is intact. Reads all of those records.
     ///
     /// # Errors
-    /// The disk fails.
+    /// A disk operation fails.
     pub fn is_intact_behind_checkpoint(&self) -> Result<bool, LogError> {
         Ok(disk_error(is_replayable(self.directory()))? == Some(true))
     }
 
-    /// Returns whether this log has a segment with an intact header.
+    /// Returns whether the segment exists and its header was intact when it was opened.
     pub fn has_segment(&self, segment: u32) -> bool {
         self.directory().segment(segment).is_some()
     }
@@ -323,7 +334,8 @@ impl<D: Disk> LogReader<D> {
     }
 }
 
-/// Returns the last one of `records`. Returns `None` if they are not consecutive valid records that fill this part.
+/// Returns the ID of the last record in `records`, provided that they are valid, contiguous and
+/// exactly fill `part`.
 fn last_of_intact<F>(segment: &Segment<F>, part: &DamagedPart, records: &[u8]) -> Option<RecordId> {
     let mut len = 0;
     let mut is_sealed = false;
@@ -337,7 +349,7 @@ fn last_of_intact<F>(segment: &Segment<F>, part: &DamagedPart, records: &[u8]) -
         is_sealed = header.tag.kind == Kind::Seal;
         last = Some(header.id);
     }
-    // The rest of a segment behind its seal has no records.
+    // The space after a seal is unused.
     let is_filled = len == u64::from(part.len()) || (is_sealed && part.end == segment.len);
     if !is_filled || records.len() != part.len() as usize {
         return None;
@@ -345,7 +357,7 @@ fn last_of_intact<F>(segment: &Segment<F>, part: &DamagedPart, records: &[u8]) -
     last
 }
 
-/// Returns the valid records among the `bytes` of a part, each with its range in them.
+/// Returns the valid records in `bytes`, the content of `part`, each with its range within `bytes`.
 fn intact_ranges<F>(
     segment: &Segment<F>,
     part: &DamagedPart,
@@ -364,14 +376,14 @@ fn intact_ranges<F>(
                 records.push((header, start..end));
                 start = end;
             }
-            // A damaged header has no usable length, but each record begins at a multiple of 8.
+            // A corrupt header's length can't be trusted, so try the next 8-byte boundary.
             _ => start += 8,
         }
     }
     records
 }
 
-/// Returns the id of the record at `offset`, if there is a valid one.
+/// Returns the ID of the record at `offset`, if there is a valid one.
 fn record_at<D: Disk>(
     segment_reader: &mut SegmentReader<'_, D>,
     offset: u32,
@@ -380,7 +392,7 @@ fn record_at<D: Disk>(
     Ok(header.map(|header| header.id))
 }
 
-/// Returns the offset of the record behind the damaged one at `offset`, or `end`.
+/// Returns the offset of the record after the corrupt one at `offset`, or `end` if there is none.
 fn next_record<D: Disk>(
     segment_reader: &mut SegmentReader<'_, D>,
     offset: u32,
@@ -393,7 +405,7 @@ fn next_record<D: Disk>(
     Ok(next.map_or(end, |(next, _)| next.min(end)))
 }
 
-/// Returns `None` for content that this binary has not written.
+/// Propagates I/O errors, and maps errors about unrecognized content to `None`.
 fn disk_error<T>(result: Result<T, OpenError>) -> Result<Option<T>, LogError> {
     match result {
         Ok(found) => Ok(Some(found)),

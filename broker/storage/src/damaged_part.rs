@@ -1,4 +1,4 @@
-//! The description of damaged records, which nodes send to each other.
+//! Describes a range of corrupt records, for repair requests between nodes.
 
 use std::fmt;
 
@@ -7,24 +7,26 @@ use warren_consensus::RecordId;
 
 use crate::segment::{LogPoint, file_name};
 
-/// Consecutive damaged records of a segment.
+/// A contiguous range of corrupt records in one segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DamagedPart {
     /// The segment's sequence number.
     pub segment: u32,
-    /// The segment's epoch. Segments of other nodes with the same epoch have the same records.
+    /// The segment's epoch, which identifies the same segment on other nodes.
     pub epoch: u64,
-    /// Offset of the first damaged record.
+    /// Offset of the first corrupt record.
     pub start: u32,
-    /// Offset behind the last damaged record.
+    /// Offset just past the last corrupt record.
     pub end: u32,
-    /// The last damaged record, if this is known. If another log has this record or the `next` one at
-    /// the same place, all earlier records are equal, too (Raft §5.3).
+    /// ID of the last corrupt record, if known. If a peer has this record or `next` at the same
+    /// offset, all earlier records match too (Log Matching, Raft §5.3).
     pub last: Option<RecordId>,
-    /// The record behind the part. `None`: the segment or the log ends with the part.
+    /// ID of the record after the range, or `None` if the range reaches the end of the segment or
+    /// log.
     pub next: Option<RecordId>,
-    /// Identifies the end of a segment if a checkpoint has deleted the next one, so that `last` and `next` are unknown. It has
-    /// the number of a later segment, and the last record before that segment.
+    /// The number of a later segment and the ID of the last record before it. Used to match logs
+    /// when `last` and `next` are unknown, because the range ends the segment and a checkpoint has
+    /// deleted the following one.
     pub later_segment: Option<(u32, RecordId)>,
 }
 

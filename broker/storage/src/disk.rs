@@ -1,7 +1,7 @@
-//! The file operations of the log: the traits [`Files`] and [`Disk`], and two implementations for
-//! real directories. [`FileDisk`] reads and writes, and [`ReadOnlyDirectory`] only reads.
+//! The log's file system abstraction: the [`Files`] and [`Disk`] traits, implemented for real
+//! directories by [`FileDisk`] (read-write) and [`ReadOnlyDirectory`].
 //!
-//! No other module of this package accesses the file system. Tests use
+//! No other module of this crate accesses the file system. Tests use
 //! [`FaultyDisk`](crate::faulty::FaultyDisk), which simulates power cuts.
 
 use std::fs::TryLockError;
@@ -19,7 +19,7 @@ use crate::running_reads::RunningReads;
 #[expect(clippy::disallowed_types, reason = "only this module opens files")]
 type File = std::fs::File;
 
-/// A directory of files with read access.
+/// Read access to a directory of files.
 pub trait Files: Send + Sync + 'static {
     /// An open file, which is closed when it is dropped.
     type File: Send + Sync + 'static;
@@ -37,15 +37,15 @@ pub trait Files: Send + Sync + 'static {
     fn read_at(&self, file: &Self::File, buf: &mut [u8], offset: u64) -> io::Result<()>;
 }
 
-/// A directory of files with read and write access. `open` opens files for writing, too.
+/// Read and write access to a directory of files. [`Files::open`] opens files for writing too.
 ///
 /// Durability follows POSIX. Written bytes are durable after [`sync_data`](Self::sync_data) of
 /// their file. Created, renamed and removed names are durable after [`sync_dir`](Self::sync_dir).
 /// After a failed write or sync, the content of the file is unknown.
 pub trait Disk: Files {
-    /// Creates a file of `len` bytes that reads as zeros, and replaces a file of that name.
-    /// Reserves the space if the file system can, so that later writes inside `len` do not fail for
-    /// lack of space.
+    /// Creates a file of `len` bytes that reads as zeros, replacing any existing file. Preallocates
+    /// the space if the file system supports it, so that later writes within `len` don't run out of
+    /// space.
     ///
     /// # Errors
     /// If there is not enough space, [`is_no_space`] returns true for the error. An incomplete file
@@ -57,23 +57,26 @@ pub trait Disk: Files {
     /// system does not support this, it reads as `read_at` does and may wait.
     fn read_cached_at(&self, file: &Self::File, buf: &mut [u8], offset: u64) -> io::Result<bool>;
 
-    /// Opens an existing file again, for reads at which the system reads no other bytes ahead. `None`: the file cannot be
-    /// opened, or the disk has no such mode.
+    /// Opens another handle to an existing file, with read-ahead disabled. Returns `None` if the
+    /// file can't be opened or the disk doesn't support this.
     fn open_for_random_reads(&self, _name: &str) -> Option<Self::File> {
         None
     }
 
-    /// Returns whether a thread has waited for a read for 10 seconds, plus one for each MiB.
+    /// Returns whether a read has been blocked for more than 10 seconds, plus one second per MiB
+    /// requested.
     fn has_stalled_read(&self) -> bool {
         false
     }
 
-    /// Returns false if another program has deleted, renamed or replaced the open `file` that had this name.
+    /// Returns whether `name` still refers to the open `file`, which another program may have
+    /// deleted, renamed or replaced.
     fn has_name(&self, _file: &Self::File, _name: &str) -> bool {
         true
     }
 
-    /// Starts to read `len` bytes at `offset` into memory. Waits only while the request queue of the device is full.
+    /// Starts prefetching `len` bytes at `offset` into the page cache. Blocks only while the
+    /// device's request queue is full.
     fn start_read(&self, _file: &Self::File, _offset: u64, _len: u64) {}
 
     /// Writes all slices consecutively, starting at `offset`.
@@ -87,13 +90,14 @@ pub trait Disk: Files {
     /// Makes all earlier writes to the file durable (`fdatasync`).
     fn sync_data(&self, file: &Self::File) -> io::Result<()>;
 
-    /// Renames a file, and replaces a file that has the new name.
+    /// Renames a file, replacing any existing file named `to`.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Removes a file's name. Processes that have the file open can still read it.
+    /// Unlinks a file. Open handles can still read it.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Removes a file that no process has open. It delays syncs of other files less than [`remove`](Self::remove).
+    /// Deletes a file that nobody has open, with less impact on concurrent syncs than
+    /// [`remove`](Self::remove).
     fn discard(&self, name: &str) -> io::Result<()> {
         self.remove(name)
     }
@@ -133,15 +137,16 @@ pub fn is_no_space(error: &io::Error) -> bool {
     )
 }
 
-/// Bytes that are read at once around a bad sector.
+/// Read size when retrying around a bad sector, in bytes.
 const SECTOR_LEN: usize = 512;
 
-/// Returns whether the disk cannot read bytes that it has stored.
+/// Returns whether a read error indicates a bad sector (`EIO`).
 pub fn is_bad_sector(error: &io::Error) -> bool {
     error.raw_os_error() == Some(Errno::IO.raw_os_error())
 }
 
-/// Reads `bytes` at `start`. Sectors that the disk cannot read become zeros, which do not match their checksums.
+/// Fills `bytes` from offset `start`, substituting zeros for unreadable sectors. Checksum
+/// verification then reports those as corruption.
 pub(crate) fn read_around_bad_sectors<F: Files>(
     files: &F,
     file: &F::File,
@@ -166,7 +171,7 @@ pub(crate) fn read_around_bad_sectors<F: Files>(
 pub enum DirectoryError {
     /// Another process, or another log in this process, has locked the directory.
     #[error(
-        "the data directory {} is in use by another broker. Two brokers would corrupt a shared directory. \
+        "the data directory {} is in use by another broker. Sharing it would corrupt the data. \
          Stop the other broker, or configure another data directory for this one", path.display()
     )]
     InUse {
@@ -185,8 +190,8 @@ pub enum DirectoryError {
     },
 }
 
-/// A real directory. It holds a lock (`flock` on the file `lock`) until it is dropped. The kernel
-/// releases the lock when the process ends.
+/// A directory on the real file system, locked (`flock` on the file `lock`) until this value is
+/// dropped or the process exits.
 ///
 /// The directory contains messages, so only its owner may read the files. [`open`](Self::open) removes
 /// other users' permissions from existing files that the process owns.
@@ -239,9 +244,9 @@ impl FileDisk {
 /// Permission bits of the group and of other users.
 const GROUP_AND_OTHERS: u32 = 0o077;
 
-/// Removes the permissions of the group and of other users, if the process owns the file. Errors
-/// are ignored: some volumes do not support permissions. A Kubernetes volume may belong to another
-/// user and be accessible by its group.
+/// Removes group and other permissions if the process owns the file. Best effort: some volumes
+/// don't support permissions, and a Kubernetes volume may belong to another user and be accessible
+/// only through its group.
 fn restrict_permissions(path: &Path, user: u32) {
     let Ok(found) = path.symlink_metadata() else {
         return;
@@ -328,8 +333,8 @@ fn directory_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) 
     }
 }
 
-/// A real directory with read access only. It takes no lock and opens no file for writing, so it can
-/// be used while a broker runs in the directory.
+/// Read-only access to a directory on the real file system. It takes no lock, so it can be used
+/// while a broker is running.
 #[derive(Debug)]
 pub struct ReadOnlyDirectory {
     path: PathBuf,
@@ -398,11 +403,11 @@ fn read_at(file: &File, mut buf: &mut [u8], mut offset: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Bytes that [`FileDisk::discard`] frees at once.
+/// Bytes that [`FileDisk::discard`] frees per step.
 const DISCARD_STEP: u64 = 4 << 20;
 
-/// Bytes of one request of [`FileDisk::start_read`]. Linux shortens longer ones to the read-ahead of the device, whose
-/// default is 128 KiB.
+/// Bytes per request in [`FileDisk::start_read`]. Linux caps each request at the device's
+/// read-ahead size, 128 KiB by default.
 const START_READ_STEP: u64 = 128 << 10;
 
 /// Maximum number of slices that the kernel accepts in one `pwritev` (`IOV_MAX`).
@@ -495,7 +500,7 @@ impl Disk for FileDisk {
     fn start_read(&self, file: &File, mut offset: u64, len: u64) {
         let end = offset + len;
         while let Some(step) = NonZeroU64::new(START_READ_STEP.min(end - offset)) {
-            // After an error, the reader of these bytes waits for them, and gets its own error.
+            // Prefetching is only a hint. The actual read will report any error.
             let _ = rustix::fs::fadvise(file, offset, Some(step), Advice::WillNeed);
             offset += step.get();
         }
@@ -507,7 +512,8 @@ impl Disk for FileDisk {
         mut slices: &mut [IoSlice<'_>],
         mut offset: u64,
     ) -> io::Result<()> {
-        // This removes empty slices at the front. A write of only those would return 0, which counts as an error below.
+        // Drop leading empty slices. Writing only those would return 0, which is treated as an
+        // error below.
         IoSlice::advance_slices(&mut slices, 0);
         while !slices.is_empty() {
             let count = slices.len().min(SLICES_PER_WRITE);
@@ -540,8 +546,8 @@ impl Disk for FileDisk {
         std::fs::remove_file(self.path.join(name))
     }
 
-    /// Frees the space in steps. A file system that frees a whole segment at once can delay a sync of the log by tens of
-    /// milliseconds.
+    /// Shrinks the file in steps before removing it. Freeing a whole segment at once can delay a
+    /// log sync by tens of milliseconds.
     fn discard(&self, name: &str) -> io::Result<()> {
         let file = self.open(name)?;
         let mut len = self.len(&file)?;

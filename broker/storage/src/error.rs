@@ -1,51 +1,52 @@
-//! The errors from opening, changing and copying a log.
+//! Errors from opening, writing and replicating a log.
 
 use std::io;
 
-/// Errors of the log. After `NoSpace` and `Plan` the log continues. After any other error it
-/// accepts no more records, because the content of the disk is unknown after a failed write or
-/// sync. A retry could report success for lost data.
+/// An error from writing to the log. `NoSpace` and `Plan` are recoverable. After any other error
+/// the log accepts no more records: the state of the disk is unknown after a failed write or sync,
+/// and a retry could report success for data that was lost.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     /// A disk operation failed.
     #[error(
-        "cannot {action} {file}: {source}. The log stops, because the content of the disk is now unknown"
+        "cannot {action} {file}: {source}. The message log has stopped, because the state of the disk is now unknown"
     )]
     Io {
         /// The operation that failed.
         action: &'static str,
-        /// The file of the operation.
+        /// The file being accessed.
         file: String,
         /// The operating system's error.
         source: io::Error,
     },
     /// The volume is full, or has only the space that is reserved for the next checkpoint
-    /// ([`Options::reserve`](crate::Options::reserve)). The log did not change, and the caller may retry.
+    /// ([`Options::reserve`](crate::Options::reserve)). The log is unchanged, and the caller may
+    /// retry.
     #[error(
-        "cannot {action} {file}: no space ({source}). No messages are lost, and the log continues when the volume has \
-         free space. Consume or delete messages, or enlarge the volume"
+        "cannot {action} {file}: no space ({source}). No messages were lost, and writes will resume once the \
+         volume has free space. Consume or delete messages, or enlarge the volume"
     )]
     NoSpace {
         /// The operation that failed.
         action: &'static str,
-        /// The file of the operation.
+        /// The file being accessed.
         file: String,
         /// The operating system's error.
         source: io::Error,
     },
-    /// The requested checkpoint does not match this log. The log did not change.
-    #[error("this checkpoint would lose records: {reason}")]
+    /// The requested checkpoint does not match this log. The log is unchanged.
+    #[error("refusing to write a checkpoint that would lose records: {reason}")]
     Plan {
-        /// The mismatch.
+        /// Why the checkpoint was rejected.
         reason: String,
     },
     /// The log has used all 2^32 segment numbers.
     #[error(
-        "the log has used all 2^32 segment numbers. Start the broker with a new, empty data directory and republish the messages"
+        "the message log has used all 2^32 segment numbers. Start the broker with a new, empty data directory and republish the messages"
     )]
     NumbersUsedUp,
-    /// An earlier call failed and returned the cause.
-    #[error("the log failed earlier and accepts no more records")]
+    /// The log has stopped after an earlier error, which was returned by the call that failed.
+    #[error("the message log has stopped accepting records after an earlier error")]
     Stopped,
 }
 
@@ -67,39 +68,42 @@ impl LogError {
 /// Errors from opening a log.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Synced data is damaged or missing.
+    /// Synced data is corrupt or missing.
     #[error(
-        "the log is damaged: {file} at byte {offset}: {reason}. This data was synced, so a crash cannot explain the \
-         damage, and starting without it would lose confirmed messages. Copy the data directory, then restore a backup. \
-         With an empty directory the broker starts without messages"
+        "the message log is corrupt: {file} at byte {offset}: {reason}. This data had been synced, so a crash \
+         is not the cause, and starting without it would lose confirmed messages. Save a copy of the data \
+         directory, then restore a backup. To start with no messages instead, use an empty data directory"
     )]
     Corrupt {
-        /// The damaged file.
+        /// The corrupt file.
         file: String,
         /// Bytes from the start of the file.
         offset: u64,
-        /// Description of the damage.
+        /// Description of the corruption.
         reason: String,
     },
     /// The directory belongs to another cluster.
     #[error(
-        "{file} belongs to cluster {found:032x}, and this node to cluster {expected:032x}: either the wrong volume is \
-         mounted, or the member file beside the log was replaced"
+        "{file} belongs to cluster {found:032x}, but this node belongs to cluster {expected:032x}. Check that \
+         the right volume is mounted and that the member file in the \
+         data directory has not been replaced"
     )]
     Foreign {
-        /// The first file with a different owner.
+        /// The first file found with a different cluster ID.
         file: String,
-        /// Owner of the file.
+        /// The cluster ID in the file.
         found: u128,
-        /// Owner in the options.
+        /// The cluster ID in the options.
         expected: u128,
     },
-    /// Another version of this binary wrote the directory.
-    #[error("{file} was written by another version of Warren ({reason}): start that version")]
+    /// The directory was written by an incompatible version of Warren.
+    #[error(
+        "{file} was written by another version of Warren ({reason}). Run the version that wrote it"
+    )]
     Version {
         /// The unsupported file.
         file: String,
-        /// The unsupported part.
+        /// What this version doesn't support.
         reason: String,
     },
     /// The options contain an invalid segment length.
@@ -115,17 +119,17 @@ pub enum OpenError {
     Disk(#[from] LogError),
 }
 
-/// Errors from changing a log into a copy of the leader's log.
+/// Errors from replicating the leader's log on a follower.
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
-    /// The leader's data does not fit this log, which did not change. A new link compares both logs
-    /// again.
-    #[error("this node's log cannot copy the leader's log: {reason}")]
+    /// The leader's data is invalid or doesn't match this log, which is unchanged. The logs are
+    /// compared again when the leader reconnects.
+    #[error("cannot replicate the leader's message log: {reason}")]
     Refused {
-        /// The mismatch.
+        /// Why the data was rejected.
         reason: String,
     },
-    /// The leader's data could not be read. The log did not change.
+    /// The leader's data could not be read. The log is unchanged.
     #[error("cannot read the leader's data: {0}")]
     Read(#[source] io::Error),
     /// The log failed, or the volume is full.

@@ -1,10 +1,10 @@
-//! An in-memory disk that simulates power cuts, torn writes, errors and a full volume, for tests of
-//! this and other packages.
+//! An in-memory disk that simulates power cuts, torn writes, I/O errors and a full volume, for
+//! tests in this and other crates.
 //!
-//! It stores synced and unsynced data separately. [`FaultyDisk::crash`] returns one of the states
-//! that a power cut can leave. Each unsynced block is old, new, an intermediate version, or torn.
-//! The unsynced changes of names survive up to a chosen one. [`FaultyDisk::at`] returns the disk at
-//! an earlier moment.
+//! Synced and unsynced data are tracked separately. [`FaultyDisk::crash`] returns one of the states
+//! that a power cut could leave behind: each unsynced block is old, new, an intermediate version or
+//! torn, and only a prefix of the unsynced directory operations survives. [`FaultyDisk::at`]
+//! rewinds the disk to an earlier point in time.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -28,8 +28,8 @@ thread_local! {
     static BETWEEN: RefCell<Option<Box<dyn FnMut()>>> = const { RefCell::new(None) };
 }
 
-/// Runs `action`. Calls `between` before each change that `action` makes to a [`FaultyDisk`], as if two threads used the
-/// disk.
+/// Runs `action`, calling `between` before each change it makes to a [`FaultyDisk`]. This simulates
+/// a second thread using the disk.
 pub fn interleaved<R>(between: impl FnMut() + 'static, action: impl FnOnce() -> R) -> R {
     BETWEEN.set(Some(Box::new(between)));
     let result = action();
@@ -49,11 +49,11 @@ pub struct FaultyFile {
 #[derive(Clone)]
 struct State {
     block_len: usize,
-    /// Copies of a disk share the files that none of them changes.
+    /// Shared copy-on-write between independent copies of a disk.
     inodes: Vec<Arc<Inode>>,
     names: BTreeMap<String, usize>,
     durable_names: BTreeMap<String, usize>,
-    /// Changes of names since the last sync of the directory.
+    /// Directory operations since the last directory sync.
     unsynced_names: Vec<NameChange>,
     faults: Faults,
     history: History,
@@ -63,7 +63,7 @@ struct State {
 struct Inode {
     /// Blocks by number. A missing block contains zeros.
     blocks: BTreeMap<u64, Block>,
-    /// Length of the file in bytes, which uses the disk's capacity.
+    /// Length of the file in bytes. Counts towards the disk's capacity.
     len: u64,
     /// True after a failed sync. As on Linux, later syncs ignore the unsynced data, which may or
     /// may not be on the disk.
@@ -92,9 +92,9 @@ struct Faults {
     capacity: Option<u64>,
     /// Error for writes above the capacity. Default: `StorageFull`.
     full: Option<ErrorKind>,
-    /// True if no data is in memory, so that every read would wait for the device.
+    /// Simulates an empty page cache, so that every read would block.
     uncached: bool,
-    /// Bytes of files that cannot be read any more.
+    /// Simulated bad sectors, as inode and byte range.
     unreadable: Vec<(usize, Range<u64>)>,
 }
 
@@ -145,9 +145,9 @@ impl FaultyDisk {
         }
     }
 
-    /// Returns the disk after a power cut at this moment, without the configured faults. For each
-    /// unsynced block, and for the changes of names, `choose` gets the number of possible outcomes
-    /// and returns one of them. Outcome 0 means that no unsynced data reached the disk.
+    /// Returns the disk as a power cut would leave it now, with injected faults cleared. `choose`
+    /// is called once for the directory operations and once per unsynced block. It receives the
+    /// number of possible outcomes and picks one, where 0 means that nothing unsynced survived.
     pub fn crash(&self, choose: &mut dyn FnMut(usize) -> usize) -> Self {
         let mut state = self.copy_state();
         let kept = choose(state.unsynced_names.len() + 1);
@@ -164,15 +164,15 @@ impl FaultyDisk {
         Self::from_state(state)
     }
 
-    /// Returns the disk after the process was killed at this moment, without the configured faults.
-    /// All written data is there, and unsynced data is still unsynced.
+    /// Returns the disk as killing the process would leave it now, with injected faults cleared.
+    /// All written data survives, but unsynced data remains unsynced.
     pub fn restart(&self) -> Self {
         let mut state = self.copy_state();
         state.faults = Faults::default();
         Self::from_state(state)
     }
 
-    /// Returns the number of changes so far: writes, syncs and changes of names.
+    /// Returns the number of changes so far: writes, syncs and directory operations.
     pub fn changes(&self) -> usize {
         self.lock().history.changes.len()
     }
@@ -187,13 +187,13 @@ impl FaultyDisk {
         Self::from_state(then)
     }
 
-    /// Makes the write after the next `count` writes fail. It writes only the first half of its
+    /// Lets `count` writes succeed and fails the next one, which writes only the first half of its
     /// data.
     pub fn fail_write_after(&self, count: u64, kind: ErrorKind) {
         self.lock().faults.write = Some((count, kind));
     }
 
-    /// Makes the file sync after the next `count` syncs fail.
+    /// Lets `count` file syncs succeed and fails the next one.
     pub fn fail_sync_after(&self, count: u64, kind: ErrorKind) {
         self.lock().faults.sync = Some((count, kind));
     }
@@ -239,8 +239,7 @@ impl FaultyDisk {
         }
     }
 
-    /// Replaces a file's content durably, for example to damage it. Creates the file if it does not
-    /// exist.
+    /// Durably replaces a file's content, for example to corrupt it. Creates the file if necessary.
     pub fn set_contents(&self, name: &str, bytes: &[u8]) {
         let mut state = self.lock();
         let mut inode = Inode {
@@ -260,9 +259,9 @@ impl FaultyDisk {
         state.begin_history();
     }
 
-    /// Returns the state for a change by the code under test.
+    /// Runs the [`interleaved`] callback, if any, then locks the state for a change.
     fn change(&self) -> MutexGuard<'_, State> {
-        // The changes of the callback do not call it again.
+        // Take the callback out while it runs, so that its own changes don't re-enter it.
         if let Some(mut between) = BETWEEN.take() {
             between();
             BETWEEN.set(Some(between));
@@ -412,7 +411,7 @@ impl Disk for FaultyDisk {
     }
 }
 
-/// Counts a fault down. Returns its error if this operation must fail.
+/// Counts down to an injected fault. Returns the error if this operation must fail.
 fn due(fault: &mut Option<(u64, ErrorKind)>) -> Option<ErrorKind> {
     let (left, kind) = fault.as_mut()?;
     if *left == 0 {

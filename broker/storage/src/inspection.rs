@@ -1,15 +1,16 @@
-//! Read-only inspection of a log directory: where it ends, and whether it is complete and undamaged.
+//! Checks a log directory for corrupt or missing data and finds the end of the log, without
+//! changing anything.
 //!
-//! The inspection applies the rules of [recovery](crate::recovery). Where recovery fails, the
-//! inspection adds a [`Fault`] and continues after it. It also verifies the checksums of records
-//! that recovery does not read: those before the checkpoint.
+//! Inspection follows the same rules as [recovery](crate::recovery), but where recovery would fail,
+//! it records a [`Fault`] and carries on. It also verifies the retained records before the
+//! checkpoint, which recovery doesn't read.
 //!
-//! A broker may use the log during the inspection. So the inspection checks apparent damage a
-//! second time. If the file was replaced, the log has deleted the segment. If the record is now
-//! valid, the log had not finished writing it.
+//! A broker may be writing to the log at the same time, so apparent corruption is checked twice. If
+//! the file has been replaced, the segment was deleted. If the record is now valid, it was still
+//! being written.
 //!
-//! The inspection keeps one record, 1 MiB of the checkpoint, and about 100 bytes for each segment
-//! and fault in memory.
+//! Memory use is limited to one record, 1 MiB of the checkpoint, and about 100 bytes per segment
+//! and fault.
 
 use std::io;
 
@@ -25,7 +26,7 @@ use crate::segment::{
 };
 use crate::synced_end::SyncedEnd;
 
-/// Maximum number of faults in an [`Inspection`]. It only counts further ones.
+/// Maximum number of faults listed in an [`Inspection`]. Further faults are only counted.
 pub const FAULTS_MAX: usize = 1_000;
 
 /// Maximum number of attempts to list the files while the broker writes checkpoints.
@@ -36,9 +37,9 @@ const LISTINGS_MAX: usize = 8;
 pub struct Inspection {
     /// End of the log, if the last segment could be read.
     pub tail: Option<Tail>,
-    /// Damaged or missing data, at most [`FAULTS_MAX`] faults.
+    /// Corrupt or missing data, at most [`FAULTS_MAX`] faults.
     pub faults: Vec<Fault>,
-    /// Number of all faults.
+    /// Total number of faults, including those not listed.
     pub fault_count: u64,
 }
 
@@ -47,14 +48,14 @@ pub struct Inspection {
 pub struct Tail {
     /// End of the last valid record.
     pub point: LogPoint,
-    /// The last record, unless the data before the end is damaged.
+    /// The last record, unless the data before the end is corrupt.
     pub last: Option<RecordId>,
-    /// Number of unsynced records after the end of the log, which a crash interrupted. Opening the
-    /// log discards them.
+    /// Number of unsynced records that a crash left after the end of the log. Recovery discards
+    /// them.
     pub torn: u32,
 }
 
-/// Damaged or missing data.
+/// Corrupt or missing data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
     /// Name of the file.
@@ -77,7 +78,8 @@ pub fn inspect<F: Files>(files: &F) -> Result<Inspection, OpenError> {
         last: None,
         found: Inspection::default(),
     };
-    // A running log may be ahead of this end when its segments are read, but not behind it.
+    // Read this first: a running log may advance past the synced end while we read its segments,
+    // which is harmless.
     let synced = SyncedEnd::read(files)?;
     let listing = inspector.listing()?;
     let head = match listing.checkpoint {
@@ -94,7 +96,7 @@ pub fn inspect<F: Files>(files: &F) -> Result<Inspection, OpenError> {
     Ok(inspector.found)
 }
 
-/// The files at one moment.
+/// The checkpoint and the segment list at one point in time.
 struct Listing<'a, F: Files> {
     checkpoint: Option<Result<CheckpointReader<'a, F>, OpenError>>,
     sequence: Vec<u32>,
@@ -118,7 +120,7 @@ struct Inspector<'a, F: Files> {
     files: &'a F,
     /// The cluster that owns the files, if one of them could be read.
     cluster_id: Option<u128>,
-    /// The last record, if the next one must follow it.
+    /// The record that the next one must follow, or `None` if unknown.
     last: Option<RecordId>,
     found: Inspection,
 }
@@ -132,8 +134,7 @@ enum RecordAt {
 }
 
 impl<'a, F: Files> Inspector<'a, F> {
-    /// Lists the files of one checkpoint. Lists them again if the broker has written another
-    /// checkpoint meanwhile.
+    /// Returns a consistent listing, retrying if the broker writes a checkpoint in the meantime.
     fn listing(&self) -> Result<Listing<'a, F>, OpenError> {
         let mut listing = self.list()?;
         for _ in 1..LISTINGS_MAX {
@@ -150,10 +151,10 @@ impl<'a, F: Files> Inspector<'a, F> {
             Err(error) if is_not_found(&error) => None,
             opened => Some(opened),
         };
-        let names = self
-            .files
-            .list()
-            .map_err(LogError::io("list the files of", "the log directory"))?;
+        let names = self.files.list().map_err(LogError::io(
+            "list the files of",
+            "the message log directory",
+        ))?;
         Ok(Listing {
             checkpoint,
             sequence: sequence_numbers(&names),
@@ -189,7 +190,7 @@ impl<'a, F: Files> Inspector<'a, F> {
         Ok(reader.head)
     }
 
-    /// Inspects all segments. If the checkpoint is damaged, the first required segment is unknown,
+    /// Inspects all segments. If the checkpoint is corrupt, the first required segment is unknown,
     /// so missing segments are not reported.
     fn inspect_segments(
         &mut self,
@@ -203,7 +204,8 @@ impl<'a, F: Files> Inspector<'a, F> {
         for &seq in sequence {
             let retained = head.and_then(|head| head.retained.get(&seq));
             if seq < first && retained.is_none() {
-                // The log keeps it for followers, or a crash prevented its deletion.
+                // Not needed: the segment is only kept for followers, or a crash prevented its
+                // deletion.
                 continue;
             }
             let Some((header, file)) = self.open(seq, head)? else {
@@ -217,12 +219,13 @@ impl<'a, F: Files> Inspector<'a, F> {
         Ok(())
     }
 
-    /// Adds a fault if the log ends before a record that it had synced, and no other fault explains that.
+    /// Adds a fault if the log ends before its last synced record, unless that segment already has
+    /// a fault.
     fn check_end(&mut self, synced: SyncedEnd, sequence: &[u32]) -> Result<(), OpenError> {
         let Some(seq) = synced.segment() else {
             return Ok(());
         };
-        // A follower may have removed records meanwhile.
+        // A follower may have truncated its log in the meantime.
         if SyncedEnd::read(self.files)?.end < synced.end {
             return Ok(());
         }
@@ -263,7 +266,7 @@ impl<'a, F: Files> Inspector<'a, F> {
             true
         };
         if !is_continued {
-            let reason = "it belongs to another log, because its epoch does not match";
+            let reason = "the segment belongs to another log (epoch mismatch)";
             self.add_fault(&file, 0, reason);
         }
         if let Some(last) = self.last
@@ -275,8 +278,7 @@ impl<'a, F: Files> Inspector<'a, F> {
         self.last = Some(header.previous);
     }
 
-    /// Reports missing files. `first` is the first segment that opening the log reads, if it is
-    /// known.
+    /// Reports missing segments. `first` is the segment where replay starts, if known.
     fn find_missing(&mut self, head: Option<&Head>, sequence: &[u32], first: Option<u32>) {
         for seq in head.into_iter().flat_map(|head| head.retained.keys()) {
             if sequence.binary_search(seq).is_err() {
@@ -306,8 +308,8 @@ impl<'a, F: Files> Inspector<'a, F> {
         }
     }
 
-    /// Opens a segment. Returns `None` if the log has deleted it, or if it cannot be read, which
-    /// adds a fault.
+    /// Opens a segment. Returns `None` if it has been deleted or is unreadable, adding a fault in
+    /// the latter case.
     fn open(
         &mut self,
         seq: u32,
@@ -322,15 +324,16 @@ impl<'a, F: Files> Inspector<'a, F> {
             Ok((header, file)) => {
                 let found = header.cluster_id;
                 for offset in differing_copies(self.files, &file, &header)? {
-                    // The log may have reused the file meanwhile.
+                    // Ignore the mismatch if a new checkpoint may have recycled the file.
                     if self.number() == head.map(|head| head.number) {
-                        let reason = "this copy of the segment's header is damaged";
+                        let reason = "one of the two copies of the segment header is corrupt";
                         self.add_fault(&file_name(seq), offset, reason);
                     }
                 }
                 if *self.cluster_id.get_or_insert(found) != found {
-                    let reason =
-                        format!("it belongs to cluster {found:032x}, but other files do not");
+                    let reason = format!(
+                        "the file belongs to cluster {found:032x}, unlike the other log files"
+                    );
                     self.add_fault(&file_name(seq), 0, &reason);
                 }
                 Ok(Some((header, file)))
@@ -370,19 +373,19 @@ impl<'a, F: Files> Inspector<'a, F> {
         Ok(())
     }
 
-    /// Adds a fault if the last segment is shorter than it was.
+    /// Adds a fault if the last segment's file is shorter than its header says.
     fn check_length(&mut self, segment: &Segment<F::File>) {
-        // Reading the records reports files without a length.
+        // If the length is unavailable, leave it to the record scan to report the I/O error.
         let expected = u64::from(segment.len);
         let len = self.files.len(&segment.file).unwrap_or(expected);
         if len < expected {
-            let reason = format!("the file ends here, but must have {expected} bytes");
+            let reason = format!("the file is truncated: expected {expected} bytes");
             self.add_fault(&file_name(segment.seq), len, &reason);
         }
     }
 
-    /// Verifies the records of a segment from `offset` on, and moves `offset` behind the last valid
-    /// one. Adds a fault for each gap between them.
+    /// Verifies a segment's records starting at `offset`, and advances `offset` past the last valid
+    /// one. Adds a fault for each gap.
     fn read_records(
         &mut self,
         segment: &Segment<F::File>,
@@ -473,7 +476,11 @@ impl<'a, F: Files> Inspector<'a, F> {
             OpenError::Disk(LogError::Io { source, .. })
                 if source.kind() != io::ErrorKind::PermissionDenied =>
             {
-                self.add_fault(file, offset.into(), &format!("it cannot be read: {source}"));
+                self.add_fault(
+                    file,
+                    offset.into(),
+                    &format!("failed to read the file: {source}"),
+                );
             }
             other => return Err(other),
         }
@@ -492,27 +499,28 @@ impl<'a, F: Files> Inspector<'a, F> {
     }
 }
 
-/// End of a segment.
+/// How the scan of a segment ended.
 #[derive(Default)]
 struct End {
     sealed: bool,
-    /// True if the log has deleted the segment during the inspection.
+    /// Whether the segment was deleted during the inspection.
     deleted: bool,
     /// Number of unsynced records after the last valid one.
     torn: u32,
 }
 
-/// Records after an offset without a valid record.
+/// The valid records found after an invalid one.
 struct FollowingRecords {
     /// Offset of the next valid record.
     next: Option<u32>,
-    /// True if one of the records shows that the invalid data before it was synced.
+    /// Whether one of these records proves that the invalid data had been synced.
     shows_sync: bool,
     records: u32,
 }
 
 impl FollowingRecords {
-    /// Reads the records after `tail`, until one of them shows that the data at `tail` was synced.
+    /// Scans the records after `tail`, stopping once one proves that the data at `tail` had been
+    /// synced.
     fn read<F: Files>(
         segment_reader: &mut SegmentReader<'_, F>,
         tail: u32,
@@ -536,7 +544,7 @@ impl FollowingRecords {
     }
 }
 
-/// Describes invalid data before other records.
+/// Describes a corrupt record for a [`Fault`].
 fn gap_reason(is_torn: bool, following: &FollowingRecords) -> String {
     let part = if is_torn {
         "the record's payload"

@@ -1,10 +1,10 @@
-//! The node's segment log: an append-only, checksummed and crash-safe sequence of records for all
-//! shards of a node.
+//! The message log: an append-only, checksummed, crash-safe sequence of records, shared by all
+//! shards of a node and stored in segment files.
 //!
-//! A record is an opaque payload with a [`Tag`], which is its kind and shard. The log numbers all
-//! records. One `fdatasync` makes all records durable that arrived during the previous one (group
-//! commit). The log reports a record as synced only after that. Payloads are read from the log
-//! itself, so each message body is written once.
+//! A record is an opaque payload plus a [`Tag`] (kind and shard), identified by its Raft term and
+//! index. Records that arrive during one `fdatasync` are made durable together by the next (group
+//! commit), and only then reported as synced. Consumers read payloads straight from the log, so
+//! each message body is written only once.
 //!
 //! This crate does not depend on AMQP, Tokio or the wall clock. Only [`writer`] starts threads.
 //!
@@ -18,27 +18,28 @@
 //! 4. [`LogReader::read`] returns the payload at a position.
 //! 5. [`Retention::checkpoint`] stores new snapshots, and deletes the older segments without live records.
 //!
-//! A follower needs no log thread. It passes the [`Piece`]s from the leader's [`PieceReader`] to [`Log::append_copy`], calls
-//! [`Log::sync`], and installs the leader's checkpoints with [`Retention::install`].
+//! A follower doesn't need the log thread. It passes the [`Piece`]s produced by the leader's
+//! [`PieceReader`] to [`Log::append_copy`], calls [`Log::sync`], and installs the leader's
+//! checkpoints with [`Retention::install`].
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
+//! The modules are layered: each imports only from the rows below it.
 //!
-//! | modules | contain |
+//! | modules | purpose |
 //! | --- | --- |
-//! | [`writer`], [`set_aside`] | the log thread with its bounded queue; files for the records that a node removes from its log |
-//! | [`log`], `archive`, [`inspection`] | append, sync, copy and cut; the files for a backup; read-only inspection of a directory |
-//! | [`piece`], `log_files`, [`damage`] | records for a follower; all files for a new node; the repair of damaged records |
-//! | [`recovery`], [`retention`] | reading the directory after a crash; writing checkpoints and deleting segments |
+//! | [`writer`], [`set_aside`] | the log thread and its bounded queue; quarantining records before they are removed |
+//! | [`log`], `archive`, [`inspection`] | appending, syncing, replicating and truncating; file access for backups; read-only checks |
+//! | [`piece`], `log_files`, [`damage`] | reading records for followers; copying a whole log to another node; repairing corruption |
+//! | [`recovery`], [`retention`] | crash recovery; writing checkpoints and deleting segments |
 //! | [`reader`] | reading payloads by [`Position`], from any thread |
-//! | `directory` | the open directory with its segments and spare files |
-//! | [`checkpoint`], [`synced_end`], `options` | the file of snapshots; the file that reveals a lost end of the log; [`Options`] |
-//! | `damaged_part` | [`DamagedPart`], the description of damaged records |
-//! | [`segment`] | the format of the log, and a single open segment |
-//! | [`faulty`] | an in-memory disk that simulates power cuts and errors, for the tests of this and other crates |
-//! | [`disk`], `error`, `random` | the file operations and a real directory; the errors; seeded random numbers |
-//! | `running_reads` | the deadlines of reads |
+//! | `directory` | the open segments and spare files |
+//! | [`checkpoint`], [`synced_end`], `options` | the checkpoint file; detecting a lost log tail; [`Options`] |
+//! | `damaged_part` | [`DamagedPart`], a range of corrupt records |
+//! | [`segment`] | the on-disk format, and a single open segment |
+//! | [`faulty`] | an in-memory disk that simulates power cuts and I/O errors in tests |
+//! | [`disk`], `error`, `random` | the file system abstraction; error types; seeded random numbers |
+//! | `running_reads` | detecting stalled reads |
 
 mod archive;
 pub mod checkpoint;

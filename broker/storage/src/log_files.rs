@@ -1,8 +1,8 @@
-//! Copies all files of a log to another node, which then opens them like its own.
+//! Copies a whole log to another node, file by file.
 //!
-//! The records in the copies claim that earlier ones were synced, so the receiver has to sync every
-//! file before it opens the log. A crash can leave a part of the files. Then the receiver has to
-//! [remove](remove_log) them and begin again.
+//! Record headers state that earlier records were synced, so the receiver must sync every file
+//! before opening the log. If a crash interrupts the transfer, the receiver must
+//! [remove](remove_log) the partial copy and start over.
 
 use std::io::{self, ErrorKind, Read};
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use crate::retention::Retention;
 use crate::segment::{Segment, file_name, parse_file_name};
 use crate::{checkpoint, synced_end};
 
-/// Number of bytes that are written between two syncs.
+/// Bytes written between syncs.
 const STEP: usize = 1 << 20;
 
-/// A file of a log as it was at one moment. Reading it returns its used part. It remains readable
-/// after the log has deleted it.
+/// A log file opened for copying. Reads cover the part that was in use when it was opened, and keep
+/// working even if the log deletes the file.
 pub struct LogFile<D: Disk> {
     name: String,
     len: u64,
@@ -31,7 +31,7 @@ pub struct LogFile<D: Disk> {
 
 enum Source<F> {
     Checkpoint(F),
-    /// The log does not reuse the file of a segment that is in use.
+    /// Holding the segment prevents its file from being recycled.
     Segment(Arc<Segment<F>>),
 }
 
@@ -51,7 +51,7 @@ impl<D: Disk> LogFile<D> {
         self.used
     }
 
-    /// Lets the next read begin at the first byte.
+    /// Restarts reading from the beginning of the file.
     pub fn rewind(&mut self) {
         self.offset = 0;
     }
@@ -108,7 +108,7 @@ impl<D: Disk> Retention<D> {
     /// The checkpoint cannot be opened.
     pub fn files(&self) -> Result<Vec<LogFile<D>>, LogError> {
         let directory = self.directory();
-        // No other checkpoint deletes segments until all of them are listed.
+        // Hold the lock so that no checkpoint deletes segments while we list them.
         let checkpoints = directory.checkpoints();
         let mut files = Vec::from_iter(self.open_checkpoint(&checkpoints)?);
         let segments = directory.segments();
@@ -132,7 +132,7 @@ impl<D: Disk> Retention<D> {
     }
 }
 
-/// Returns whether a directory has any file of a log.
+/// Returns whether the directory contains any log files.
 pub fn has_log(files: &impl Files) -> io::Result<bool> {
     let names = files.list()?;
     Ok(names
@@ -140,10 +140,10 @@ pub fn has_log(files: &impl Files) -> io::Result<bool> {
         .any(|name| is_log_file(name) || is_local_file(name)))
 }
 
-/// Removes all files of a log from `disk`, which no log has open.
+/// Deletes all log files from `disk`. The log must not be open.
 pub fn remove_log(disk: &impl Disk) -> io::Result<()> {
     let mut names = disk.list()?;
-    // While the synced end remains, the rest of the log cannot pass for a whole one.
+    // Delete `synced-end` last, so that a partly deleted log can't be mistaken for a complete one.
     names.sort_by_key(|name| name == synced_end::FILE_NAME);
     for name in names {
         if is_unused_file(&name) || is_log_file(&name) || is_local_file(&name) {
@@ -153,10 +153,11 @@ pub fn remove_log(disk: &impl Disk) -> io::Result<()> {
     disk.sync_dir()
 }
 
-/// Writes and syncs a copy of a file of the log. `bytes`: its used part.
+/// Durably writes a log file received from another node. The file is `len` bytes long, and `bytes`
+/// supplies the first `used` of them.
 ///
 /// # Errors
-/// The name or the lengths are impossible, `bytes` ends too early, or the disk fails.
+/// The name or lengths are invalid, `bytes` ends early, or a disk operation fails.
 pub fn receive_file(
     disk: &impl Disk,
     name: &str,
@@ -180,27 +181,28 @@ pub(crate) fn is_unused_file(name: &str) -> bool {
     name.starts_with("spare-") || name.starts_with("new-")
 }
 
-/// Returns whether a file belongs to a log, but not to its copies on other nodes.
+/// Returns whether a file is part of the log but is never copied to other nodes.
 pub(crate) fn is_local_file(name: &str) -> bool {
     name == synced_end::FILE_NAME || name == COPY_NAME
 }
 
-/// Creates the copy of a file of the log, without its `used` bytes. Its name is durable after [`Disk::sync_dir`].
+/// Creates an empty file to receive a log file from another node. Write its `used` bytes with
+/// [`continue_file`], then call [`Disk::sync_dir`] to make it durable.
 ///
 /// # Errors
-/// The name or the lengths are impossible, or the disk fails.
+/// The name or lengths are invalid, or a disk operation fails.
 pub fn begin_file<D: Disk>(disk: &D, name: &str, len: u64, used: u64) -> io::Result<D::File> {
     if !is_log_file(name) || used > len {
-        let reason = format!("{name:?} with {used} of {len} bytes is not a log file");
+        let reason = format!("invalid message log file: {name:?} with {used} of {len} bytes used");
         return Err(io::Error::new(ErrorKind::InvalidData, reason));
     }
     disk.create(name, len)
 }
 
-/// Writes and syncs a part of a file from [`begin_file`].
+/// Writes and syncs a chunk of a file created by [`begin_file`].
 ///
 /// # Errors
-/// The disk fails.
+/// A disk operation fails.
 pub fn continue_file<D: Disk>(
     disk: &D,
     file: &D::File,

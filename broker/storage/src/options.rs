@@ -1,4 +1,4 @@
-//! The settings of a log, and the segment headers that follow from them.
+//! Log configuration, and the segment headers derived from it.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -9,35 +9,35 @@ use crate::error::OpenError;
 use crate::random::mix;
 use crate::segment::{MAX_SEGMENT_LEN, RECORD_HEADER_LEN, SEGMENT_HEADER_LEN, SegmentHeader};
 
-/// Settings of a log. Existing files keep their lengths.
+/// Log configuration. Changing a length only affects new files.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Id of the cluster that owns the data. Opening the directory of another cluster fails.
+    /// ID of the cluster that owns the data. Opening the directory of another cluster fails.
     pub cluster_id: u128,
     /// Length of a segment in bytes: a multiple of 4096 from 12,288 to [`MAX_SEGMENT_LEN`]. Default 64
     /// MiB. A record that does not fit gets a longer segment.
     pub segment_len: u32,
-    /// Length of the first segment in bytes. The caller waits while it is created, so it is
-    /// shorter. Default 1 MiB.
+    /// Length of the first segment in bytes. Smaller than the rest, because opening a new log waits
+    /// for it to be created. Default 1 MiB.
     pub first_segment_len: u32,
-    /// Free space in bytes that new segments leave on the volume for the next checkpoint. Without a
-    /// checkpoint the log could not delete any segments. The log always leaves at least twice the
-    /// last checkpoint's length. Default 1 MiB.
+    /// Free space in bytes to keep on the volume for the next checkpoint, without which no segment
+    /// could be deleted. The log always keeps at least twice the size of the last checkpoint.
+    /// Default 1 MiB.
     pub reserve: u64,
-    /// Leaves free space for one more segment, which the log can use while a
-    /// [checkpoint waits for it](crate::Retention::use_spare_segment). Default: false.
+    /// Reserves free space for one extra segment, which the log may use when a
+    /// [checkpoint is waiting for it](crate::Retention::use_spare_segment). Default: false.
     pub has_spare_segment: bool,
-    /// Opens the log even if synced records are lost. [`Recovered::Damaged`](crate::Recovered::Damaged) reports them. Without this
-    /// option, opening fails, so that a node of a cluster can copy the records of another one. Default:
-    /// false.
+    /// Opens the log even if synced records are lost, reporting them as
+    /// [`Recovered::Damaged`](crate::Recovered::Damaged). Otherwise opening fails, which lets a
+    /// cluster node repair its log from a peer. Default: false.
     pub accepts_loss: bool,
-    /// Opens the log without the records in these parts, because no node of the cluster has them any more. Other damage
-    /// is still an error. Default: none.
+    /// Corrupt ranges to skip during recovery, because no node in the cluster has those records any
+    /// more. Any other corruption is still an error. Default: none.
     pub lost_parts: Vec<DamagedPart>,
-    /// The log must not end before this record. Otherwise it is not opened, and keeps its files.
+    /// Opening fails, without deleting any segments, if the log ends before this record.
     pub required: RecordId,
-    /// Seed of the segments' epochs. Default: random. A fixed seed makes the files of a test
-    /// reproducible. Never use the same seed twice with one directory.
+    /// Seed for segment epochs. Default: random. Tests use a fixed seed to get reproducible files.
+    /// Never use the same seed twice with one directory.
     pub epoch_seed: u64,
 }
 

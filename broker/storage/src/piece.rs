@@ -1,8 +1,8 @@
-//! Reads the log for a follower, which copies every record to the same place of its own log.
+//! Reads records for replication. A follower stores each record at the same offset as the leader.
 //!
-//! A [`PieceReader`] belongs to one link. It reads records from the files while the log thread
-//! writes them, so that a slow link needs no memory of the log. Recent records are in the page
-//! cache.
+//! Each replication link has its own [`PieceReader`], which tails the segment files as the log
+//! thread writes them. The leader therefore buffers nothing for a slow follower, and fast followers
+//! are served from the page cache.
 
 use std::cmp::Ordering;
 use std::io::ErrorKind;
@@ -20,38 +20,40 @@ use crate::segment::{
     SEGMENT_HEADER_LEN, Segment,
 };
 
-/// Length in bytes above which a record stays in its file, as the [rest](Piece::rest) of a piece.
+/// Records longer than this many bytes are not loaded into a piece. See [`Piece::rest`].
 const LONG_RECORD_BYTES: u32 = 1 << 20;
 
-/// Consecutive records of one segment, for [`Log::append_copy`](crate::Log::append_copy). All of
-/// them have the same term, and only the last one may change the members.
+/// A batch of consecutive records from one segment, for
+/// [`Log::append_copy`](crate::Log::append_copy). All records have the same term, and only the last
+/// may be a membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Piece {
-    /// Place of the first record.
+    /// Location of the first record.
     pub start: LogPoint,
     /// The record before the piece.
     pub previous: RecordId,
     /// The last record of the piece.
     pub last: RecordId,
-    /// Header of the segment, if the piece begins it.
+    /// The segment header, if this is the segment's first piece.
     pub header: Option<Bytes>,
     /// The records as they are in the segment.
     pub records: Bytes,
-    /// The bytes that follow `records`, if the piece is one record of more than 1 MiB. The leader sends them
-    /// [in parts](LogReader::read_part), because it has no memory for a copy for each follower. A received piece has no rest.
+    /// Where to read the bytes that follow `records`, if the piece is a single record of more than
+    /// 1 MiB. The leader streams them [in parts](LogReader::read_part) rather than hold a copy per
+    /// follower in memory. Always `None` in a received piece.
     pub rest: Option<Position>,
-    /// The members in the last record, if it changes them.
+    /// The new membership, if the last record is a membership change.
     pub members: Option<Members>,
 }
 
-/// Reads the records after a certain one, in their order.
+/// Reads the log in order, starting after a given record.
 pub struct PieceReader<D: Disk> {
     directory: Arc<Directory<D>>,
     segment: Arc<Segment<D::File>>,
     end: End,
 }
 
-/// The end of the records that a link has read.
+/// How far a [`PieceReader`] has read.
 #[derive(Debug, Clone, Copy)]
 struct End {
     /// Offset in the segment.
@@ -62,7 +64,7 @@ struct End {
 }
 
 impl End {
-    /// Returns the end of the `record` that begins here.
+    /// Returns the position after `record`, which must start at this position.
     fn after(self, record: &RecordHeader) -> Self {
         Self {
             offset: self.offset + record.record_len() as u32,
@@ -73,8 +75,8 @@ impl End {
 }
 
 impl<D: Disk> LogReader<D> {
-    /// Returns the segment that should contain a record. If [`pieces_after`](Self::pieces_after) does not find the record, an
-    /// earlier one in this segment may be damaged.
+    /// Returns the segment that should contain `record`. If [`pieces_after`](Self::pieces_after)
+    /// can't find the record, check this segment for corruption.
     pub fn segment_with(&self, record: RecordId) -> Option<u32> {
         self.directory()
             .continuous_segments()
@@ -83,7 +85,8 @@ impl<D: Disk> LogReader<D> {
             .map(|segment| segment.seq)
     }
 
-    /// Returns the last record of a segment. `None`: the log writes to the segment, or has deleted it.
+    /// Returns the last record of a segment, or `None` if the segment is still active or is no
+    /// longer available to followers.
     pub fn end_of_segment(&self, seq: u32) -> Option<RecordId> {
         let segments = self.directory().continuous_segments();
         let segment = segments.iter().position(|segment| segment.seq == seq)?;
@@ -110,8 +113,8 @@ impl<D: Disk> PieceReader<D> {
     /// Returns the next records that the log has written, which may not be synced yet. Returns
     /// `None` at the end of the log.
     ///
-    /// The records have at most `max_bytes` in total, but at least one record is returned. Blocks
-    /// until the disk answers, if the records are not in the page cache.
+    /// Returns at most `max_bytes` of records, but always at least one. Blocks on the disk if they
+    /// are not in the page cache.
     ///
     /// # Errors
     /// After [`ReadError::Deleted`] the follower needs a checkpoint.
@@ -131,7 +134,8 @@ impl<D: Disk> PieceReader<D> {
         }
     }
 
-    /// `can_wait`: whether a read may wait for the disk. Otherwise it fails with [`ErrorKind::WouldBlock`].
+    /// Reads the next piece. Unless `can_wait` is set, fails with [`ErrorKind::WouldBlock`] instead
+    /// of waiting for the disk.
     fn read_next(&mut self, max_bytes: u32, can_wait: bool) -> Result<Option<Piece>, ReadError> {
         let written = self.directory.ends().written.point;
         if self.end.is_sealed && self.segment.seq < written.segment {
@@ -143,7 +147,7 @@ impl<D: Disk> PieceReader<D> {
         let limit = match self.segment.seq.cmp(&written.segment) {
             Ordering::Less => self.segment.len,
             Ordering::Equal => written.offset,
-            // The log was cut.
+            // The log has been truncated.
             Ordering::Greater => 0,
         };
         if is_sealed || offset >= limit {
@@ -200,7 +204,7 @@ impl<D: Disk> PieceReader<D> {
         Ok((header, encoded))
     }
 
-    /// Checks the record behind `end`, whose payload has the checksum `crc`.
+    /// Verifies the record that starts at `end`. `crc` is the checksum computed from its payload.
     fn check_record(&self, end: End, record: &RecordHeader, crc: u32) -> Result<(), ReadError> {
         let is_intact = crc == record.crc_payload && !self.segment.is_stale(end.offset, record.id);
         if !is_intact || record.check_order(end.last).is_err() {
@@ -209,7 +213,8 @@ impl<D: Disk> PieceReader<D> {
         Ok(())
     }
 
-    /// Checks the next record in parts. The follower would refuse a damaged one, but only the leader can start its repair.
+    /// Verifies the next record in chunks. The follower would reject a corrupt record anyway, but
+    /// the leader has to notice in order to start a repair.
     fn check_long_record(&self, record: &RecordHeader, can_wait: bool) -> Result<(), ReadError> {
         let payload = self.end.offset + RECORD_HEADER_LEN;
         let mut crc = 0;
@@ -220,7 +225,8 @@ impl<D: Disk> PieceReader<D> {
         self.check_record(self.end, record, crc)
     }
 
-    /// Creates a piece that has only the `encoded` header of the next record in memory, and continues behind it.
+    /// Builds a piece that holds only the `encoded` header of the next record, and advances past
+    /// that record.
     fn long_piece(
         &mut self,
         header: Option<Bytes>,
@@ -241,14 +247,15 @@ impl<D: Disk> PieceReader<D> {
         }
     }
 
-    /// Creates a piece from the first of these records, and continues behind it.
+    /// Builds a piece from a prefix of `records`, and advances past it.
     fn piece(&mut self, header: Option<Bytes>, mut records: Bytes) -> Result<Piece, ReadError> {
         let start = self.end;
         let mut end = start;
         let mut members = None;
         for (header, payload) in RecordHeaders::new(&records, self.segment.salt, start.offset) {
             let is_first = end.offset == start.offset;
-            // The consensus sees only the last record of a piece, so a new term or new members end the piece.
+            // Raft only sees the last record of each piece, so a term change or membership change
+            // must end the piece.
             if !is_first && header.id.term != end.last.term {
                 break;
             }

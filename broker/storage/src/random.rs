@@ -1,4 +1,4 @@
-//! Reproducible random numbers, for the epochs of segments and for tests that simulate power cuts.
+//! Deterministic random numbers, for segment epochs and crash tests.
 
 /// SplitMix64 (Steele, Lea and Flood, 2014), a small generator with the same output on all
 /// platforms. The field is its state, which starts with the seed. Not suitable for secrets.
@@ -15,7 +15,7 @@ impl Random {
     /// Returns a number below `bound`.
     ///
     /// # Panics
-    /// `bound` is 0.
+    /// If `bound` is 0.
     pub fn below(&mut self, bound: usize) -> usize {
         (self.next_u64() % bound as u64) as usize
     }
@@ -23,7 +23,7 @@ impl Random {
     /// Returns true with a probability of 1 in `times`.
     ///
     /// # Panics
-    /// `times` is 0.
+    /// If `times` is 0.
     pub fn once_in(&mut self, times: usize) -> bool {
         self.below(times) == 0
     }
@@ -31,7 +31,7 @@ impl Random {
     /// Returns a random element.
     ///
     /// # Panics
-    /// `all` is empty.
+    /// If `all` is empty.
     pub fn pick<T: Copy>(&mut self, all: &[T]) -> T {
         all[self.below(all.len())]
     }

@@ -14,13 +14,13 @@ use crate::segment::{
     file_name, stamp,
 };
 
-/// Bytes of one read of [`LogReader::load`].
+/// Read size for [`LogReader::load`], in bytes.
 const LOAD_STEP: u32 = 128 << 10;
 
 /// Reads payloads. Cheap to clone. Every read is one `pread` and blocks until the disk answers,
 /// except for [`read_part_now`](Self::read_part_now).
 ///
-/// A position is readable when its record was reported as synced or recovered, and until
+/// A position is readable from the time its record is reported as synced or recovered, until
 /// [`Retention::checkpoint`](crate::Retention::checkpoint) deletes its segment.
 pub struct LogReader<D: Disk> {
     directory: Arc<Directory<D>>,
@@ -38,21 +38,21 @@ impl<D: Disk> Clone for LogReader<D> {
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// The segment was deleted, or never existed.
-    #[error("segment {} was deleted from the log", file_name(*segment))]
+    #[error("segment {} was deleted from the message log", file_name(*segment))]
     Deleted {
         /// The segment's sequence number.
         segment: u32,
     },
-    /// The position is not inside its segment, so this log did not create it.
-    #[error("{position:?} is outside the log")]
+    /// The position is out of bounds for its segment, so it can't have come from this log.
+    #[error("{position:?} is outside the message log")]
     Outside {
         /// The requested position.
         position: Position,
     },
     /// The checksum does not match the bytes on the disk.
     #[error(
-        "{} is damaged at byte {}: the record does not match its checksum. The disk returned different bytes than \
-         were written. Copy the data directory, then restore a backup", file_name(position.segment), position.offset
+        "{} is corrupt at byte {}: the record does not match its checksum. The disk returned different bytes than \
+         were written. Save a copy of the data directory, then restore a backup", file_name(position.segment), position.offset
     )]
     Corrupt {
         /// The requested position.
@@ -104,8 +104,8 @@ impl<D: Disk> LogReader<D> {
         Ok(payload)
     }
 
-    /// Returns a part of a payload, such as one from [`Position::part`]. Its checksum is not
-    /// verified, because it covers the whole payload. The system reads no following bytes ahead.
+    /// Reads part of a payload (see [`Position::part`]) without read-ahead. The data is not
+    /// verified, because the checksum covers only the whole payload.
     pub fn read_part(&self, part: Position) -> Result<Bytes, ReadError> {
         let segment = self.segment(part)?;
         let mut bytes = BytesMut::zeroed(part.len as usize);
@@ -139,7 +139,8 @@ impl<D: Disk> LogReader<D> {
         Ok(Some(bytes.freeze()))
     }
 
-    /// Starts to read a range of the log into the page cache, see [`Disk::start_read`]. Ignores ranges outside the log.
+    /// Starts prefetching a range into the page cache; see [`Disk::start_read`]. Ranges outside the
+    /// log are ignored.
     pub fn start_read(&self, range: Position) {
         if let Ok(segment) = self.segment(range) {
             let file = self.random_file(&segment);
@@ -161,8 +162,9 @@ impl<D: Disk> LogReader<D> {
         Ok(())
     }
 
-    /// Returns the stamp with which the log has [placed](crate::Record::placed) `part`, and all bytes with the same one. Does
-    /// not read the disk. `None`: the log has no record there, or has lost it.
+    /// Returns the stamp that `part` was [placed](crate::Record::placed) with, and the range of
+    /// bytes that share it. Returns `None` if there is no record there or it was lost. Does not
+    /// access the disk.
     pub fn stamp(&self, part: Position) -> Option<StampedRange> {
         let segment = self.directory.segment(part.segment)?;
         let (term, bytes) = segment.terms().at(part.offset)?;
@@ -189,8 +191,8 @@ impl<D: Disk> LogReader<D> {
         }
     }
 
-    /// Returns the last record that the checkpoint contains, or `None` without a readable checkpoint. Reads only headers, but
-    /// waits for the disk.
+    /// Returns the last record covered by the checkpoint, or `None` if there is no readable
+    /// checkpoint. Reads only headers, but blocks on the disk.
     pub fn last_in_checkpoint(&self) -> Option<RecordId> {
         CheckpointReader::open(&self.directory.disk)
             .and_then(CheckpointReader::last_record)

@@ -1,17 +1,17 @@
-//! Finds reads that the disk does not answer. A failing disk can still complete writes meanwhile.
+//! Detects stalled reads. A failing disk can hang on reads while still completing writes.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Time for a short read. A longer one gets another second for each MiB.
+/// Base timeout for a read. Each MiB requested adds one second.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The deadlines of the reads that threads wait for.
+/// The deadlines of all reads in progress.
 #[derive(Debug, Default)]
 pub(crate) struct RunningReads(Mutex<Vec<Instant>>);
 
 impl RunningReads {
-    /// Performs a `read` of `len` bytes.
+    /// Runs `read`, which reads `len` bytes, and tracks its deadline until it returns.
     pub(crate) fn watch<T>(&self, len: usize, read: impl FnOnce() -> T) -> T {
         let deadline = Instant::now() + READ_TIMEOUT + Duration::from_secs(len as u64 >> 20);
         self.deadlines().push(deadline);

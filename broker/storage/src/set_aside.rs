@@ -1,13 +1,15 @@
-//! Keeps records that a node has to remove from its log, although they may be the last copy of confirmed messages.
+//! Quarantines records that a node must remove from its log, but that may be the last copy of
+//! confirmed messages.
 //!
-//! The files stay in the log directory until a person deletes them. The log never reads or deletes them.
+//! The files stay in the log directory until an administrator deletes them. Recovery and retention
+//! ignore them.
 //!
 //! | files | content |
 //! | --- | --- |
-//! | `set-aside-<first index>-<last index>-term-<last term>.wal-<seq>` | records from the end of a log, at their places in short segments |
-//! | `set-aside-log-<number>.<file>` | all files of a log |
+//! | `set-aside-<first index>-<last index>-term-<last term>.wal-<seq>` | a truncated log tail, at its original offsets in shortened segments |
+//! | `set-aside-log-<number>.<file>` | a whole log |
 //!
-//! The part before the dot is the *name* of the records.
+//! The part before the dot is the *name* of the quarantined set.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -28,15 +30,16 @@ use crate::synced_end;
 
 const PREFIX: &str = "set-aside-";
 
-/// The last file of a log that was set aside completely. It has no content.
+/// Suffix of the marker file that is created once a whole log has been quarantined.
 const COMPLETE: &str = "complete";
 
-/// Number of bytes that are written between two syncs.
+/// Bytes written between syncs.
 const STEP: u32 = 1 << 20;
 
 impl<D: Disk> Log<D> {
-    /// Copies the records behind `after` to files of their own, durably, and returns their name. Call this before a
-    /// [`cut`](Self::cut). Repeating it after a crash completes the same files.
+    /// Durably copies all records following `after` to quarantine files, and returns the name of
+    /// the set. Call this before [`cut`](Self::cut). Calling it again after a crash completes the
+    /// same files.
     ///
     /// # Errors
     /// After [`LogError::NoSpace`] the log is unchanged, and the caller may retry.
@@ -46,14 +49,14 @@ impl<D: Disk> Log<D> {
         let first = after.index + 1;
         let name = format!("{PREFIX}{first}-{}-term-{}", last.index, last.term);
         let directory = self.directory();
-        let existing = directory
-            .disk
-            .list()
-            .map_err(LogError::io("list the files of", "the log directory"))?;
+        let existing = directory.disk.list().map_err(LogError::io(
+            "list the files of",
+            "the message log directory",
+        ))?;
         let end = directory.ends().written.point;
         for segment in directory.segments().iter().rev() {
             let target = format!("{name}.{}", file_name(segment.seq));
-            // A file gets this name only when it is complete, so a repeated call can skip it.
+            // Files are renamed into place only when complete, so a retry can skip existing ones.
             if !existing.contains(&target) {
                 let used = if segment.seq == end.segment {
                     end.offset
@@ -71,7 +74,8 @@ impl<D: Disk> Log<D> {
     }
 }
 
-/// Writes the records behind `after` from the first `used` bytes of a segment to the file `target`.
+/// Copies the records following `after` in the first `used` bytes of a segment to the file
+/// `target`.
 fn copy_records<D: Disk>(
     directory: &Directory<D>,
     segment: &Segment<D::File>,
@@ -132,17 +136,19 @@ fn record_headers<F: Files>(
 fn read_error(error: OpenError) -> LogError {
     match error {
         OpenError::Disk(error) => error,
-        other => LogError::io("read", "the log")(io::Error::other(other)),
+        other => LogError::io("read", "the message log")(io::Error::other(other)),
     }
 }
 
-/// Renames all files of a log that is not open, so that `disk` has no log afterwards, as after
-/// [`remove_log`](crate::remove_log). Returns their name, or `None` if there was no log.
+/// Quarantines a closed log by renaming all of its files, which leaves `disk` without a log as
+/// [`remove_log`](crate::remove_log) does. Returns the name of the set, or `None` if there was no
+/// log.
 ///
-/// Repeating it after a crash continues with the same name. The files keep their space on the volume.
+/// Calling it again after a crash continues with the same name. The files still take up space on
+/// the volume.
 ///
 /// # Errors
-/// The disk fails.
+/// A disk operation fails.
 pub fn set_aside_log(disk: &impl Disk) -> io::Result<Option<String>> {
     let existing = disk.list()?;
     for file in existing.iter().filter(|file| is_unused_file(file)) {
@@ -154,14 +160,15 @@ pub fn set_aside_log(disk: &impl Disk) -> io::Result<Option<String>> {
         disk.sync_dir()?;
         return Ok(None);
     }
-    // While the synced end remains, the rest of the log cannot pass for a whole one.
+    // Rename `synced-end` last, so that a partly moved log can't be mistaken for a complete one.
     files.sort_unstable_by_key(|file| (*file == synced_end::FILE_NAME, *file));
     let name = name_for_log(&existing, &files);
     for file in files {
         disk.rename(file, &format!("{name}.{file}"))?;
     }
     match disk.create(&format!("{name}.{COMPLETE}"), 1) {
-        // Without this file, the next log may get the same name. It still replaces no file.
+        // Without the marker, the next quarantined log may get the same name, but it will never
+        // overwrite a file.
         Err(error) if is_no_space(&error) => {}
         Err(error) => return Err(error),
         Ok(_) => {}
@@ -170,7 +177,7 @@ pub fn set_aside_log(disk: &impl Disk) -> io::Result<Option<String>> {
     Ok(Some(name))
 }
 
-/// Returns the first name that has no complete log, and none of these `files`.
+/// Returns the first name that is not marked complete and doesn't collide with any of `files`.
 fn name_for_log(existing: &[String], files: &[&str]) -> String {
     let mut number = 1;
     loop {
@@ -186,7 +193,8 @@ fn name_for_log(existing: &[String], files: &[&str]) -> String {
     }
 }
 
-/// Returns the names of all records that were set aside, in alphabetical order. Deleting the files `<name>.*` removes a name.
+/// Returns the names of all quarantined sets, in alphabetical order. To remove a set, delete the
+/// files `<name>.*`.
 ///
 /// # Errors
 /// The directory cannot be read.
@@ -202,19 +210,20 @@ pub fn set_aside_names(files: &impl Files) -> io::Result<Vec<String>> {
     Ok(names.into_iter().collect())
 }
 
-/// Visits the records that were set aside with this `name`, in their order. A record that does not match its checksum is
-/// [`Recovered::Damaged`], and so is a segment without a readable header.
+/// Visits the records of the quarantined set `name` in log order. Corrupt records and segments
+/// without a readable header are reported as [`Recovered::Damaged`].
 ///
 /// # Errors
-/// The disk fails, or another version wrote the files.
+/// A disk operation fails, or another version wrote the files.
 pub fn read_set_aside<F: Files>(
     files: &F,
     name: &str,
     mut visit: impl FnMut(Recovered),
 ) -> Result<(), OpenError> {
-    let mut existing = files
-        .list()
-        .map_err(LogError::io("list the files of", "the log directory"))?;
+    let mut existing = files.list().map_err(LogError::io(
+        "list the files of",
+        "the message log directory",
+    ))?;
     existing.sort_unstable();
     let prefix = format!("{name}.");
     for file in existing {

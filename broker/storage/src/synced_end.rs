@@ -1,15 +1,17 @@
-//! The file `synced-end`, which shows that a log has lost its last records.
+//! The `synced-end` file, which lets recovery detect that the tail of the log has been lost.
 //!
 //! Without it, a log whose newest segment was deleted, or whose last block reads as zeros, would look like an older, intact
 //! log.
 //!
-//! The log overwrites the file after each of its syncs, but does not sync the file. So the file is never ahead of the synced
-//! records, and a confirm waits for no second sync. After a power cut the file can be older or torn, and a copy of a log has
-//! none. Recovery then knows less, but never takes an intact log for a damaged one. Before the log removes records, it lowers
-//! the end in the file and syncs that.
+//! The file is overwritten after every log sync but is not itself synced, so it is never ahead of
+//! the durable records and publisher confirms don't wait for a second sync. It may be stale or torn
+//! after a power cut, and a copied log doesn't include it. Recovery then detects less, but never
+//! mistakes an intact log for a corrupt one. Before truncating, the log lowers the stored end and
+//! syncs the file.
 //!
-//! Opening a log creates the file durably, unless the volume is full. Each later write has the same magic number, so a torn
-//! write keeps it. A log that was open before and lacks the magic number has therefore [lost the file](is_lost).
+//! Opening a log durably creates the file, unless the volume is full. Every later write repeats the
+//! same magic number, so even a torn write preserves it. If a previously opened log has no magic
+//! number, it has therefore [lost the file](is_lost).
 //!
 //! ```text
 //!      0  magic      8 bytes  "WARRENSE"
@@ -37,15 +39,17 @@ pub const FILE_NAME: &str = "synced-end";
 const MAGIC: [u8; 8] = *b"WARRENSE";
 const LEN: usize = 40;
 
-/// Returns whether a directory has segments, but the file is missing or was overwritten. Such a log may have lost its last
-/// records unnoticed, unless it is a copy that was never opened. Opening the log writes the file again.
+/// Returns whether the directory has segments but `synced-end` is missing or overwritten. Unless it
+/// is a copy that was never opened, such a log may have lost its tail undetected. Opening the log
+/// recreates the file.
 ///
 /// # Errors
-/// The disk fails.
+/// A disk operation fails.
 pub fn is_lost(files: &impl Files) -> Result<bool, LogError> {
-    let names = files
-        .list()
-        .map_err(LogError::io("list the files of", "the log directory"))?;
+    let names = files.list().map_err(LogError::io(
+        "list the files of",
+        "the message log directory",
+    ))?;
     let has_segments = names.iter().any(|name| parse_file_name(name).is_some());
     Ok(has_segments && !read_bytes(files)?.starts_with(&MAGIC))
 }
@@ -63,7 +67,7 @@ fn read_bytes(files: &impl Files) -> Result<[u8; LEN], LogError> {
     }
 }
 
-/// A place up to which the log was synced.
+/// A point up to which the log is known to have been synced.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct SyncedEnd {
     pub(crate) end: LogEnd,
@@ -72,18 +76,19 @@ pub(crate) struct SyncedEnd {
 }
 
 impl SyncedEnd {
-    /// Reads the file. Returns the start of a log if the file is missing or damaged.
+    /// Reads the file. Returns the start of a log if the file is missing or corrupt.
     pub(crate) fn read<F: Files>(files: &F) -> Result<Self, LogError> {
         Ok(Self::decode(&read_bytes(files)?).unwrap_or_default())
     }
 
-    /// Returns the last segment with synced records, if it is known.
+    /// Returns the last segment with synced records, if known.
     pub(crate) fn segment(&self) -> Option<u32> {
         let point = self.end.point;
         (point.offset > SEGMENT_HEADER_LEN).then_some(point.segment)
     }
 
-    /// Returns false if a log ends before the last synced record, or has a record of another term in its place.
+    /// Returns false if `log` ends before the last synced record, or has a different term at its
+    /// index.
     pub(crate) fn is_in(&self, log: &LogTerms) -> bool {
         let last = self.end.last;
         if last.index > log.end().index {
@@ -96,7 +101,7 @@ impl SyncedEnd {
         }
     }
 
-    /// Describes the damage of a log that ends earlier.
+    /// Returns the corruption reason for a log that ends too early.
     pub(crate) fn lost_reason(&self) -> String {
         format!(
             "the log ends here, but it had synced record {}",
@@ -104,7 +109,7 @@ impl SyncedEnd {
         )
     }
 
-    /// Describes the damage of a log that lacks the last segment.
+    /// Returns the corruption reason for a log whose last segment is missing.
     pub(crate) fn missing_reason(&self) -> String {
         format!(
             "the file is missing, but the log had synced record {}",
@@ -143,7 +148,7 @@ impl SyncedEnd {
     }
 }
 
-/// The open file.
+/// An open `synced-end` file.
 pub(crate) struct SyncedEndFile<F>(F);
 
 impl<F> SyncedEndFile<F> {
@@ -187,20 +192,22 @@ impl<F> SyncedEndFile<F> {
         }
     }
 
-    /// Stores a later end, which the log has synced already.
+    /// Advances the stored end, without syncing the file. The log must already be synced up to
+    /// `end`.
     pub(crate) fn raise<D: Disk<File = F>>(
         &self,
         disk: &D,
         end: SyncedEnd,
     ) -> Result<(), LogError> {
         match self.write(disk, end) {
-            // A file system that copies on write needs space for this. The earlier end is still true.
+            // Overwriting needs free space on a copy-on-write file system. The old value is still a
+            // valid lower bound.
             Err(error) if is_no_space(&error) => Ok(()),
             written => written.map_err(LogError::io("write to", FILE_NAME)),
         }
     }
 
-    /// Stores an earlier end durably. The log may remove the records behind it afterwards.
+    /// Durably moves the stored end back, so that the log can be truncated to it.
     pub(crate) fn lower<D: Disk<File = F>>(
         &self,
         disk: &D,

@@ -1,12 +1,12 @@
 //! The log thread, which implements group commit with a bounded queue.
 //!
-//! Records that arrive during an `fdatasync` wait in the queue. The thread then writes all of them
-//! with few calls and makes them durable with one sync. It does not wait for a batch to fill: it
-//! syncs a single record at once, and batches grow with the load. If single records follow each
-//! other closely, the thread spins for the next one before it sleeps.
+//! Records that arrive during an `fdatasync` wait in the queue, and are then written together and
+//! made durable by a single sync. The thread never waits for a batch to fill: a lone record is
+//! synced immediately, and batches grow with the load. When single records arrive in quick
+//! succession, the thread spins briefly before sleeping.
 //!
-//! If the volume is full, the log does not fail. It waits for space and reports this with
-//! [`Completion::out_of_space`].
+//! A full volume is not fatal. The thread reports it through [`Completion::out_of_space`] and waits
+//! for space.
 //!
 //! A second thread prepares the next segment's file, so that the log thread only has to rename it.
 
@@ -34,16 +34,17 @@ pub const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// Idle time after which the log thread appends a mark ([`Log::mark`]).
 const IDLE: Duration = Duration::from_secs(1);
 
-/// Time for which the log thread spins after a single record. If each record answers the previous
-/// one, sleeping and waking would take as long as a large part of a sync. An idle log does not
-/// spin.
+/// How long the log thread spins after a single record. When a client waits for each confirm before
+/// publishing again, sleeping and waking would add a large fraction of a sync to the latency. An
+/// idle log does not spin.
 const SPIN_TIME: Duration = Duration::from_micros(200);
 
 /// Maximum length of a batch that is treated as a single record, in bytes on disk. Larger batches
 /// occur under load, when spinning would only take time from other threads.
 const SINGLE_RECORD_BYTES_MAX: u64 = 4096;
 
-/// Duration of one turn of the spin loop that shows that another thread needed the core.
+/// If one iteration of the spin loop takes longer than this, we assume that another thread needed
+/// the core.
 const PREEMPTED: Duration = Duration::from_micros(20);
 
 /// Interval at which the log tries to create the next segment when the volume is full.
@@ -53,11 +54,12 @@ pub const SPACE_RETRY: Duration = Duration::from_millis(100);
 /// must return quickly. They must not call [`LogHandle::append`], which may wait for the log
 /// thread.
 pub trait Completion: Send + 'static {
-    /// All records up to `last` are written to the file, and not durable yet. Followers can copy them now.
+    /// All records up to `last` have been written, but may not be durable yet. They can now be
+    /// replicated.
     fn written(&mut self, _last: RecordId) {}
 
-    /// The log has appended `record`, which changes the members of the cluster. Followers cannot copy it
-    /// yet.
+    /// The log has appended `record`, a membership change. Called before the record can be
+    /// replicated.
     fn members_changed(&mut self, _record: RecordId) {}
 
     /// All records of the batch are durable.
@@ -68,12 +70,12 @@ pub trait Completion: Send + 'static {
     /// synced may be lost, and the log accepts no more records. The process should exit.
     fn failed(&mut self, error: LogError);
 
-    /// The queue has space again, after it rejected a record. Called when it is at most half full.
+    /// The queue has drained to half of its limit or less after rejecting a record.
     fn writable(&mut self) {}
 
-    /// There is no space for the next segment (`true`), or there is space again (`false`).
-    /// Meanwhile the log keeps its records, accepts more until the queue is full, and retries
-    /// [every 100 ms](SPACE_RETRY). A checkpoint that deletes segments frees space.
+    /// The log has run out of space for the next segment (`true`), or has space again (`false`). In
+    /// between, it keeps pending records, accepts more until the queue is full, and retries
+    /// [every 100 ms](SPACE_RETRY). A checkpoint can free space by deleting segments.
     fn out_of_space(&mut self, _out: bool) {}
 }
 
@@ -86,7 +88,8 @@ pub struct Batch<'a> {
     pub bytes: u64,
     /// Duration of the sync, without the writes before it.
     pub sync_duration: Duration,
-    /// Time that the log thread needed for the records: encoding, writes and the sync. It excludes waits for disk space.
+    /// Time that the log thread spent encoding, writing and syncing the batch, excluding waits for
+    /// disk space.
     pub busy_duration: Duration,
     /// End of the durable part of the log.
     pub end: LogEnd,
@@ -108,10 +111,10 @@ pub struct AppendedRecord {
 pub enum AppendError {
     /// The queue is full. Contains the rejected record. The log calls [`Completion::writable`] when
     /// there is space.
-    #[error("the log's queue is full, because the disk is slower than the publishers")]
+    #[error("the message log's write queue is full: the disk cannot keep up with publishers")]
     Full(Record),
     /// The log failed or was closed.
-    #[error("the log was closed or failed earlier, and accepts no more records")]
+    #[error("cannot append to the message log: it has been closed or has failed")]
     Stopped,
 }
 
@@ -128,8 +131,8 @@ pub struct Statistics {
     pub sync_duration: Duration,
 }
 
-/// Owner of the log thread. Dropping it stops the thread and does not wait for it;
-/// [`close`](Self::close) waits.
+/// Owns the log thread. Dropping it tells the thread to stop; use [`close`](Self::close) to also
+/// wait for it.
 pub struct LogWriter {
     handle: LogHandle,
     thread: Option<JoinHandle<()>>,
@@ -186,8 +189,8 @@ impl LogWriter {
         self.handle.clone()
     }
 
-    /// Accepts no more records, waits until all accepted ones are synced and reported, and stops
-    /// the thread.
+    /// Stops accepting records, and waits until the thread has synced and reported all accepted
+    /// ones and exited.
     pub fn close(mut self) {
         self.handle.shared.close();
         if let Some(thread) = self.thread.take() {
@@ -225,12 +228,12 @@ impl LogHandle {
         Ok(())
     }
 
-    /// Takes the next place in the log for a record of about `len` bytes, whose content may depend on the records before
-    /// it. Returns `None` if the queue is full; the log then calls [`Completion::writable`] later. Never waits for the
-    /// disk.
+    /// Reserves the next slot in the log for a record of about `len` bytes, so that its content can
+    /// depend on the records before it. Returns `None` if the queue is full, in which case
+    /// [`Completion::writable`] is called later. Never waits for the disk.
     ///
     /// # Errors
-    /// [`AppendError::Stopped`].
+    /// [`AppendError::Stopped`] if the log has failed or been closed.
     pub fn try_reserve(&self, len: usize) -> Result<Option<AppendGuard<'_>>, AppendError> {
         let mut queue = self.shared.lock();
         if queue.stopped {
@@ -264,7 +267,8 @@ impl LogHandle {
         Ok(())
     }
 
-    /// Returns the waiting time of the oldest unsynced record. It grows when the disk stalls.
+    /// Returns how long the oldest unsynced record has been waiting. Use this to detect a stalled
+    /// disk.
     pub fn unsynced_for(&self) -> Option<Duration> {
         let queue = self.shared.lock();
         queue
@@ -273,7 +277,7 @@ impl LogHandle {
             .map(|since| since.elapsed())
     }
 
-    /// Returns whether the log waits for disk space.
+    /// Returns whether the log is waiting for disk space.
     pub fn waits_for_space(&self) -> bool {
         self.shared.lock().waits_for_space
     }
@@ -289,7 +293,8 @@ impl LogHandle {
     }
 }
 
-/// The next place in the log. Other threads cannot append records until it is used or dropped.
+/// A reservation of the next slot in the log. Other threads can't append until it is used or
+/// dropped.
 pub struct AppendGuard<'a> {
     shared: &'a Shared,
     queue: MutexGuard<'a, Queue>,
@@ -327,10 +332,10 @@ struct Queue {
     has_rejected: bool,
     /// True if the log was closed or failed, and accepts no more records.
     stopped: bool,
-    /// True if the log thread waits for `work` and was not notified yet. It avoids needless
-    /// notifications, because each one is a system call.
+    /// Whether the log thread is waiting on `work` and hasn't been notified yet. Avoids redundant
+    /// notifications, each of which is a system call.
     asleep: bool,
-    /// Number of threads that wait for `room`.
+    /// Number of threads waiting on `room`.
     waiting_for_room: usize,
 }
 
@@ -353,7 +358,7 @@ impl Shared {
         queue.bytes += record.disk_len() as usize;
         queue.records.push(record);
         let asleep = mem::take(&mut queue.asleep);
-        // The woken thread needs the lock at once.
+        // Unlock before notifying, because the woken thread needs the lock immediately.
         drop(queue);
         if asleep {
             self.work.notify_one();
@@ -398,15 +403,15 @@ struct Worker<D: Disk, C> {
     records: u64,
     bytes: u64,
     done: Vec<AppendedRecord>,
-    /// Time at which the work on these records began.
+    /// When work on the current batch started.
     busy_since: Instant,
-    /// Set if the last record was a single one within [`SPIN_TIME`], so that spinning for the next
-    /// one is worthwhile.
+    /// Whether the last batch was a single record that arrived within [`SPIN_TIME`], which makes
+    /// spinning for the next one worthwhile.
     is_busy: bool,
-    /// Set if another core is available for the writers. On a single core, spinning would delay
-    /// them.
+    /// Whether there is more than one core. On a single core, spinning would only delay the threads
+    /// that append.
     has_other_cores: bool,
-    /// The segment during which the helper was last asked to prepare the next one.
+    /// The segment that was active when the next segment's file was last requested.
     prepared_after: Option<u32>,
 }
 
@@ -529,7 +534,7 @@ impl<D: Disk, C: Completion> Worker<D, C> {
     /// Writes, syncs and reports the records that were appended so far.
     fn report(&mut self) -> Result<(), LogError> {
         self.log.write()?;
-        // This comes before the sync, so that the followers copy the records while this node waits for its disk.
+        // Report before syncing, so that replication overlaps with the local sync.
         self.completion.written(self.log.last());
         if self.done.is_empty() {
             self.release_space();
@@ -580,7 +585,7 @@ impl<D: Disk, C: Completion> Worker<D, C> {
     fn set_waits_for_space(&mut self, waits: bool) {
         let mut queue = self.shared.lock();
         queue.waits_for_space = waits;
-        // The time without space is no time in which the disk did not respond.
+        // Restart the timers, so that waiting for space isn't mistaken for a stalled disk.
         let now = Instant::now();
         self.busy_since = now;
         queue.committing_since = Some(now);
@@ -591,7 +596,7 @@ impl<D: Disk, C: Completion> Worker<D, C> {
         self.completion.out_of_space(waits);
     }
 
-    /// Requests the next segment's file once per segment. The request waits for the first record,
+    /// Requests the next segment's file, once per segment. This is deferred until a record arrives,
     /// so that an idle log uses little space.
     fn prepare_next_segment(&mut self) {
         let active = self.log.active_segment();
@@ -600,7 +605,7 @@ impl<D: Disk, C: Completion> Worker<D, C> {
         }
     }
 
-    /// Fills reserved space of the segment with zeros, unless records wait.
+    /// Zero-fills some of the segment's preallocated space, unless records are waiting.
     fn fill_segment(&mut self) -> Result<(), LogError> {
         if self.shared.has_work.load(Acquire) {
             return Ok(());
@@ -618,7 +623,8 @@ impl<D: Disk, C: Completion> Worker<D, C> {
             .fetch_add(sync_duration.as_nanos() as u64, Relaxed);
     }
 
-    /// Removes the appended records from the queue's length and returns their length in bytes.
+    /// Returns the appended records' bytes to the queue's budget, and wakes blocked callers.
+    /// Returns the number of bytes released.
     fn release_space(&mut self) -> u64 {
         let bytes = mem::take(&mut self.bytes);
         self.records = 0;
@@ -641,7 +647,7 @@ impl<D: Disk, C: Completion> Worker<D, C> {
 }
 
 impl<D: Disk, C> Drop for Worker<D, C> {
-    /// Also runs if a callback panics, so that no other thread waits for the stopped log thread.
+    /// Also runs if a callback panics, so that no caller is left waiting for a dead log thread.
     fn drop(&mut self) {
         self.shared.close();
         self.log.directory().close();
@@ -681,8 +687,8 @@ impl SegmentPreparer {
 }
 
 impl Drop for SegmentPreparer {
-    /// Waits for the thread to end, because it holds the directory's lock. The directory can then be
-    /// opened again.
+    /// Joins the thread, which holds the directory lock, so that the directory can be reopened
+    /// afterwards.
     fn drop(&mut self) {
         drop(self.requests.take());
         if let Some(thread) = self.thread.take() {

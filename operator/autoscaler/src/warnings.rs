@@ -68,8 +68,9 @@ pub fn warnings(demand: &Demand, workload: &Workload, pods: &PodFacts) -> Vec<Co
     };
     if demand.acknowledges_early(workload) {
         let message = format!(
-            "the consumers of {target} acknowledge messages as soon as they get them. Unless their jobs are that short, the operator cannot see a \
-             running job, and a scale-in can interrupt it. Acknowledge after the work; in Celery, set task_acks_late"
+            "the consumers of {target} acknowledge messages as soon as they receive them, so the operator cannot see running jobs and \
+             a scale-in may interrupt them. Unless the jobs really are that short, acknowledge after the work is done; in Celery, set \
+             task_acks_late"
         );
         warn(WarningReason::EarlyAcknowledgements, message);
     }
@@ -80,8 +81,8 @@ pub fn warnings(demand: &Demand, workload: &Workload, pods: &PodFacts) -> Vec<Co
             queues.find(|(_, load)| load.longest_job_seconds() > seconds as f64)
         {
             let message = format!(
-                "a message of queue {} was unacknowledged for longer than the terminationGracePeriodSeconds of {target}, which is {seconds}. \
-                 If its job runs that long, a rollout or an eviction interrupts it: raise terminationGracePeriodSeconds",
+                "a message in queue {} stayed unacknowledged for longer than the terminationGracePeriodSeconds of {target}, which is \
+                 {seconds}. A rollout or an eviction would interrupt a job that runs that long: raise terminationGracePeriodSeconds",
                 queue.text
             );
             warn(WarningReason::GracePeriodTooShort, message);
@@ -90,8 +91,8 @@ pub fn warnings(demand: &Demand, workload: &Workload, pods: &PodFacts) -> Vec<Co
     let queues = demand.queues.selected(&workload.selectors);
     if let Some((queue, _)) = queues.iter().find(|(_, load)| load.has_timed_out()) {
         let message = format!(
-            "a message of queue {} was unacknowledged for longer than the consumer timeout, so the broker has requeued it. \
-             Such a job runs again, and a scale-in can interrupt it: raise consumer-timeout in the policy of the queue",
+            "a message in queue {} stayed unacknowledged for longer than the consumer timeout, so the broker requeued it. The job will \
+             run again, and a scale-in may interrupt it: raise consumer-timeout in the queue's policy",
             queue.text
         );
         warn(WarningReason::ConsumerTimedOut, message);
@@ -111,15 +112,15 @@ pub fn warnings(demand: &Demand, workload: &Workload, pods: &PodFacts) -> Vec<Co
     }
     if pods.has_pods_without_consumers() {
         let message = format!(
-            "fewer pods of {target} consume than it requests, so messages can wait longer than their rule allows: check the events and logs of its pods. \
-             They may lack an image, a node or a quota, wait for a terminating pod, crash or hang"
+            "{target} has fewer consuming pods than requested, so messages may wait longer than the scaling rule allows. Check the \
+             pods' events and logs for image pull errors, scheduling or quota failures, a pod stuck terminating, crashes or hangs"
         );
         warn(WarningReason::PodsNotConsuming, message);
     }
     if let Some(error) = &pods.drain_error {
         warn(
             WarningReason::DrainFailed,
-            format!("no pod of {target} is removed: {error}"),
+            format!("cannot scale in {target}: {error}"),
         );
     }
     if let Some(error) = &pods.protection_error
@@ -127,7 +128,7 @@ pub fn warnings(demand: &Demand, workload: &Workload, pods: &PodFacts) -> Vec<Co
     {
         warn(
             WarningReason::ProtectionFailed,
-            format!("protectBusyPods has no effect on the pods of {target}: {error}"),
+            format!("cannot apply protectBusyPods to the pods of {target}: {error}"),
         );
     }
     warnings

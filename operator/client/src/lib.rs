@@ -99,21 +99,21 @@ pub enum BrokerError {
     #[error("{}", error_chain(.0))]
     Connection(#[source] Box<kube::Error>),
     /// The address or a CA certificate is invalid.
-    #[error("the address or a CA certificate of the broker is invalid: {0}")]
+    #[error("invalid broker address or CA certificate: {0}")]
     InvalidEndpoint(String),
     /// The password of a user cannot be hashed for the call.
-    #[error("the operator cannot hash the password of a user")]
+    #[error("failed to hash a user's password")]
     PasswordHash,
     /// No CA certificate is known.
     #[error(
-        "the operator cannot verify the broker without a CA certificate: add it as ca.crt to the Secret with the certificate"
+        "cannot verify the broker's certificate without a CA certificate: add ca.crt to the broker's TLS Secret"
     )]
     NoCa,
     /// A stream of statistics was interrupted.
-    #[error("the broker interrupted its answer: {0}")]
+    #[error("failed to read the broker's response: {0}")]
     Interrupted(#[source] LinesCodecError),
     /// A line of statistics cannot be decoded.
-    #[error("the broker's queue statistics have a format that this release does not know: {0}")]
+    #[error("this operator release cannot parse the broker's queue statistics: {0}")]
     InvalidLine(#[source] serde_json::Error),
     /// The broker cannot serve the call now, for example because it is stopping or its volume is
     /// full.
@@ -123,10 +123,10 @@ pub enum BrokerError {
     #[error("no broker pod is ready")]
     NotReady,
     /// The broker did not respond in time.
-    #[error("the broker does not respond within {} s", CALL_TIMEOUT.as_secs())]
+    #[error("the broker did not respond within {} s", CALL_TIMEOUT.as_secs())]
     Timeout,
     /// The response is malformed or unusable.
-    #[error("the broker's answer to {path} is invalid: {reason}")]
+    #[error("invalid response from the broker for {path}: {reason}")]
     InvalidAnswer {
         /// Path of the call.
         path: String,
@@ -199,7 +199,7 @@ impl Answer {
     pub fn reason(&self) -> String {
         match self.body["reason"].as_str() {
             Some(reason) => reason[..reason.floor_char_boundary(REASON_LENGTH_MAX)].to_owned(),
-            None => format!("the broker answers {}", self.status),
+            None => format!("the broker responded with {}", self.status),
         }
     }
 }
@@ -504,7 +504,7 @@ async fn read_answer(path: &str, response: Response<Body>) -> Result<Answer, Bro
     if head.status == StatusCode::UNAUTHORIZED {
         return Err(BrokerError::invalid_answer(
             path,
-            "the broker does not accept the password of the default user",
+            "the broker rejected the default user's password",
         ));
     }
     let body = if bytes.is_empty() {

@@ -64,8 +64,9 @@ impl Definitions {
         };
         let Some(text) = &self.text else {
             let command = format!("kubectl create configmap {name} --from-file={key}=FILE");
-            let message =
-                format!("it doesn't exist or has no key '{key}'; create it with `{command}`");
+            let message = format!(
+                "cannot import the definitions: the ConfigMap doesn't exist or has no key '{key}'; create it with `{command}`"
+            );
             return Ok(Import {
                 is_new: false,
                 problem: Some(problem(ObjectReason::ConfigMapMissing, message)),
@@ -80,7 +81,7 @@ impl Definitions {
             call(api, Method::PUT, IMPORTED, Some(&record)).await?;
         }
         let problem = record["value"]["refusal"].as_str().map(|refusal| {
-            let message = format!("{refusal}. Change '{key}' to import it again");
+            let message = format!("{refusal}. Edit '{key}' to retry the import");
             problem(ObjectReason::Refused, message)
         });
         Ok(Import { is_new, problem })

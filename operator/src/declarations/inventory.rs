@@ -228,7 +228,8 @@ impl Inventory {
         let mut parts = records.to_parts(&self.owner, &stored);
         if parts.len() > PARTS_MAX {
             return Err(BrokerError::Unavailable(format!(
-                "the list of declared objects needs {} global parameters, and the limit is {PARTS_MAX}: delete unused objects in the broker",
+                "cannot store the list of declared objects: it needs {} global parameters, but the limit is {PARTS_MAX}. Delete unused \
+                 objects in the broker",
                 parts.len()
             )));
         }

@@ -149,7 +149,7 @@ pub(super) fn required_entry(
 ) -> Result<String, String> {
     match secret_entry(secret, key) {
         Some(text) if !text.is_empty() => Ok(text),
-        _ => Err(format!("Secret {secret_name} has no entry {key}")),
+        _ => Err(format!("key {key} is missing from Secret {secret_name}")),
     }
 }
 
@@ -171,7 +171,8 @@ pub(super) fn check_addresses(
             && labels.next().is_none_or(|it| it == namespace)
         {
             return Err(format!(
-                "the cutover points Service {service} at this broker. Use another address for the source, such as its headless Service"
+                "the source address uses Service {service}, which the cutover redirects to this broker. Use another address for the \
+                 source, such as its headless Service"
             ));
         }
     }
@@ -205,7 +206,7 @@ pub(super) async fn continue_migration(
             Phase::Aborted if !is_ours || spec.step == MigrationStep::Plan => current = None,
             // The source's address may change during a cutover, so don't compare that.
             _ if !is_same_migration(status, spec, None) => {
-                let problem = "the broker is still migrating other virtual hosts. Restore the Migration that began this, and finish or abort it";
+                let problem = "the broker is still migrating other virtual hosts. Recreate the Migration that was moving them, then finish or abort it";
                 return Ok(report(current).with_problem(problem.to_owned()));
             }
             _ => {}
@@ -305,16 +306,18 @@ fn next_step(
 ) -> Result<Step, &str> {
     let current = phase.map(Phase::step);
     match (wanted, current, alias_problem) {
-        (MigrationStep::Plan, ..) => Err("the migration has begun, so spec.step can't be Plan"),
+        (MigrationStep::Plan, ..) => {
+            Err("the migration has already started, so spec.step can't be set back to Plan")
+        }
         (MigrationStep::Prepare, ..) => Ok(Step::Prepare),
         (MigrationStep::Abort, None, _) => Err("there is nothing to abort. Delete the Migration"),
         (MigrationStep::Abort, ..) => Ok(Step::Abort),
         (MigrationStep::Finish, None | Some(Step::Prepare), _) => {
-            Err("set spec.step to Cutover first")
+            Err("cannot finish before the cutover: set spec.step to Cutover first")
         }
-        (MigrationStep::Finish, Some(Step::Abort), _) => {
-            Err("the migration was aborted. Delete the Migration to remove its copy")
-        }
+        (MigrationStep::Finish, Some(Step::Abort), _) => Err(
+            "cannot finish because the migration was aborted. Delete the Migration to remove what it copied",
+        ),
         // Clients would be left without a broker.
         (_, _, Some(problem)) => Err(problem),
         (MigrationStep::Finish, _, None) if is_complete => Ok(Step::Finish),
@@ -344,7 +347,7 @@ async fn step_with_tenants(
                 Some(change) => Ok((
                     Step::Cutover,
                     Some(format!(
-                        "{change}. The source has refused the tenants since the cutover"
+                        "{change}. The source has been refusing these tenants since the cutover"
                     )),
                 )),
                 None => Ok((step, None)),
@@ -555,7 +558,10 @@ mod tests {
         let error = |secret| settings(&from_rabbitmq(), "old", secret).err().unwrap();
         assert_eq!(error(None), "Secret old does not exist");
         let partial = secret(&[("uri", "http://old:15672"), ("username", "admin")]);
-        assert_eq!(error(Some(&partial)), "Secret old has no entry password");
+        assert_eq!(
+            error(Some(&partial)),
+            "key password is missing from Secret old"
+        );
         let whole = secret(&[
             ("uri", "http://old:15672\n"),
             ("username", "admin"),

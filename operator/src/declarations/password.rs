@@ -37,7 +37,7 @@ impl fmt::Debug for Password {
 
 /// Error while hashing a password.
 #[derive(Debug, thiserror::Error)]
-#[error("the password cannot be hashed")]
+#[error("failed to hash the password")]
 pub(crate) struct HashError;
 
 /// Runs the hashing in `work` on a blocking thread, one call at a time. Waiting calls hold no thread. Returns `None` on shutdown

@@ -57,7 +57,8 @@ impl TenantMigration<'_> {
         if endpoint.ca_certificates.is_some() && own.is_some_and(|it| it.ca_certificates.is_none())
         {
             return Err(
-                "the sidecars of the tenants need TLS; remove tls.mode Disabled".to_owned(),
+                "tenant sidecars require TLS; set tls.mode to something other than Disabled"
+                    .to_owned(),
             );
         }
         Ok(SourceSettings {
@@ -84,8 +85,8 @@ impl TenantMigration<'_> {
         match lowered_limit(&source, &destination) {
             None => Ok(()),
             Some((name, value)) => Err(format!(
-                "spec.namespaceLimits of MessageQueue {} sets {name} to {value}, which is less than the tenants have now; give both \
-                 MessageQueues the same limits until the tenants have moved",
+                "spec.namespaceLimits of MessageQueue {} sets {name} to {value}, which is lower than the tenants' current limit; give \
+                 both MessageQueues the same limits until the tenants have moved",
                 self.destination.name
             )),
         }
@@ -160,7 +161,7 @@ impl TenantMigration<'_> {
             }
             if self.spec.topology.vhosts.iter().any(|it| it.name == *name) {
                 return Err(format!(
-                    "spec.topology.vhosts has the virtual host of namespace {name}; remove it there"
+                    "the virtual host of namespace {name} is also declared in spec.topology.vhosts; remove it there"
                 ));
             }
         }
@@ -175,7 +176,8 @@ impl TenantMigration<'_> {
             });
             if let Some(object) = found.await.map_err(|error| error_message(&error))? {
                 return Ok(Some(format!(
-                    "{object} does not name MessageQueue {} yet; change spec.messageQueue of all Queues and QueueAccesses of the namespace",
+                    "{object} does not reference MessageQueue {} yet; update spec.messageQueue in every Queue and QueueAccess in the \
+                     namespace",
                     self.destination.name
                 )));
             }
@@ -184,8 +186,8 @@ impl TenantMigration<'_> {
             let found = find_pod(self.client, namespace, &self.source).await;
             if let Some(name) = found.map_err(|error| error_message(&error))? {
                 return Ok(Some(format!(
-                    "pod {namespace}/{name} still uses MessageQueue {}; change the label {CONNECT_LABEL} of all pod templates to {}, \
-                     and let the old pods end",
+                    "pod {namespace}/{name} still uses MessageQueue {}; change the label {CONNECT_LABEL} in all pod templates to {}, \
+                     and wait for the old pods to terminate",
                     self.source.name,
                     self.destination.qualified_name()
                 )));

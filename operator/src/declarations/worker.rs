@@ -210,7 +210,7 @@ impl Worker {
         self.check_copied_config_maps(spec).await;
         self.check_default_user(&spec.auth).await;
         if let Err(error) = self.read_definitions(&spec.topology).await {
-            warn!(object = %self.queue, error = error_message(&error), "cannot read the ConfigMap with the definitions; retrying");
+            warn!(object = %self.queue, error = error_message(&error), "failed to read the definitions ConfigMap; retrying");
         }
         self.read_passwords(&spec.auth).await;
         self.check_service_accounts(&spec.auth).await;
@@ -242,7 +242,7 @@ impl Worker {
 
     /// Handles a failed sync. The first failure stays out of the status, since the broker may just be restarting.
     fn handle_failure(&mut self, spec: &DeclarationSpec, error: &BrokerError) {
-        warn!(object = %self.queue, %error, "cannot synchronize users and topology with the broker; trying again");
+        warn!(object = %self.queue, %error, "failed to sync users and topology to the broker; retrying");
         // The next attempt uses a new connection.
         self.broker = None;
         self.synced_version = None;
@@ -283,7 +283,7 @@ impl Worker {
         }
         for pod in &spec.pods {
             if let Err(error) = self.annotate_pod(pod, &annotation).await {
-                debug!(pod, %error, "cannot annotate the pod; the kubelet updates its volumes within a minute");
+                debug!(pod, %error, "failed to annotate the pod; the kubelet will still refresh the pod's volumes within a minute");
             }
         }
         if spec.external_secret.is_some() {
@@ -385,10 +385,10 @@ impl Worker {
                 self.request_reconcile();
             }
             Ok(answer) => {
-                debug!(object = %self.queue, status = %answer.status, "cannot test the next password")
+                debug!(object = %self.queue, status = %answer.status, "failed to check whether the broker accepts the new password")
             }
             Err(error) => {
-                debug!(object = %self.queue, %error, "the broker does not accept the next password yet")
+                debug!(object = %self.queue, %error, "the broker does not accept the new password yet")
             }
         }
     }
@@ -411,7 +411,7 @@ impl Worker {
                     // The last known password stays in use.
                     Err(_) if self.passwords.contains_key(key) => continue,
                     Err(error) => Login::Unknown(format!(
-                        "Secret {name} cannot be read: {}",
+                        "failed to read Secret {name}: {}",
                         error_message(error)
                     )),
                 };
@@ -462,7 +462,7 @@ impl Worker {
         if Instant::now() >= self.next_alarm_check {
             self.next_alarm_check = Instant::now() + jittered(ALARM_PERIOD);
             if let Err(error) = self.read_alarms(endpoint).await {
-                debug!(object = %self.queue, %error, "cannot read the broker's alarms and problems");
+                debug!(object = %self.queue, %error, "failed to read the broker's alarms and health issues");
             }
         } else if !matches!(
             step,
@@ -477,7 +477,9 @@ impl Worker {
                 }
                 self.publish_migration(report);
             }
-            Err(error) => debug!(object = %self.queue, %error, "cannot check the migration"),
+            Err(error) => {
+                debug!(object = %self.queue, %error, "failed to check the migration status")
+            }
         }
     }
 
@@ -501,7 +503,9 @@ impl Worker {
         let report = match checked {
             Ok(report) => report,
             Err(_) if has_expired => Some(BackupReport::Unreachable),
-            Err(error) => return debug!(object = %self.queue, %error, "cannot check the backup"),
+            Err(error) => {
+                return debug!(object = %self.queue, %error, "failed to check the backup status");
+            }
         };
         let mut output = lock(&self.channels.output);
         let is_new = match &report {
@@ -591,7 +595,7 @@ impl Worker {
         let secret = self
             .read_secret(name)
             .await
-            .map_err(|error| format!("Secret {name} cannot be read: {}", error_message(&error)))?;
+            .map_err(|error| format!("failed to read Secret {name}: {}", error_message(&error)))?;
         let source = migration::settings(spec, name, secret.as_ref())?;
         migration::check_addresses(&source, aliases, &self.queue.namespace)?;
         Ok(source)
@@ -621,7 +625,7 @@ impl Worker {
     fn publish_alarms(&self, alarms: BTreeSet<Alarm>) {
         let before = std::mem::replace(&mut lock(&self.channels.output).alarms, alarms.clone());
         if before != alarms {
-            info!(object = %self.queue, ?alarms, "alarms of the broker changed");
+            info!(object = %self.queue, ?alarms, "broker alarms changed");
             self.request_reconcile();
         }
     }
@@ -719,7 +723,7 @@ impl Worker {
         } = report;
         let has_changes = !written.is_empty() || !deleted.is_empty();
         if has_changes {
-            info!(object = %self.queue, ?written, ?deleted, "changed users and topology in the broker");
+            info!(object = %self.queue, ?written, ?deleted, "updated users and topology in the broker");
         }
         let status = DeclarationStatus { users, topology };
         let is_new = {
@@ -736,7 +740,7 @@ impl Worker {
         if is_new {
             if !inherited.is_empty() {
                 let inherited: Vec<String> = inherited.iter().map(ToString::to_string).collect();
-                warn!(object = %self.queue, ?inherited, "keeping users and topology that were declared only for an earlier MessageQueue");
+                warn!(object = %self.queue, ?inherited, "keeping users and topology that only an earlier MessageQueue declared");
             }
             self.request_reconcile();
         }
@@ -758,13 +762,13 @@ impl Worker {
 fn password_login(secret: Option<&Secret>, SecretKey { name, key }: &SecretKey) -> Login {
     let Some(secret) = secret else {
         return Login::Missing(format!(
-            "Secret {name} does not exist. The user is not changed until it does"
+            "cannot create or update the user: Secret {name} does not exist. Create it with the user's password"
         ));
     };
     match secret.data.as_ref().and_then(|data| data.get(key)) {
         Some(bytes) if !bytes.0.is_empty() => Login::Password(Password(bytes.0.clone())),
         _ => Login::Missing(format!(
-            "the entry {key} of Secret {name} is missing or empty. The user is not changed until it has a password"
+            "cannot create or update the user: key {key} in Secret {name} is missing or empty. Set it to the user's password"
         )),
     }
 }

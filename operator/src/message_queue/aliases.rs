@@ -140,7 +140,7 @@ pub(super) async fn apply(
         {
             aliases.report(
                 name,
-                &format!("cannot be written: {}", error_message(&error)),
+                &format!("could not be written: {}", error_message(&error)),
             );
         }
     }
@@ -159,7 +159,7 @@ impl Aliases {
             if rules.does_source_serve() {
                 self.report(
                     name,
-                    "does not exist; name the Service at which applications reach the source",
+                    "does not exist; list the Service that applications use to reach the source",
                 );
                 return Ok(());
             }
@@ -182,7 +182,7 @@ impl Aliases {
             };
             api.patch(name, &parameters, &Patch::Merge(patch)).await?;
             if !decision.is_dry_run {
-                info!(service = name, "alias changed");
+                info!(service = name, "alias updated");
             }
         }
         if let Some(problem) = decision.problem {
@@ -225,7 +225,8 @@ impl Rules<'_> {
             .get(BEFORE_CUTOVER)
             .and_then(|it| serde_json::from_str(it).ok());
         if self.stage == Stage::Aborted && before.is_none() {
-            let problem = "was not taken from the source, so the abort cannot return it; if the source's clients use it, remove the alias, and apply the source's Service again";
+            let problem = "was not taken over from the source, so the abort cannot restore it; if the source's clients use it, remove \
+                the alias and reapply the source's Service";
             return Decision {
                 problem: Some(problem),
                 ..Decision::default()
@@ -250,7 +251,7 @@ impl Rules<'_> {
             before.and_then(|before| self.missing_port(&before))
         } else {
             Some(
-                "was led away from the brokers by another tool; let that tool ignore the Service, or pause it",
+                "was pointed away from the brokers by another tool; make that tool ignore the Service, or pause the tool",
             )
         };
         decision
@@ -286,11 +287,12 @@ impl Rules<'_> {
             Some("belongs to a MessageQueue; choose another name")
         } else if matches!(self.stage, Stage::NoMigration | Stage::Finished) {
             Some(
-                "exists already, and only a Migration's cutover takes over a Service; delete the Service, or remove the alias",
+                "already exists, and an existing Service is only taken over during a Migration's cutover; delete the Service, or \
+                 remove the alias",
             )
         } else if self.stage == Stage::Partial {
             Some(
-                "also serves the virtual hosts that stay at the source; remove the alias, or the Migration's spec.vhosts",
+                "also serves virtual hosts that are staying on the source; remove either the alias or the Migration's spec.vhosts",
             )
         } else if found
             .annotations()
@@ -298,7 +300,7 @@ impl Rules<'_> {
             .is_none_or(|queue| queue != self.queue)
         {
             Some(
-                "may not be redirected; give it the annotation warrenmq.dev/redirect-to with the name of this MessageQueue",
+                "cannot be redirected without permission; set its annotation warrenmq.dev/redirect-to to the name of this MessageQueue",
             )
         } else if current.selector.is_empty() {
             Some(
@@ -313,14 +315,16 @@ impl Rules<'_> {
     fn missing_port(&self, source: &Target) -> Option<&'static str> {
         if source.port(AMQP_PORT).is_some() && self.brokers.port(AMQP_PORT).is_none() {
             Some(
-                "has port 5672 at the source, and the brokers have only TLS; set spec.tls.plainPort to true",
+                "exposed port 5672 on the source, but the brokers accept only TLS; set spec.tls.plainPort to true",
             )
         } else if !source
             .ports
             .iter()
             .any(|it| self.brokers.port(it.port).is_some())
         {
-            Some("has none of the brokers' ports at the source; change the port in its clients")
+            Some(
+                "exposed none of the brokers' ports on the source; change the port that its clients connect to",
+            )
         } else {
             None
         }
@@ -418,13 +422,13 @@ mod tests {
     #[test]
     fn service_that_others_need_is_not_borrowed() {
         for (rules, metadata, expected) in [
-            (rules(Stage::NoMigration), json!({}), "exists already"),
-            (rules(Stage::CutOver), json!({}), "may not be redirected"),
-            (rules(Stage::Partial), json!({}), "virtual hosts that stay"),
+            (rules(Stage::NoMigration), json!({}), "already exists"),
+            (rules(Stage::CutOver), json!({}), "cannot be redirected"),
+            (rules(Stage::Partial), json!({}), "staying on the source"),
             (
                 rules(Stage::Finished),
                 json!({"annotations": {REDIRECT_TO: "hello"}}),
-                "exists already",
+                "already exists",
             ),
             (
                 rules(Stage::CutOver),

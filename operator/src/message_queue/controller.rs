@@ -158,7 +158,7 @@ pub async fn run(options: ControllerOptions, synced: impl FnOnce() + Send, shutd
         .for_each(|ended| {
             if let Err(ControllerError::QueueError(error)) = ended {
                 context.metrics.watch_errors.inc();
-                warn!(%error, "a watch was interrupted and starts again");
+                warn!(%error, "restarting an interrupted watch");
             }
             std::future::ready(())
         });
@@ -272,7 +272,7 @@ fn retry(queue: Arc<MessageQueueMeta>, error: &ReconcileError, state: Arc<State>
     let errors = &state.context.metrics.reconcile_errors;
     errors.with_label_values(&[step]).inc();
     let delay = state.backoff.failed(&queue);
-    warn!(object = %queue, step, %error, ?delay, "reconcile failed; trying again after the delay");
+    warn!(object = %queue, step, %error, ?delay, "reconcile failed; retrying after a delay");
     Action::requeue(delay)
 }
 

@@ -134,8 +134,8 @@ pub(crate) fn for_declarations(report: &SyncReport) -> Vec<Event> {
 pub(crate) fn inherited(namespace: &str, objects: &[String]) -> Event {
     // Events with the same prefix are aggregated and keep the first note, so put the count early.
     let note = format!(
-        "namespace {namespace} has {} objects that were declared only for an earlier MessageQueue. They stay until the tenant \
-         declares them again, or an administrator deletes them: {}",
+        "namespace {namespace} has {} objects that only an earlier MessageQueue declared. They are kept until the tenant declares them \
+         again or an administrator deletes them: {}",
         objects.len(),
         objects.join(", ")
     );
@@ -165,8 +165,9 @@ pub(crate) fn malformed(error: &str) -> Event {
 /// The Event for a MessageQueue that the operator `other` manages, and not `own`.
 pub(crate) fn managed_by_other(other: &str, own: &str) -> Event {
     let note = format!(
-        "operator {other} manages this MessageQueue, so operator {own} does not change it. Each namespace needs exactly one \
-         operator: correct watchNamespaces in the charts. If operator {other} no longer runs, {own} takes over within two minutes"
+        "operator {other} manages this MessageQueue, so operator {own} is ignoring it. Each namespace must be watched by exactly one \
+         operator: fix watchNamespaces in the charts. If operator {other} is no longer running, {own} will take over within two \
+         minutes"
     );
     warning(EventReason::ManagedByOther, &note)
 }
@@ -176,7 +177,7 @@ pub(crate) fn managed_by_other(other: &str, own: &str) -> Event {
 pub(crate) async fn publish(recorder: &Recorder, regarding: &ObjectReference, events: &[Event]) {
     for event in events {
         if let Err(error) = recorder.publish(event, regarding).await {
-            warn!(object = regarding.name, reason = event.reason, %error, "cannot publish an Event");
+            warn!(object = regarding.name, reason = event.reason, %error, "failed to publish an Event");
         }
     }
 }
@@ -231,7 +232,7 @@ impl Transition<'_> {
             (None, Some(paused)) => Some(normal(EventReason::Paused, &paused.message)),
             (Some(_), None) => Some(normal(
                 EventReason::Resumed,
-                "the operator applies changes again",
+                "the operator has resumed applying changes",
             )),
             _ => None,
         }
@@ -304,7 +305,7 @@ pub(crate) fn problem_event(before: Option<&Condition>, now: Option<&Condition>)
             Some(of_condition(EventType::Warning, problem))
         }
         (Some(reason), None) => {
-            let note = format!("{reason} is over");
+            let note = format!("{reason} is resolved");
             Some(normal(EventReason::Recovered, &note))
         }
         _ => None,
@@ -488,7 +489,7 @@ mod tests {
         let over = (
             EventType::Normal,
             "Recovered".into(),
-            "StatisticsMissing is over".into(),
+            "StatisticsMissing is resolved".into(),
         );
         assert_eq!(events(Some(&silent), &ready), [over]);
         let first = status(("True", "Ready"), fine);

@@ -60,7 +60,7 @@ pub enum ObserveError {
         source: Box<kube::Error>,
     },
     /// The MessageQueue failed to deserialize, because the installed CRD is from another release.
-    #[error("the MessageQueue does not match the definition of this release: {reason}")]
+    #[error("the MessageQueue does not match this operator release's schema: {reason}")]
     Malformed {
         /// Metadata of the MessageQueue.
         metadata: Box<ObjectMeta>,
@@ -69,7 +69,7 @@ pub enum ObserveError {
     },
     /// The operating system cannot generate random bytes.
     #[error(
-        "cannot generate the default user's password: the operating system gives no random bytes"
+        "failed to generate the default user's password: the operating system's random number generator is unavailable"
     )]
     Randomness,
     /// A certificate cannot be issued.
@@ -347,7 +347,7 @@ pub(crate) async fn observe_pod_refusal(client: &Client, set: &StatefulSet) -> O
         Err(error) => {
             debug!(
                 error = error_message(&error),
-                "cannot read the Events of a StatefulSet"
+                "failed to read the StatefulSet's Events"
             );
             None
         }

@@ -27,8 +27,8 @@ pub(crate) fn warning(queue: &MessageQueue) -> Option<String> {
         Some((field, key, value))
     })?;
     Some(format!(
-        "{field} selects pods with the label {key}={value}, as for a RabbitmqCluster, and the broker's pods do not have it. \
-         To keep the brokers apart, select {QUEUE_LABEL}={name}"
+        "{field} selects pods by the RabbitmqCluster label {key}={value}, which the broker pods do not carry. To keep the brokers \
+         apart, select {QUEUE_LABEL}={name} instead"
     ))
 }
 

@@ -48,7 +48,7 @@ pub(crate) async fn with_timeout<T>(
     match tokio::time::timeout(limit, request).await {
         Ok(response) => response,
         Err(_) => {
-            let message = format!("the API server does not respond within {limit:?}");
+            let message = format!("the API server did not respond within {limit:?}");
             Err(kube::Error::Service(message.into()))
         }
     }
@@ -96,7 +96,7 @@ mod tests {
         assert!(
             error
                 .to_string()
-                .contains("the API server does not respond within 10s"),
+                .contains("the API server did not respond within 10s"),
             "{error}"
         );
         assert!(!is_rejection(&error));

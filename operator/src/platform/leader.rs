@@ -113,7 +113,7 @@ impl Candidate {
                 }
             }
             if let Err(error) = manager.release().await {
-                warn!(lease = %self.lease, %error, "cannot release the Lease; it will expire");
+                warn!(lease = %self.lease, %error, "failed to release the Lease; leaving it to expire");
             }
             return;
         }
@@ -125,7 +125,7 @@ impl Candidate {
                 Ok(Some(manager)) => return manager,
                 Ok(None) => {}
                 Err(error) => {
-                    warn!(lease = %self.lease, %error, "cannot read or take the Lease");
+                    warn!(lease = %self.lease, %error, "failed to read or acquire the Lease");
                     sleep(PATIENCE).await;
                 }
             }
@@ -160,7 +160,7 @@ impl Candidate {
             let Err(error) = manager.changed().await else {
                 return;
             };
-            warn!(lease = %self.lease, %error, "cannot renew the Lease");
+            warn!(lease = %self.lease, %error, "failed to renew the Lease");
             // A call this long must have slept after a successful renewal, so this is a new run of failures.
             if started.elapsed() > PATIENCE + RETRY_DELAY {
                 first_failure = Instant::now();

@@ -107,7 +107,7 @@ async fn livez(State(health): State<Health>) -> Response {
 
 async fn readyz(State(health): State<Health>) -> Response {
     if health.awaits_webhook.load(Ordering::Relaxed) {
-        return unavailable("the webhook's certificate is not published yet");
+        return unavailable("the webhook certificate has not been published yet");
     }
     match health.unsynced.load(Ordering::Relaxed) {
         0 => "ok".into_response(),
@@ -124,7 +124,7 @@ async fn metrics(State(health): State<Health>, headers: HeaderMap) -> Response {
     match health.metrics.encode(health.has_token(&headers)) {
         Ok(text) => ([(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], text).into_response(),
         Err(error) => {
-            warn!(%error, "cannot encode the metrics");
+            warn!(%error, "failed to encode the metrics");
             StatusCode::INTERNAL_SERVER_ERROR.into_response()
         }
     }

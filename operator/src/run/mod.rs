@@ -40,7 +40,7 @@ use warren_crds::names::FIELD_MANAGER;
 pub enum RunError {
     /// Neither a service account nor a kubeconfig gives access to an API server.
     #[error(
-        "cannot connect to a Kubernetes API server (neither by service account nor by kubeconfig): {0}"
+        "cannot connect to a Kubernetes API server with either the service account or a kubeconfig: {0}"
     )]
     Connect(#[source] Box<kube::Error>),
     /// The address of an HTTP endpoint is not available.
@@ -52,10 +52,10 @@ pub enum RunError {
         source: std::io::Error,
     },
     /// Signal handlers cannot be installed.
-    #[error("cannot handle signals: {0}")]
+    #[error("failed to install signal handlers: {0}")]
     Signal(#[source] std::io::Error),
     /// The operating system gives no random bytes.
-    #[error("cannot create a random name for this operator in the Lease: set --identity")]
+    #[error("failed to generate a random leader election identity: set --identity")]
     Randomness,
     /// A metric cannot be registered.
     #[error("cannot register metrics: {0}")]
@@ -124,7 +124,7 @@ pub async fn run(config: Config) -> Result<(), RunError> {
         health.clone().serve(listener, shutdown.clone()),
         serve_webhook,
     );
-    info!("operator ended");
+    info!("operator stopped");
     Ok(())
 }
 

@@ -21,7 +21,7 @@ const ENTRIES_MAX: usize = 1_000;
 pub(super) async fn report_changes(spec: &ScalingSpec, output: &SharedOutput) -> Infallible {
     loop {
         if let Err(error) = report(spec, output).await {
-            debug!(%error, "cannot report the numbers of pods to the broker");
+            debug!(%error, "failed to report pod counts to the broker");
         }
         // A timeout just means it's time to resend.
         let _ = timeout(PERIOD, output.changed()).await;

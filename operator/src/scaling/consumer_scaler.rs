@@ -309,7 +309,7 @@ impl ConsumerScaler {
             return;
         };
         let Some(access) = target.scale.pods() else {
-            let error = "its scale subresource has no label selector";
+            let error = "the target's scale subresource has no label selector";
             self.pod_facts.protection_error = Some(error.to_owned());
             return;
         };
@@ -382,7 +382,7 @@ impl ConsumerScaler {
         let current = scale.last().map_or(0, |scale| scale.replicas);
         scale.invalidate();
         let delay = self.retry.failed(Instant::now());
-        warn!(object = %self.consumer.queue, workload = %scale.target, error = error_message(error), ?delay, "cannot scale the target; trying again after the delay");
+        warn!(object = %self.consumer.queue, workload = %scale.target, error = error_message(error), ?delay, "failed to scale the target; retrying after a delay");
         if self.retry.failures() >= REPORTED_FAILURES {
             let desired = self.decide(workload, current);
             let refused = DesiredReplicas::new(desired.replicas, Reason::ScaleRefused);

@@ -109,7 +109,7 @@ impl PodWatch {
                 // The watcher resumes an interrupted or expired watch by itself.
                 Some(Err(watcher::Error::InitialListFailed(error))) => {
                     if self.error.replace(error.to_string()).is_none() {
-                        warn!(workload = %watch.target, %error, "cannot list the pods of a target; trying again");
+                        warn!(workload = %watch.target, %error, "failed to list the target's pods; retrying");
                     }
                 }
                 Some(Err(_)) => {}

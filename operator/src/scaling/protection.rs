@@ -132,7 +132,7 @@ impl Protection {
     fn record_failure(&mut self, target: &TargetPods<'_>, error: &kube::Error) {
         let error = error_message(error);
         let delay = self.retry.failed(Instant::now());
-        warn!(namespace = target.namespace, workload = %target.target, error, ?delay, "cannot change the protection of a pod; trying again after the delay");
+        warn!(namespace = target.namespace, workload = %target.target, error, ?delay, "failed to update a pod's busy protection; retrying after a delay");
         self.error = Some(error);
     }
 }

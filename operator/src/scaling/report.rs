@@ -151,42 +151,50 @@ pub(super) fn message(
     let message = match reason {
         Reason::StatisticsMissing => {
             format!(
-                "the broker sends no statistics for queue {queue}, so no pod is removed{detail}"
+                "scale-in is suspended because the broker is not sending statistics for queue {queue}{detail}"
             )
         }
         Reason::QueueMissing if *is_pattern => format!(
-            "the pattern {queue} matches no queue in virtual host {vhost}: declare one, or correct queues and vhost. Only * is a wildcard, and a pattern matches no temporary queues or streams"
+            "the pattern {queue} matches no queue in virtual host {vhost}: declare one, or fix the queues and vhost fields. The only \
+             wildcard is *, and patterns never match temporary queues or streams"
         ),
         Reason::QueueMissing => format!(
-            "queue {queue} does not exist in virtual host {vhost}: declare it, for example in the worker or in spec.topology.queues, or correct queue and vhost"
+            "queue {queue} does not exist in virtual host {vhost}: declare it, for example in the worker or in spec.topology.queues, \
+             or fix the queue and vhost fields"
         ),
         Reason::TooManyQueues => format!(
-            "the pattern {queue} matches more than 256 queues, so messages in the others start no pods, and no pod is removed: use several narrower patterns"
+            "the pattern {queue} matches more than 256 queues, so the extra queues cannot trigger a scale-out, and scale-in is \
+             suspended: use several narrower patterns"
         ),
         Reason::StreamQueue => format!(
-            "queue {queue} is a stream, which keeps consumed messages and has no backlog, so it needs no pods: remove it from consumers, and scale its consumers by another metric"
+            "cannot scale on queue {queue} because it is a stream, which keeps consumed messages and has no backlog: remove it from \
+             consumers, and scale its workers on another metric"
         ),
         Reason::TargetMissing => {
             format!(
-                "{target} does not exist in this namespace, or has no scale subresource: create it, or correct target"
+                "{target} does not exist in this namespace, or has no scale subresource: create it, or fix the target field"
             )
         }
         Reason::TargetTaken => {
             format!(
-                "another consumer already scales {target}{detail}. Only the entries of one MessageQueue, or the Queues of one MessageQueue, can share a target: remove the target from the others"
+                "another consumer already scales {target}{detail}. A target can only be shared among the spec.consumers entries of one \
+                 MessageQueue, or among the Queues of one MessageQueue: remove the target from the others"
             )
         }
         Reason::TargetContested => format!(
-            "another client also changes the number of pods of {target}. Only one autoscaler can scale a target: delete its HorizontalPodAutoscaler or ScaledObject, and remove `replicas` from its manifest in Git"
+            "something else is also changing the replica count of {target}. Only one autoscaler can scale a target: delete its \
+             HorizontalPodAutoscaler or ScaledObject, and remove `replicas` from its manifest in Git"
         ),
         Reason::RolloutFailed => format!(
             "The rollout of {target} has exceeded its progress deadline. Until it completes, the workers scale in only while the queue is empty, and to zero only if you pause the consumer. Check the new pods, then fix the template or run `kubectl rollout undo`."
         ),
         Reason::ConsumersMissing => format!(
-            "messages wait in queue {queue}, and no pod of {target} consumes them: check the state and the logs of its pods. They may crash, or connect to another broker, virtual host or queue"
+            "messages are waiting in queue {queue}, but no pod of {target} is consuming them. Check the pods' status and logs: they \
+             may be crashing, or connected to another broker, virtual host or queue"
         ),
         Reason::ScaleRefused => format!(
-            "{target} cannot be scaled{detail}. For kinds other than Deployment and StatefulSet, add the kind to consumers.scaleTargets of the chart"
+            "{target} cannot be scaled{detail}. For kinds other than Deployment and StatefulSet, add the kind to the chart value \
+             consumers.scaleTargets"
         ),
         _ => return None,
     };

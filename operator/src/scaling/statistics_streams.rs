@@ -148,11 +148,11 @@ async fn read_repeatedly(endpoint: &Endpoint, subscribers: &[Subscriber]) -> Inf
         let start = Instant::now();
         let error = match read_response(endpoint, subscribers, &mut retry).await {
             Ok(()) if start.elapsed() >= RESPONSE_TIME_MIN => continue,
-            Ok(()) => "the broker ended the stream early".to_owned(),
+            Ok(()) => "the broker closed the statistics stream early".to_owned(),
             Err(error) => error.to_string(),
         };
         let delay = retry.failed(Instant::now());
-        warn!(broker = %endpoint.address, error, ?delay, "cannot read queue statistics; trying again after the delay");
+        warn!(broker = %endpoint.address, error, ?delay, "failed to read queue statistics; retrying after a delay");
         for subscriber in subscribers {
             subscriber.send(Err(error.clone())).await;
         }

@@ -122,7 +122,7 @@ fn retry(tenant: Arc<TenantMeta>, error: &SyncError, context: Arc<Context>) -> A
     let key = MessageQueueKey::of(&*tenant);
     let delay = context.backoff.failed(&key).min(jittered(RETRY_DELAY_MAX));
     if !error.is_expected() {
-        warn!(tenant = %key, %error, ?delay, "cannot reconcile the tenant; retrying");
+        warn!(tenant = %key, %error, ?delay, "failed to reconcile the tenant; retrying");
     }
     Action::requeue(delay)
 }
@@ -356,7 +356,7 @@ async fn search(queue: MessageQueueKey, brokers: watch::Receiver<Brokers>) -> Ve
         };
         match async { namespaces(&broker.api()?).await }.await {
             Ok(found) => break found,
-            Err(error) => debug!(object = %queue, %error, "cannot list the virtual hosts"),
+            Err(error) => debug!(object = %queue, %error, "failed to list the virtual hosts"),
         }
         tokio::time::sleep(SEARCH_DELAY).await;
     };

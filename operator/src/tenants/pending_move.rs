@@ -73,21 +73,24 @@ impl PendingMove {
         if object.named == *queue && self.refused_pod.is_none() {
             let problem = self.problem.as_ref()?;
             let message = format!(
-                "keep the pods at MessageQueue {queue}, because the migration does not advance: {problem}"
+                "the migration is blocked, so keep the pods on MessageQueue {queue}: {problem}"
             );
             return Some(Verdict::accepted(Reason::MigrationBlocked, message));
         }
         let mut message = format!(
-            "the queues of namespace {namespace} are in MessageQueue {queue}, and only pods with its label reach them"
+            "the queues of namespace {namespace} are still in MessageQueue {queue}, and only pods labeled for that MessageQueue can \
+             reach them"
         );
         if let Some(pod) = &self.refused_pod {
             message += &format!(", so pod {pod} cannot connect");
         }
         message += &match (&self.problem, &self.awaited) {
-            (Some(problem), _) => format!(". The migration does not advance: {problem}"),
-            (None, Some(awaited)) => format!(". The migration waits: {awaited}"),
+            (Some(problem), _) => format!(". The migration is blocked: {problem}"),
+            (None, Some(awaited)) => format!(". The migration is waiting: {awaited}"),
             (None, None) => {
-                format!(". They move at a Migration's cutover. Otherwise name {queue} again")
+                format!(
+                    ". The queues will move during a Migration's cutover. If you are not migrating, switch back to {queue}"
+                )
             }
         };
         Some(Verdict::accepted(Reason::AwaitingMigration, message))
@@ -138,9 +141,9 @@ mod tests {
         let verdict = verdict(&pending, "old").unwrap();
         assert_eq!(verdict.reason, Reason::AwaitingMigration);
         assert!(
-            verdict
-                .message
-                .ends_with("pod worker cannot connect. The migration waits: Queue billing/jobs"),
+            verdict.message.ends_with(
+                "pod worker cannot connect. The migration is waiting: Queue billing/jobs"
+            ),
             "{verdict:?}"
         );
     }

@@ -57,7 +57,7 @@ pub(super) enum SyncError {
     #[error("a request to the API server failed: {}", error_message(.0))]
     ApiServer(#[from] kube::Error),
     #[error(
-        "it is paused or has no broker yet, so the operator declares no queues and scales no consumers"
+        "cannot declare queues or scale consumers while the MessageQueue is paused or has no broker yet"
     )]
     Unmanaged,
 }
@@ -179,7 +179,7 @@ impl Reconciler {
             && matches!(error, SyncError::Broker(_))
             && let Err(error) = self.check_health(input, &mut outcome).await
         {
-            debug!(tenant = %self.tenant, %error, "cannot record that the objects of a namespace are not ready");
+            debug!(tenant = %self.tenant, %error, "failed to mark the namespace's objects as not ready");
         }
         self.statuses.write(input, &outcome, &self.findings).await?;
         Err(error)
@@ -380,7 +380,8 @@ impl Reconciler {
             .any(|it| it.contains(&queue.namespace))
         {
             return Ok(missing(format!(
-                "the operator of this namespace does not watch the namespace of MessageQueue {queue}: add it to watchNamespaces"
+                "the operator for this namespace does not watch the namespace of MessageQueue {queue}: add that namespace to \
+                 watchNamespaces"
             )));
         }
         let api: Api<MessageQueue> = Api::namespaced(self.options.client.clone(), &queue.namespace);
@@ -449,7 +450,7 @@ impl Reconciler {
             return;
         }
         let inherited: Vec<String> = objects.iter().map(ToString::to_string).collect();
-        warn!(tenant = %self.tenant, ?inherited, "keeping objects that a namespace declared only for an earlier MessageQueue");
+        warn!(tenant = %self.tenant, ?inherited, "keeping a namespace's objects that were declared only for an earlier MessageQueue");
         let regarding = events::regarding(&ObjectMeta {
             namespace: Some(self.tenant.queue.namespace.clone()),
             name: Some(self.tenant.queue.name.clone()),
@@ -536,7 +537,7 @@ impl Reconciler {
             &mut self.cache,
         );
         let holder = match sync.owner().await? {
-            VhostOwner::Other => Some("an administrator has created it"),
+            VhostOwner::Other => Some("an administrator created it"),
             VhostOwner::Namespace(owner)
                 if owner != uid && !sync.is_from_elsewhere(&plan.desired.home).await? =>
             {
@@ -546,7 +547,7 @@ impl Reconciler {
                 if is_gone {
                     None
                 } else {
-                    Some("it has queues of an earlier namespace with this name")
+                    Some("it still holds queues from an earlier namespace with the same name")
                 }
             }
             VhostOwner::None | VhostOwner::Namespace(_) => None,
@@ -558,8 +559,8 @@ impl Reconciler {
         log_changes(&self.tenant, &report);
         if let Some(holder) = holder {
             let message = format!(
-                "the virtual host {} does not belong to this namespace: {holder}. An administrator of the broker can delete it, or \
-                 hand it over with the tag {OWNER_TAG}{uid}",
+                "the virtual host {} does not belong to this namespace: {holder}. A broker administrator can delete it, or assign it \
+                 to this namespace by adding the tag {OWNER_TAG}{uid}",
                 self.tenant.namespace
             );
             return Ok(Err(Verdict::refused(Reason::VirtualHostTaken, message)));
@@ -680,6 +681,6 @@ fn log_changes(tenant: &Tenant, report: &SyncReport) {
         written, deleted, ..
     } = report;
     if !written.is_empty() || !deleted.is_empty() {
-        info!(%tenant, ?written, ?deleted, "changed the objects of a namespace in the broker");
+        info!(%tenant, ?written, ?deleted, "updated a namespace's objects in the broker");
     }
 }

@@ -96,8 +96,9 @@ impl Verdict {
     /// that would clear the backlog.
     pub(super) fn publishers_blocked(limit: &str) -> Self {
         let message = format!(
-            "the messages of this namespace have reached its limit of {limit}, so its publishes are nacked or blocked, except for a small reserve, and messages of its subscriptions are dropped. Consume or purge messages, \
-             shorten the retention of streams, or ask for more namespaceLimits.storedBytes. `kubectl warren queues` also lists the queues of deleted Queues"
+            "this namespace has reached its storage limit of {limit}. Apart from a small reserve, publishes are nacked or blocked, and \
+             messages for its subscriptions are dropped. Consume or purge messages, shorten stream retention, or ask an administrator \
+             to raise namespaceLimits.storedBytes. `kubectl warren queues` also lists queues retained from deleted Queues"
         );
         Self::accepted(Reason::PublishersBlocked, message)
     }

@@ -213,7 +213,7 @@ impl StatusWriter {
                 Ok(true)
             }
             Err(kube::Error::Api(error)) if [404, 409].contains(&error.code) => {
-                debug!(tenant = %self.tenant, name, "skipping the status of an outdated object");
+                debug!(tenant = %self.tenant, name, "skipping the status update for an outdated object");
                 Ok(false)
             }
             Err(error) => Err(error),
@@ -258,8 +258,8 @@ impl StatusWriter {
     fn held_status(&self, hold: Hold, object: &Location, input: &StatusInput<'_>) -> QueueStatus {
         let Tenant { queue, namespace } = &self.tenant;
         let message = format!(
-            "a migration is moving namespace {namespace}, so the operator changes no queue and scales no consumer in MessageQueue \
-             {queue}: check the Migrations in that MessageQueue's namespace"
+            "namespace {namespace} is being migrated, so queue changes and consumer scaling are on hold in MessageQueue {queue}. For \
+             progress, check the Migrations in that MessageQueue's namespace"
         );
         let mut status = input.unchecked(Reason::Migrating, &message);
         if hold == Hold::Departed && object.named != *queue {

@@ -77,7 +77,7 @@ impl Rotation {
                 let error = format!("{error:#}");
                 warn!(
                     configuration,
-                    error, "cannot publish the webhook's certificate; retrying"
+                    error, "failed to publish the webhook certificate; retrying"
                 );
             }
             if let Some(serving) = &self.serving {
@@ -100,9 +100,9 @@ impl Rotation {
     ) -> anyhow::Result<()> {
         let configuration = with_timeout(REQUEST_TIMEOUT, api.get(name)).await?;
         let webhook = configuration.webhooks.iter().flatten().next();
-        let webhook = webhook.context("the configuration has no webhook")?;
+        let webhook = webhook.context("the webhook configuration contains no webhooks")?;
         let service = webhook.client_config.service.as_ref();
-        let service = service.context("the webhook names no Service")?;
+        let service = service.context("the webhook does not reference a Service")?;
         let host = format!("{}.{}.svc", service.name, service.namespace);
         let stored = webhook.client_config.ca_bundle.clone().unwrap_or_default();
         let stored = String::from_utf8_lossy(&stored.0);

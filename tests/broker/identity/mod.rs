@@ -425,7 +425,7 @@ fn broker_keeps_keys_if_an_issuer_fails() -> Result<()> {
             .with_context(|| format!("after {answer:?}"))?;
     }
     wait_until(HANG, || {
-        Ok(broker.has_logged("the issuer's keys cannot be fetched"))
+        Ok(broker.has_logged("failed to fetch the issuer's keys; cached"))
     })
 }
 

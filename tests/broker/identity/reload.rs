@@ -20,7 +20,7 @@ fn logged_values(broker: &Broker, words: &str, field: &str) -> Vec<String> {
 /// Waits until the broker logs this change.
 fn wait_for_change(broker: &Broker, change: &str) -> Result<()> {
     let is_logged = || {
-        logged_values(broker, "the new settings apply", "changes")
+        logged_values(broker, "applied the new settings", "changes")
             .iter()
             .any(|logged_values| logged_values.contains(change))
     };
@@ -53,7 +53,7 @@ fn removed_issuer_closes_only_its_own_connections() -> Result<()> {
     directory.configure(&second.section())?;
     let (code, text) = wait_for_close(&mut alice)?;
     ensure!(
-        code == 320 && text.ends_with("its issuer is not trusted any more"),
+        code == 320 && text.ends_with("its issuer is no longer trusted"),
         "{text}"
     );
     ensure!(
@@ -111,7 +111,7 @@ fn changed_issuer_settings_close_only_affected_connections() -> Result<()> {
 
 #[test]
 fn invalid_file_changes_nothing_and_settings_that_need_a_restart_are_logged_once() -> Result<()> {
-    const RESTART: &str = "changed settings apply after a restart";
+    const RESTART: &str = "some changed settings take effect only after a restart";
     let key = Key::ed25519("k")?;
     let first = IdentityProvider::start(&[&key])?;
     let second = IdentityProvider::start(&[&key])?;

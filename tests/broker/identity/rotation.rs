@@ -68,7 +68,7 @@ fn renewal_outlasts_a_failure_of_the_issuer_and_a_change_of_its_settings() -> Re
     })?;
     let section = provider.section();
     directory.configure(&format!("{section}scope_prefix = '{AUDIENCE}.'\n"))?;
-    wait_until(HANG, || Ok(broker.has_logged("the new settings apply")))?;
+    wait_until(HANG, || Ok(broker.has_logged("applied the new settings")))?;
     provider.publish(&[&new]);
     expect_renewal(&mut alice)
 }

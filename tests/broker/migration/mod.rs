@@ -156,7 +156,7 @@ fn commands_perform_all_steps() -> Result<()> {
         (&["finish"], false, "the source still serves"),
         (&["abort"], true, "Phase: aborted"),
         (&["cutover"], false, "warren migration prepare"),
-        (&["finish"], true, "The copy is deleted"),
+        (&["finish"], true, "Deleted the copy"),
         (&["prepare", &from, ACCEPT], true, "Phase: prepared"),
         (&["cutover"], true, "the source is empty"),
         (&["abort"], false, "too late to abort"),
@@ -503,7 +503,7 @@ fn plan_names_users_that_cannot_connect() -> Result<()> {
     let warnings = new.api(steps::MIGRATION)?["warnings"].to_string();
     for expected in [
         "users 'app' have max-connections 0",
-        "'own' has other tags or limits",
+        "'own' has different tags or limits",
     ] {
         ensure!(warnings.contains(expected), "{warnings}");
     }

@@ -122,7 +122,10 @@ fn virtual_host_in_use_is_not_replaced() -> Result<()> {
     migrate(|old, broker| {
         fill_queue(broker.address, "own", CLASSIC, (1, 10))?;
         let reason = refusal(broker, &old.request("prepare"))?;
-        ensure!(reason.contains("a migration replaces it"), "{reason}");
+        ensure!(
+            reason.contains("the migration would replace it"),
+            "{reason}"
+        );
         check_numbers(&take_numbers(broker.address, "own")?, 1).map(drop)
     })
 }

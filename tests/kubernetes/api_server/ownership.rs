@@ -27,7 +27,7 @@ async fn a_foreign_object_is_left_as_it_is() {
     assert!(
         degraded
             .message
-            .starts_with("ConfigMap hello-config exists"),
+            .starts_with("ConfigMap hello-config already exists"),
         "{}",
         degraded.message
     );

@@ -72,7 +72,7 @@ async fn a_lost_volume_is_replaced_and_the_others_stay() {
     within(async { while setup.writes_of_reconcile("orders").await > 0 {} }).await;
     let status = setup.status("orders").await;
     let degraded = find(&status, DEGRADED).unwrap();
-    let remedy = "Delete this claim and its pod";
+    let remedy = "Delete the PVC and its pod";
     assert!(degraded.message.contains(remedy), "{}", degraded.message);
 
     let now = DeleteParams::default().grace_period(0);

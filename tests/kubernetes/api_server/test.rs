@@ -325,7 +325,8 @@ async fn a_retained_volume_of_another_size_is_reported() {
         (degraded.status.as_str(), degraded.reason.as_str()),
         ("True", "VolumeMismatch")
     );
-    let sentence = "the volume claim data-hello-0 has 65Mi, but spec.storage.size is 64Mi; ";
+    let sentence =
+        "PersistentVolumeClaim data-hello-0 requests 65Mi, but spec.storage.size is 64Mi; ";
     assert!(
         degraded.message.starts_with(sentence),
         "{}",

@@ -95,9 +95,12 @@ impl TestNamespace {
                 Ok(reconciled) => return reconciled.outcome,
                 Err(error) => {
                     let text = error.to_string();
-                    let is_late = ["does not respond within", "has not deleted it yet"]
-                        .iter()
-                        .any(|late| text.contains(late));
+                    let is_late = [
+                        "did not respond within",
+                        "waiting for the old one to be deleted",
+                    ]
+                    .iter()
+                    .any(|late| text.contains(late));
                     assert!(is_late && Instant::now() < end, "{error:?}");
                 }
             }

@@ -83,7 +83,7 @@ async fn the_operator_waits_for_a_user_certificate_and_publishes_its_ca() {
     assert!(
         degraded
             .message
-            .starts_with("Secret theirs has no entry tls.crt"),
+            .starts_with("Secret theirs has no key tls.crt"),
         "{}",
         degraded.message
     );

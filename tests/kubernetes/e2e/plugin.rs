@@ -39,7 +39,7 @@ pub(crate) fn check(orders: Orders<'_>) -> Result<()> {
         (&["peek", "notes"][..], "hello"),
         (&["queues", "name", "messages"], "notes  1"),
         (&["status"], "connections"),
-        (&["explain-scale"], "scales no consumers"),
+        (&["explain-scale"], "no consumers are autoscaled"),
     ] {
         let output = output_of(&mut for_orders(kubernetes, arguments)?)?;
         ensure!(output.contains(expected), "{arguments:?}: {output}");

@@ -29,7 +29,7 @@ pub(crate) fn check(kubernetes: &Kubernetes) -> Result<()> {
     })?;
     check_refused(
         &run(kubernetes, &["recover", "-m", NAME, "--yes"], "")?,
-        "it has a leader",
+        "already has a leader",
     )?;
 
     // Only the leader is sure to have the message by now.
@@ -39,7 +39,7 @@ pub(crate) fn check(kubernetes: &Kubernetes) -> Result<()> {
     lose_volumes(kubernetes, &lost)?;
     let message = wait_until_degraded(kubernetes, "QuorumLost")?;
     let remedy = format!(
-        "`kubectl warren recover -m {NAME} -n {NAMESPACE}` to continue with the volume of {survivor}"
+        "`kubectl warren recover -m {NAME} -n {NAMESPACE}` to continue from the volume of {survivor}"
     );
     ensure!(message.contains(&remedy), "{message}");
     let event = [
@@ -67,7 +67,7 @@ pub(crate) fn check(kubernetes: &Kubernetes) -> Result<()> {
     );
     check_refused(
         &run(kubernetes, &["recover", "-m", NAME, "--yes"], "")?,
-        "it has a leader",
+        "already has a leader",
     )?;
     wait_until_ready(kubernetes, NAMESPACE, &format!("mq/{NAME}"))?;
     check_message(kubernetes)

@@ -209,7 +209,7 @@ fn undeclared_account_gets_the_reason(kubernetes: &Kubernetes) -> Result<()> {
     let error = client.next_line()?.unwrap_or_default();
     let log = kubectl(kubernetes, &["logs", program.name, "-c", "warren"])?;
     let reason = format!(
-        "the MessageQueue {QUEUE} does not admit the ServiceAccount {} of the namespace {NAMESPACE}; \
+        "MessageQueue {QUEUE} denied access to ServiceAccount {} in namespace {NAMESPACE}; \
          add it to spec.auth.serviceAccounts",
         STRANGER.account
     );

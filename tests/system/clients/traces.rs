@@ -261,7 +261,7 @@ fn tracing_needs_its_section_and_https() -> Result<()> {
     let refused = Broker::start_with_config(&directory, &config);
     let text = format!("{:#}", refused.err().context("it starts")?);
     ensure!(
-        text.contains("telemetry.traces.endpoint: it does not begin with https://"),
+        text.contains("telemetry.traces.endpoint: the URL must begin with https://"),
         "{text}"
     );
     Ok(())

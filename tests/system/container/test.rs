@@ -254,7 +254,7 @@ fn volume_of_rabbitmqs_image_gets_the_messages() -> Result<()> {
     ensure!(shown.contains(origin), "{shown}");
     let log = container.stop()?;
     for line in [
-        "messages and definitions of RabbitMQ",
+        "contains a RabbitMQ data directory",
         "Server startup complete",
     ] {
         ensure!(log.contains(line), "{line} is not in {log}");

@@ -183,7 +183,7 @@ fn connections_that_wait_for_a_shard_keep_no_uncounted_buffers() -> Result<()> {
         let in_memory = broker.metric("warren_unread_output_memory_bytes")?;
         Ok(broker.metric("warren_paged_bytes")? > 0.0 && in_memory < MIB as f64)
     })?;
-    ensure!(!broker.has_logged("others need the memory"));
+    ensure!(!broker.has_logged("other clients need the memory"));
     ensure!(group.kills()? == 0 && !broker.has_logged("memory use is near the limit"));
     Ok(())
 }
@@ -330,8 +330,6 @@ fn returned_messages_that_nobody_reads_cannot_use_all_memory() -> Result<()> {
     });
     let clients: Result<Vec<_>> = clients.into_iter().collect();
     ensure!(broker.is_running()? && group.kills()? == 0);
-    ensure!(
-        broker.has_logged("closing the connection: its unroutable messages cannot be returned")
-    );
+    ensure!(broker.has_logged("closing the connection: cannot return its unroutable messages"));
     clients.map(drop)
 }

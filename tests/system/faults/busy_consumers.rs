@@ -65,7 +65,7 @@ fn unread_messages_do_not_fill_a_small_volume() -> Result<()> {
     let broker = small_broker(&directory, &group)?;
     let _consumers = busy_consumers(&broker)?;
     wait_until("the broker disconnects a consumer", || {
-        Ok(broker.has_logged("has used up its share of the disk"))
+        Ok(broker.has_logged("has used up its disk budget"))
     })?;
     ensure!(broker.metric("rabbitmq_alarms_free_disk_space_watermark")? == 0.0);
     ensure!(group.kills()? == 0);

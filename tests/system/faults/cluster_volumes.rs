@@ -124,7 +124,7 @@ fn follower_without_space_copies_the_leaders_log() -> Result<()> {
     }
     cluster.start_node(follower)?;
     cluster.wait_until_complete()?;
-    let copied = "the volume is full, and the leader's log needs no more space; copying it";
+    let copied = "the volume is full; replacing the local message log with a copy of the leader's, which is no larger";
     ensure!(cluster.node(follower)?.has_logged(copied), "it had space");
     Ok(())
 }
@@ -304,7 +304,7 @@ fn leader_survives_one_slow_sync_and_hands_over_after_many() -> Result<()> {
     ensure!(
         cluster
             .node(leader)?
-            .has_logged("much slower than that of another node")
+            .has_logged("much slower than another node's")
     );
     Ok(())
 }

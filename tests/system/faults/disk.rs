@@ -48,7 +48,7 @@ fn failed_write_ends_the_process_and_loses_no_confirmed_message() -> Result<()> 
         ensure!(!status.success(), "the broker exited with 0");
         ensure!(
             log.contains(
-                "cannot write the log; ending the process, so that it confirms no unwritten message"
+                "cannot write the message log; ending the process to avoid confirming unwritten messages"
             ),
             "{log}"
         );
@@ -143,7 +143,7 @@ fn broker_is_unhealthy_while_its_disk_stalls_and_stops_cleanly_afterwards() -> R
     );
     ensure!(!check("health")?.status.success());
     let report = String::from_utf8(check("doctor")?.stdout)?;
-    ensure!(report.matches("does not respond").count() == 1, "{report}");
+    ensure!(report.matches("is not responding").count() == 1, "{report}");
     drop(stall);
     client.wait_for_confirms(1)?;
     broker.wait_for_metric(STALLED, |value| value == 0.0)?;

@@ -123,7 +123,7 @@ fn broker_stops_reading_from_publishers_at_very_low_memory() -> Result<()> {
     wait_until("the broker logs the low memory", || {
         let warnings = count_log_lines(
             &broker,
-            "memory alarm: memory use is near the limit; the node reads no data from publishers",
+            "memory alarm: memory use is near the limit; the node has stopped reading from publishers",
         );
         // The resident memory shrinks while the allocator returns freed buffers, so the limit has to follow it.
         if warnings == 0 {

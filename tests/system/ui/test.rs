@@ -273,7 +273,7 @@ fn messages_move_to_a_queue_that_exists() -> Result<()> {
     ui.browser.click("Move")?;
     ui.browser.type_into("To queue", "ne")?;
     ui.browser.click_at("//dialog//button[. = 'Move']")?;
-    ui.browser.wait_for("is not a queue of this virtual host")?;
+    ui.browser.wait_for("does not exist in this virtual host")?;
     // The field then contains `new`.
     ui.browser.type_into("To queue", "w")?;
     ui.browser.click_at("//dialog//button[. = 'Move']")?;

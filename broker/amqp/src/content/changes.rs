@@ -1,4 +1,4 @@
-//! Changes of message properties. All other properties keep their encoded bytes.
+//! Edits encoded message properties, leaving the untouched ones byte for byte as they were.
 
 use alloc::vec::Vec;
 
@@ -7,21 +7,21 @@ use crate::error::Result;
 use crate::table::Table;
 use crate::wire::{self, between};
 
-/// Changes of the properties of a message. The default has none.
+/// Edits to apply to a message's properties. The default changes nothing.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct PropertyChanges<'a> {
     /// Names of entries to remove from the headers table.
     pub without: &'a [&'a str],
     /// Entries to append to the headers table. They replace existing entries with the same names.
     pub with: Table<'a>,
-    /// Removes the property `expiration`.
+    /// Whether to remove the `expiration` property.
     pub without_expiration: bool,
-    /// Replaces the property `reply-to` if it is present.
+    /// New value for `reply-to`. Only applied if the message already has that property.
     pub reply_to: Option<&'a str>,
 }
 
 impl PropertyChanges<'_> {
-    /// Returns whether the headers table keeps the entry with this name.
+    /// Returns whether an existing header with this name should be kept.
     fn keep(&self, name: &str) -> Result<bool> {
         if self.without.contains(&name) {
             return Ok(false);
@@ -32,12 +32,12 @@ impl PropertyChanges<'_> {
 }
 
 impl Properties<'_> {
-    /// Appends the flags and properties with these changes. A missing headers table is added if
-    /// there are entries for it. An empty one is kept.
+    /// Appends the flags and properties to `out` with `changes` applied. A headers table is created
+    /// if needed, and is kept even if it ends up empty.
     ///
     /// # Errors
-    /// Returns an error if the properties or the headers table are malformed. `out` may then
-    /// contain a part of the result.
+    /// Fails if the properties or the headers table are malformed, in which case `out` may contain
+    /// partial output.
     pub fn change(self, changes: &PropertyChanges<'_>, out: &mut Vec<u8>) -> Result<()> {
         let (flags, mut reader) = self.split()?;
         let mut rest = flags;
@@ -69,7 +69,8 @@ impl Properties<'_> {
         reader.finish()
     }
 
-    /// Appends the properties of `changed`, and own ones that it lacks, except those with the flags `dropped`.
+    /// Appends the properties of `changed` to `out`, filling in missing ones from `self` unless
+    /// their flag is in `dropped`.
     pub(super) fn merge(self, changed: Self, dropped: u16, out: &mut Vec<u8>) -> Result<()> {
         let (own_flags, mut own) = self.split()?;
         let (changed_flags, mut changed) = changed.split()?;
@@ -88,7 +89,7 @@ impl Properties<'_> {
     }
 }
 
-/// Returns the encoded properties with these flags.
+/// Consumes the properties selected by `flags` and returns their encoded bytes.
 pub(super) fn read<'a>(reader: &mut wire::Reader<'a>, flags: u16) -> Result<&'a [u8]> {
     let before = reader.rest();
     skip(reader, flags)?;

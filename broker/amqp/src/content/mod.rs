@@ -1,13 +1,13 @@
-//! Header and body frames, which follow methods with content, such as `basic.publish` and
+//! Header and body frames, which follow content-carrying methods such as `basic.publish` and
 //! `basic.deliver`.
 //!
-//! The payload of a header frame starts with the class ID (short), the weight (short, always 0) and
-//! the body size (longlong). Then follow the property flags (short) and the properties. Only
-//! properties with a set flag are present, and the first one has the highest bit (AMQP 0-9-1
-//! §4.2.6). Class `basic` does not use the two lowest bits, so they must be 0.
+//! A header frame's payload consists of the class ID (short), the weight (short, always 0), the
+//! body size (longlong), the property flags (short) and the properties. A property is present only
+//! if its flag is set, and the highest bit belongs to the first property (AMQP 0-9-1 §4.2.6). The
+//! `basic` class doesn't use the two lowest bits, so they must be 0.
 //!
-//! A broker forwards the payload unchanged and reads the few properties that it needs with
-//! [`Properties`]. [`BasicProperties`] decodes all of them.
+//! A broker forwards the payload unchanged and uses [`Properties`] to read the few properties it
+//! needs. [`BasicProperties`] decodes all of them.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -28,20 +28,20 @@ const NAME: &str = "content header";
 /// A decoded header frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Header<'a> {
-    /// Class ID of the method with this content. It is always 60, `basic`.
+    /// Class ID of the method that this content belongs to. Valid content always uses 60 (`basic`).
     pub class_id: u16,
-    /// Length of the body in bytes, over all body frames. An empty body has no body frame. Check
-    /// this value against a limit before the body arrives.
+    /// Total body length in bytes, across all body frames. An empty body has no body frames. Check
+    /// this against a limit before receiving the body.
     pub body_size: u64,
     /// The received flags and properties.
     pub properties: Properties<'a>,
 }
 
 impl<'a> Header<'a> {
-    /// Decodes the payload of a header frame. The properties themselves are not decoded.
+    /// Decodes the payload of a header frame, leaving the properties encoded.
     ///
     /// # Errors
-    /// The payload is incomplete, or the weight is not 0.
+    /// Fails if the payload is truncated or the weight is not 0.
     #[inline]
     pub fn decode(payload: &'a [u8]) -> Result<Self> {
         let mut reader = Reader::new(NAME, payload);
@@ -59,12 +59,12 @@ impl<'a> Header<'a> {
     }
 }
 
-/// Properties of a published message that a broker evaluates.
+/// The properties of a published message that affect how the broker handles it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct BrokerProperties<'a> {
     /// 1 is transient, 2 is persistent.
     pub delivery_mode: Option<u8>,
-    /// The application's headers, which are valid and within the limits.
+    /// The application's headers, already validated against the limits.
     pub headers: Option<Table<'a>>,
     /// 0 to 255.
     pub priority: Option<u8>,
@@ -76,11 +76,12 @@ pub struct BrokerProperties<'a> {
     pub user_id: Option<&'a [u8]>,
 }
 
-/// The received flags and properties of class `basic`. Each method decodes a single property.
+/// The encoded flags and properties of a `basic` message. Each accessor decodes a single property
+/// on demand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Properties<'a>(&'a [u8]);
 
-/// Flags of the properties.
+/// Property flags, in wire order.
 const CONTENT_TYPE: u16 = 1 << 15;
 const CONTENT_ENCODING: u16 = 1 << 14;
 pub(crate) const HEADERS: u16 = 1 << 13;
@@ -97,7 +98,7 @@ const APP_ID: u16 = 1 << 3;
 const CLUSTER_ID: u16 = 1 << 2;
 const NO_PROPERTY: u16 = 0b11;
 
-/// Returns the specification's name of a property, for errors.
+/// Returns a property's name in the specification, for error messages.
 #[inline]
 const fn property_name(flag: u16) -> &'static str {
     match flag {
@@ -137,7 +138,7 @@ impl<'a> Properties<'a> {
     /// Returns `delivery-mode`: 2 is persistent, 1 and `None` are transient.
     ///
     /// # Errors
-    /// This property or an earlier one is malformed. The same applies to the other methods.
+    /// Fails if this property or an earlier one is malformed, as do the other accessors.
     pub fn delivery_mode(self) -> Result<Option<u8>> {
         self.find(DELIVERY_MODE, Reader::octet)
     }
@@ -177,12 +178,12 @@ impl<'a> Properties<'a> {
         self.find(TIMESTAMP, Reader::longlong)
     }
 
-    /// Returns `user-id`. RabbitMQ requires that it is the connection's user.
+    /// Returns `user-id`. RabbitMQ requires it to match the connection's user.
     pub fn user_id(self) -> Result<Option<&'a str>> {
         self.find(USER_ID, Reader::shortstr)
     }
 
-    /// Returns the encoded properties with the replacement character for invalid UTF-8, so that
+    /// Re-encodes the properties with invalid UTF-8 replaced by U+FFFD, so that
     /// [`BasicProperties::decode`] accepts them.
     pub fn to_utf8_lossy(self) -> Result<Vec<u8>> {
         let (mut flags, mut reader) = self.split()?;
@@ -198,12 +199,14 @@ impl<'a> Properties<'a> {
         Ok(out)
     }
 
-    /// Validates the properties as RabbitMQ does for a publish, and returns those that a broker
-    /// evaluates. All properties must be complete, no bytes may follow, and `headers` must be a
-    /// valid table within the limits. Strings may be invalid UTF-8.
+    /// Validates the properties of a publish as RabbitMQ does, and returns the ones that the broker
+    /// acts on.
+    ///
+    /// Every property must be complete, there must be no trailing bytes, and `headers` must be a
+    /// valid table within `limits`. Strings may be invalid UTF-8.
     ///
     /// # Errors
-    /// The first malformed property.
+    /// Fails on the first malformed property.
     #[inline]
     pub fn inspect(self, limits: &TableLimits) -> Result<BrokerProperties<'a>> {
         let (mut flags, mut reader) = self.split()?;
@@ -256,7 +259,7 @@ impl<'a> Properties<'a> {
     }
 }
 
-/// Removes the flag of the first property from `flags`, and returns it.
+/// Clears and returns the highest set flag, which belongs to the next property on the wire.
 #[inline]
 pub(crate) fn take_first(flags: &mut u16) -> Option<u16> {
     if *flags == 0 {
@@ -289,8 +292,8 @@ pub(crate) fn skip(reader: &mut Reader<'_>, mut flags: u16) -> Result<()> {
     Ok(())
 }
 
-/// All properties of class `basic`. `None` means that the property is not sent, which differs from
-/// an empty value.
+/// All properties of a `basic` message. `None` means that the property is absent, which is not the
+/// same as empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct BasicProperties<'a> {
     /// MIME type of the body.
@@ -301,19 +304,19 @@ pub struct BasicProperties<'a> {
     pub headers: Option<Table<'a>>,
     /// 1 is transient, 2 is persistent.
     pub delivery_mode: Option<u8>,
-    /// 0 to 255. The queue's `x-max-priority` limits it.
+    /// 0 to 255, capped by the queue's `x-max-priority`.
     pub priority: Option<u8>,
-    /// Identifier with which an application matches replies to requests.
+    /// Identifier that applications use to match replies to requests.
     pub correlation_id: Option<&'a str>,
     /// Queue for replies.
     pub reply_to: Option<&'a str>,
     /// Time to live in milliseconds as a decimal number.
     pub expiration: Option<&'a str>,
-    /// Identifier that the application chose for the message.
+    /// Application-defined message identifier.
     pub message_id: Option<&'a str>,
     /// Seconds since 1970-01-01 UTC.
     pub timestamp: Option<u64>,
-    /// Message type that the application chose (`type` on the wire).
+    /// Application-defined message type (`type` on the wire).
     pub kind: Option<&'a str>,
     /// Name of the publishing user.
     pub user_id: Option<&'a str>,
@@ -324,11 +327,11 @@ pub struct BasicProperties<'a> {
 }
 
 impl<'a> BasicProperties<'a> {
-    /// Decodes the flags and properties. Does not validate the headers table.
+    /// Decodes all properties, without validating the headers table.
     ///
     /// # Errors
-    /// A property is incomplete or not UTF-8, additional bytes follow, or a flag is unknown.
-    /// RabbitMQ does not require UTF-8 here. To forward messages, use [`Properties`].
+    /// Fails on a truncated or non-UTF-8 property, trailing bytes or an unknown flag. RabbitMQ
+    /// doesn't require UTF-8 here, so use [`Properties`] to forward messages.
     pub fn decode(properties: Properties<'a>) -> Result<Self> {
         let (flags, reader) = properties.split()?;
         let mut reader = PropertyReader { flags, reader };
@@ -461,13 +464,13 @@ pub fn encode_header(
     out.push(wire::FRAME_END);
 }
 
-/// Returns the header frame payload of a message that is republished with changed properties.
+/// Builds the header frame payload for republishing a message with changed properties.
 ///
-/// `headers` are those of `changed`. Any other property that `changed` lacks keeps its bytes, which may be invalid
-/// UTF-8. `drops_user` removes the original `user-id`.
+/// `headers` always comes from `changed`. Any other property missing from `changed` keeps its
+/// original bytes, which may be invalid UTF-8. `drops_user` removes the original `user-id`.
 ///
 /// # Errors
-/// The properties of `original` are malformed.
+/// Fails if the original properties are malformed.
 pub fn changed_header_payload(
     original: &Header<'_>,
     changed: &BasicProperties<'_>,
@@ -503,8 +506,8 @@ pub fn encode_header_raw(channel: u16, payload: &[u8], out: &mut Vec<u8>) {
     wire::put_frame(out, FRAME_HEADER, channel, payload);
 }
 
-/// Appends the body in frames of at most `frame_max` bytes, including [`FRAME_OVERHEAD`]. An empty
-/// body has no frame. Values below [`FRAME_MIN_SIZE`] are raised to it.
+/// Appends the body as frames of at most `frame_max` bytes, including [`FRAME_OVERHEAD`]. An empty
+/// body produces no frames. A `frame_max` below [`FRAME_MIN_SIZE`] is raised to that minimum.
 #[inline]
 pub fn encode_body_frames(channel: u16, body: &[u8], frame_max: u32, out: &mut Vec<u8>) {
     let payload = body_frame_payload(frame_max);

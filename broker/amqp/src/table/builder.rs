@@ -38,16 +38,16 @@ impl<'v> TableBuilder<'v> {
         bytes
     }
 
-    /// Appends an entry. Names above 255 bytes are truncated. Floating-point values must be finite,
-    /// or the table cannot be decoded.
+    /// Appends an entry. Names longer than 255 bytes are truncated. Floating-point values must be
+    /// finite, or the table won't decode.
     pub fn put<'b>(&mut self, name: &str, value: impl Into<Value<'b>>) -> &mut Self {
         wire::put_shortstr(self.out, name);
         value.into().write(self.out);
         self
     }
 
-    /// Appends the entries of `table` whose names `keep` accepts. Names that are not UTF-8 keep their
-    /// bytes. Stops at a malformed entry.
+    /// Copies the entries of `table` whose names pass the `keep` filter, preserving non-UTF-8 names
+    /// byte for byte. Stops at the first malformed entry.
     pub fn copy(&mut self, table: super::Table<'_>, keep: impl Fn(&str) -> bool) -> &mut Self {
         let mut entries = table.iter();
         let mut before = entries.as_bytes();

@@ -14,9 +14,9 @@
 //! | `f` / `d` | IEEE 754, 32 / 64 bits | float / double | | `F` | table | table |
 //! | | | | | `V` | no value | void |
 //!
-//! The functions do not recurse, so deep nesting needs no stack. They also do not allocate memory
-//! for a length that a client claims. Names may occur several times in a table. The first entry
-//! with a name is used, as in RabbitMQ.
+//! Decoding is not recursive, so deep nesting cannot overflow the stack, and it never allocates
+//! based on a length sent by the client. If a name occurs more than once in a table, the first
+//! entry wins, as in RabbitMQ.
 
 use alloc::vec::Vec;
 use core::str;
@@ -131,8 +131,8 @@ impl<'a> Table<'a> {
         self.0.is_empty()
     }
 
-    /// Returns an iterator over the entries in their order on the wire. A nested table or array is
-    /// a single value. A name that is not UTF-8 is returned as the replacement character, U+FFFD.
+    /// Iterates over the entries in wire order. A nested table or array is yielded as a single
+    /// value, and a non-UTF-8 name as U+FFFD.
     #[inline]
     pub const fn iter(self) -> TableIter<'a> {
         TableIter {
@@ -143,7 +143,7 @@ impl<'a> Table<'a> {
     /// Returns the first value with this name.
     ///
     /// # Errors
-    /// An earlier entry is malformed.
+    /// Fails if it reaches a malformed entry before finding the name.
     pub fn get(self, name: &str) -> Result<Option<Value<'a>>> {
         for entry in self {
             let (found, value) = entry?;
@@ -154,11 +154,11 @@ impl<'a> Table<'a> {
         Ok(None)
     }
 
-    /// Validates the table with all nested tables and arrays, and checks its limits. Afterwards no
-    /// method of this table or its nested tables returns an error.
+    /// Validates the table, including nested tables and arrays, against `limits`. If this succeeds,
+    /// reading the table or anything nested in it cannot fail.
     ///
     /// # Errors
-    /// The first malformed entry or exceeded limit, or a name that is not UTF-8.
+    /// Fails on the first malformed entry, exceeded limit or non-UTF-8 name.
     pub fn validate(self, limits: &TableLimits) -> Result<()> {
         self.validate_entries(limits, |reader| {
             let (name, value) = reader.binary_entry()?;
@@ -167,10 +167,11 @@ impl<'a> Table<'a> {
         })
     }
 
-    /// Validates the headers of a message. Their names may have any bytes, as in RabbitMQ.
+    /// Like [`Self::validate`], but for message headers, whose names may contain any bytes, as in
+    /// RabbitMQ.
     ///
     /// # Errors
-    /// The first malformed entry or exceeded limit.
+    /// Fails on the first malformed entry or exceeded limit.
     pub fn validate_headers(self, limits: &TableLimits) -> Result<()> {
         self.validate_entries(limits, |reader| Ok(reader.binary_entry()?.1))
     }
@@ -187,7 +188,7 @@ impl<'a> Table<'a> {
         }
         let mut entries = 0_usize;
         let mut level = Level::Table(self.iter());
-        // The levels around `level`, at most `limits.depth`.
+        // Explicit stack of the enclosing levels, bounded by `limits.depth`.
         let mut outer = Vec::new();
         loop {
             let Some(value) = level.next_value(read_entry) else {
@@ -303,7 +304,7 @@ impl<'a> Iterator for ArrayIter<'a> {
 /// Reads an entry of a table and returns its value.
 type ReadValue<'a> = fn(&mut ValueReader<'a>) -> Result<Value<'a>>;
 
-/// An open table or array during validation.
+/// A table or array that validation is partway through.
 enum Level<'a> {
     Table(TableIter<'a>),
     Array(ArrayIter<'a>),
@@ -411,7 +412,7 @@ impl<'a> ValueReader<'a> {
         Ok(bytes)
     }
 
-    /// Reads bytes with their length as a `long` before them.
+    /// Reads bytes prefixed with a `long` length.
     fn long_bytes(&mut self) -> Result<&'a [u8]> {
         let length = u32::from_be_bytes(self.array()?);
         self.bytes(wire::to_usize(length))
@@ -419,7 +420,7 @@ impl<'a> ValueReader<'a> {
 }
 
 impl<'a> Value<'a> {
-    /// Returns RabbitMQ's name of the type, which its error texts contain, such as `longstr` or
+    /// Returns the type's name as it appears in RabbitMQ's error texts, such as `longstr` or
     /// `bool`.
     pub const fn type_name(&self) -> &'static str {
         match self {

@@ -111,7 +111,7 @@ impl QueueRestore {
                 }
                 _ => {
                     report.state = State::Failed;
-                    report.reason = Some("the broker has restarted or changed leader. To try again, you may need --append".to_owned());
+                    report.reason = Some("the broker restarted or its leader changed. To try again, you may need --append".to_owned());
                 }
             }
         }
@@ -132,7 +132,7 @@ impl QueueRestore {
                 "no messages were restored, because there were none in the backup at that time. Try an earlier time, and note that a single broker does not back up transient messages",
             );
         }
-        if !self.accept_loss && queues.iter().any(|queue| queue.damaged != 0) {
+        if !self.accept_loss && queues.iter().any(|queue| queue.corrupt != 0) {
             let reason = "some messages were already corrupt when they were uploaded";
             let hint = "all other messages were restored, so don't run the command again";
             return Err(CommandError::new("the restore is incomplete", 1, reason, hint).into());
@@ -148,7 +148,7 @@ impl QueueRestore {
 
 /// Has a node upload its whole log again, and waits until that is done.
 pub fn full_backup(client: &ManagementClient) -> anyhow::Result<()> {
-    let purpose = "the full backup has failed";
+    let purpose = "the full backup failed";
     let requested: FullBackupRequested = client.fetch(&Call {
         tags: ADMINISTRATOR,
         ..Call::post(purpose, FULL_BACKUP_PATH, &json!({}))
@@ -168,7 +168,7 @@ pub fn full_backup(client: &ManagementClient) -> anyhow::Result<()> {
             );
         }
         if backup.full_backup_requested < requested {
-            let reason = "the broker has restarted or has another leader";
+            let reason = "the broker restarted or its leader changed";
             return Err(CommandError::new(purpose, 1, reason, "try again").into());
         }
     }
@@ -212,7 +212,7 @@ pub fn status(output: &OutputFlags, client: &ManagementClient) -> anyhow::Result
         return Err(CommandError::unhealthy("backups are failing".to_owned(), hint).into());
     }
     if backup.state == BackupState::Corrupt {
-        let hint = "the node uploads its log again";
+        let hint = "the node is re-uploading its message log; check again once it has finished";
         return Err(CommandError::unhealthy(
             "the latest recovery point is corrupt".to_owned(),
             hint,
@@ -228,11 +228,11 @@ pub fn status(output: &OutputFlags, client: &ManagementClient) -> anyhow::Result
     match problem(client, &kinds)?.or(backup.corruption) {
         Some(reason) => Err(CommandError::unhealthy(reason, ERRORS).into()),
         None if backup.state == BackupState::Starting => {
-            let reason = "it has not completed an upload since it started".to_owned();
+            let reason = "the node has not completed a backup upload since it started".to_owned();
             Err(CommandError::unhealthy(reason, "try again").into())
         }
         None if backup.last_checked.is_none() => {
-            let reason = "it has not verified the backup since it started".to_owned();
+            let reason = "the node has not verified the backup since it started".to_owned();
             Err(CommandError::unhealthy(reason, "try again").into())
         }
         None => Ok(()),

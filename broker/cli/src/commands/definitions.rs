@@ -127,8 +127,9 @@ fn check_has_one_vhost(body: &[u8], target: &str) -> Result<(), CommandError> {
     if vhosts.len() <= 1 {
         return Ok(());
     }
-    let reason =
-        format!("the objects of the virtual hosts {vhosts:?} would all go into '{target}'");
+    let reason = format!(
+        "the file contains several virtual hosts ({vhosts:?}), and all their objects would be imported into '{target}'"
+    );
     let hint = "remove --vhost, or import an export of a single virtual host";
     Err(CommandError::new(IMPORT, 2, reason, hint))
 }

@@ -200,7 +200,9 @@ impl Begin {
         open.retain(|name| !accepted.contains(*name));
         if !open.is_empty() {
             let hint = format!("remove the risks, or add --accept {}", open.join(","));
-            return Err(CommandError::new(failure, 1, "it could lose messages", &hint).into());
+            return Err(
+                CommandError::new(failure, 1, "the migration could lose messages", &hint).into(),
+            );
         }
         Ok(())
     }
@@ -279,7 +281,7 @@ impl Transfer {
             let current = status.phase.step();
             if current != step && current != Step::Finish {
                 let failure = format!("the {step} is not complete");
-                let reason = format!("somebody has requested the step {current}");
+                let reason = format!("someone else requested the step {current} in the meantime");
                 return Err(CommandError::new(&failure, 1, reason, SEE_STATUS).into());
             }
         }
@@ -340,9 +342,7 @@ impl Node {
         let text = match (self.output.format(), status) {
             (Format::Json, _) => format!("{:#}\n", json!(status)),
             (Format::Text, Some(status)) => status_text(status),
-            (Format::Text, None) => {
-                "The copy is deleted, and the migration has ended.\n".to_owned()
-            }
+            (Format::Text, None) => "Deleted the copy and ended the migration.\n".to_owned(),
         };
         Ok(stdout::print(text.as_bytes())?)
     }
@@ -358,8 +358,10 @@ impl Node {
         }
         let failure = format!("the step {} is not complete", status.phase.step());
         let reason = status.failure();
-        let reason = reason.as_deref().unwrap_or("messages or checks remain");
-        let hint = format!("the broker keeps trying; {SEE_STATUS}");
+        let reason = reason
+            .as_deref()
+            .unwrap_or("some messages have not been moved or verified yet");
+        let hint = format!("the broker will keep retrying; {SEE_STATUS}");
         Err(CommandError::new(&failure, 1, reason, &hint).into())
     }
 }

@@ -114,7 +114,7 @@ pub(super) fn read_alarms(client: &ManagementClient) -> Result<Vec<String>, Comm
             StatusCode::OK if response_json(&response)["status"] == "ok" => {}
             StatusCode::OK => {
                 let hint = "check that --url points to the management API";
-                return Err(call.error(1, "the response has no status", hint));
+                return Err(call.error(1, "the response is missing the status field", hint));
             }
             StatusCode::SERVICE_UNAVAILABLE => reasons.push(reason(&response_json(&response))),
             // Repeat the request with `call`, which turns the status into an error.

@@ -353,7 +353,7 @@ impl Kubectl {
                 .process
                 .stdout
                 .take()
-                .context("kubectl has no output")?,
+                .context("cannot read kubectl's output")?,
         );
         let mut line = String::new();
         output.read_line(&mut line)?;

@@ -141,7 +141,10 @@ fn inspect(kubectl: &Kubectl, pod: &str) -> anyhow::Result<Survey> {
         CONTAINER_DATA_DIR,
     ]);
     let mut child = process.stdout(Stdio::piped()).spawn().context(MISSING)?;
-    let mut output = child.stdout.take().context("kubectl has no output")?;
+    let mut output = child
+        .stdout
+        .take()
+        .context("cannot read kubectl's output")?;
     let (sender, received) = mpsc::channel();
     thread::spawn(move || {
         let mut json = Vec::new();
@@ -179,11 +182,11 @@ fn choose<'a>(
 ) -> Result<&'a ListedNode, CommandError> {
     match survey.diagnosis() {
         Diagnosis::HasLeader => Err(refusal(
-            "it has a leader",
+            "the cluster already has a leader",
             "no recovery is needed; `kubectl warren members` shows the state of the brokers",
         )),
         Diagnosis::MayElect if !force => Err(refusal(
-            "it may still elect a leader and keep all messages",
+            "the cluster may still elect a leader and keep all messages",
             "start the unresponsive pods. If their volumes are lost for good, add --force",
         )),
         _ if !force && survey.silent_node().is_some() => Err(refusal(

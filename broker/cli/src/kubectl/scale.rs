@@ -8,7 +8,7 @@ use crate::output::{escape_control_characters, table};
 /// Describes the consumers in the status of a MessageQueue.
 pub(super) fn describe(queue: &Value) -> String {
     let Some(consumers) = queue["status"]["consumers"].as_array() else {
-        return "the operator scales no consumers: spec.consumers is empty\n".to_owned();
+        return "no consumers are autoscaled, because spec.consumers is empty\n".to_owned();
     };
     let columns = [
         "name",

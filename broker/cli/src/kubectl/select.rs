@@ -57,13 +57,16 @@ fn only(names: BTreeSet<String>) -> Result<String, CommandError> {
         [] => Err(CommandError::new(
             PURPOSE,
             NOT_FOUND,
-            "there is none in this namespace",
+            "no MessageQueue was found in this namespace",
             "select another namespace with --namespace, or a shared broker with --message-queue NAME.NAMESPACE",
         )),
         names @ [first, ..] => Err(CommandError::new(
             PURPOSE,
             2,
-            format!("this namespace uses several: {}", names.join(", ")),
+            format!(
+                "this namespace uses several MessageQueues: {}",
+                names.join(", ")
+            ),
             &format!("name the one you mean, for example --message-queue {first}"),
         )),
     }

@@ -189,7 +189,10 @@ impl<'a> SharedBroker<'a> {
             .stdout(Stdio::null())
             .spawn()
             .context(MISSING)?;
-        let mut input = child.stdin.take().context("kubectl has no input")?;
+        let mut input = child
+            .stdin
+            .take()
+            .context("cannot write to kubectl's standard input")?;
         input.write_all(object.to_string().as_bytes())?;
         drop(input);
         ensure!(child.wait()?.success(), "cannot create the relay pod");

@@ -123,15 +123,15 @@ impl CheckCommand {
                 print("Health check passed")
             }
             Self::AwaitStartup | Self::Wait { .. } => {
-                wait_until(node, "the node does not serve clients", || {
+                wait_until(node, "the node is still not serving clients", || {
                     matches!(node.failed_check("is-in-service"), Ok(None))
                 })
             }
-            Self::AwaitOnlineNodes { count } => {
-                wait_until(node, &format!("fewer than {count} nodes run"), || {
-                    running_nodes(node) >= *count
-                })
-            }
+            Self::AwaitOnlineNodes { count } => wait_until(
+                node,
+                &format!("fewer than {count} nodes are running"),
+                || running_nodes(node) >= *count,
+            ),
         }
     }
 }
@@ -174,7 +174,7 @@ fn pass(node: &Node, check: &str) -> Result<(), CommandError> {
             reason += &format!("; {field}: {}", answer[field]);
         }
     }
-    let hint = "`rabbitmqctl status` prints ports and alarms";
+    let hint = "run `rabbitmqctl status` to see the node's ports and alarms";
     Err(failure(reason, hint))
 }
 
@@ -193,7 +193,7 @@ fn check_connectivity(node: &Node) -> Result<(), CommandError> {
         print(&format!("Will connect to {address}"))?;
         if let Err(error) = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {
             let reason = format!("cannot connect to {address}: {error}");
-            return Err(failure(reason, "see the log of the node"));
+            return Err(failure(reason, "check the node's logs"));
         }
         ports.push(address.port());
     }
@@ -240,7 +240,7 @@ fn wait_until(
     while !condition() {
         if started.elapsed() >= Duration::from_secs(seconds) {
             let reason = format!("{problem} after {seconds} s");
-            let hint = "see the log of the node, or increase --timeout";
+            let hint = "check the node's logs, or increase --timeout";
             return Err(CommandError::new(
                 FAILED,
                 exit_code::TEMPORARY,

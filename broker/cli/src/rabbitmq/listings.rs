@@ -132,7 +132,7 @@ impl Listing {
                 .map_err(|error| match error.code {
                     NOT_FOUND => {
                         let reason = format!("'{scope}' does not exist");
-                        let hint = "`list_vhosts` and `list_users` print the names";
+                        let hint = "run `list_vhosts` or `list_users` to see which names exist";
                         failure(reason, hint)
                     }
                     _ => error,
@@ -166,7 +166,7 @@ impl Listing {
                     "invalid arguments",
                     exit_code::USAGE,
                     format!("Info key(s) {name} are not supported"),
-                    &format!("the columns are {known}"),
+                    &format!("the available columns are {known}"),
                 ))
             }
         }

@@ -72,7 +72,8 @@ impl Node {
             // Compose files name the node after its service, which differs from the host name.
             && flags.node != std::env::var("RABBITMQ_NODENAME").ok()
         {
-            let reason = format!("'{host}' is another host");
+            let reason =
+                format!("'{host}' is a remote host, and this command only works on the local node");
             let hint = "run the command on that host without --node, or use `rabbitmqadmin --host`";
             return Err(failure(reason, hint));
         }
@@ -92,7 +93,7 @@ impl Node {
             return Ok(());
         }
         let reason = format!("Virtual host '{vhost}' does not exist");
-        let hint = "`list_vhosts` prints the names";
+        let hint = "run `list_vhosts` to see which virtual hosts exist";
         Err(failure(reason, hint))
     }
 
@@ -207,8 +208,8 @@ pub(super) fn explain(error: CommandError) -> CommandError {
         return error;
     }
     error.with_hint(
-        "check that the node runs on this host, and run the command as the node's user or root; \
-         WARREN_DATA_DIR names its data directory",
+        "check that the node is running on this host, and run the command as the node's user or root. Set WARREN_DATA_DIR to select \
+         the node's data directory",
     )
 }
 

@@ -68,7 +68,7 @@ impl OperationCommand {
                 if node.vhost() != "/" =>
             {
                 Err(failure(
-                    "this command concerns all virtual hosts",
+                    "this command applies to all virtual hosts",
                     "remove --vhost, or use `rabbitmqadmin --vhost NAME` with export or import",
                 ))
             }
@@ -120,15 +120,20 @@ pub(super) fn write_definitions(file: &Path, document: &[u8]) -> Result<(), Comm
         return stdout::print(document);
     }
     std::fs::write(file, document).map_err(|error| {
-        let reason = format!("{} cannot be written: {error}", file.display());
-        let hint = "name a file in an existing directory, or - for standard output";
+        let reason = format!("cannot write {}: {error}", file.display());
+        let hint = "pass a file in an existing directory, or - for standard output";
         failure(reason, hint)
     })
 }
 
 /// Returns the settings as a configuration file without secrets.
 fn settings() -> Result<String, CommandError> {
-    let invalid = |reason: String| failure(reason, "correct the variables or the file");
+    let invalid = |reason: String| {
+        failure(
+            reason,
+            "fix the environment variables or the configuration file",
+        )
+    };
     let settings = load_settings().map_err(|error| invalid(error.to_string()))?;
     settings
         .show(false)
@@ -151,17 +156,17 @@ fn stop(node: &Node) -> Result<(), CommandError> {
     let nodes = node.get("/api/nodes")?;
     if nodes.as_array().is_some_and(|nodes| nodes.len() > 1) {
         // The management API is served by the leader, which may be on another host.
-        return Err(refused("the node belongs to a cluster"));
+        return Err(refused("this command cannot stop a node in a cluster"));
     }
     let process = nodes[0]["os_pid"]
         .as_str()
         .and_then(|text| text.parse().ok())
         .and_then(Pid::from_raw)
-        .ok_or_else(|| refused("the number of its process is unknown"))?;
+        .ok_or_else(|| refused("cannot determine the node's process ID"))?;
     let seconds = node.timeout().unwrap_or(STOP_SECONDS);
     match terminate(process, seconds) {
         Ok(true) => Ok(()),
-        Ok(false) => Err(refused("the node has not stopped in time")),
+        Ok(false) => Err(refused("the node did not stop in time")),
         Err(error) => Err(refused(&error.to_string())),
     }
 }

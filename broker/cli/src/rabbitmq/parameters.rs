@@ -98,6 +98,6 @@ fn found(is_found: bool, reason: &str) -> Result<(), CommandError> {
     if is_found {
         return Ok(());
     }
-    let hint = "check the name and --vhost; `list_parameters` prints all names";
+    let hint = "check the name and --vhost, or run `list_parameters` to see which names exist";
     Err(failure(reason, hint))
 }

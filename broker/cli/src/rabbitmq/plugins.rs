@@ -83,7 +83,7 @@ impl Plugins {
         match &self.command {
             PluginCommand::Enable(names) => {
                 names.plugins().try_for_each(require)?;
-                self.introduce("These plugins are enabled. Warren contains their features:")?;
+                self.introduce("These plugins are enabled. Their features are built into Warren:")?;
                 names.plugins().try_for_each(print)
             }
             PluginCommand::Disable(names) => {
@@ -137,16 +137,17 @@ impl Names {
 /// Fails, suggesting an alternative, if the plugin's features are not built in.
 fn require(plugin: &str) -> Result<(), CommandError> {
     if has_closed_port(plugin) {
-        let hint = "add the plugin to the file enabled_plugins, or set the address in `listeners`; then restart the node";
+        let hint = "add the plugin to the enabled_plugins file, or set its address in `listeners`, then restart the node";
         return Err(failure(
-            format!("{plugin} is not enabled, because the settings close its port"),
+            format!("{plugin} is not enabled, because its port is disabled in the configuration"),
             hint,
         ));
     }
     if is_contained(plugin) {
         return Ok(());
     }
-    let hint = replacement(plugin).unwrap_or("`rabbitmq-plugins list` prints all names");
+    let hint =
+        replacement(plugin).unwrap_or("run `rabbitmq-plugins list` to see the available plugins");
     Err(CommandError::new(
         &format!("the plugin {plugin} is not available"),
         exit_code::UNAVAILABLE,
@@ -178,8 +179,8 @@ fn refuse(plugin: &str) -> Result<(), CommandError> {
     Err(CommandError::new(
         &format!("the plugin {plugin} cannot be disabled"),
         exit_code::UNAVAILABLE,
-        "its features are a part of Warren",
-        "the settings `listeners` choose the addresses of the management API and of the metrics",
+        "its features are built into Warren",
+        "to change the addresses of the management API and the metrics endpoint, use the `listeners` settings",
     ))
 }
 

@@ -93,11 +93,14 @@ pub(super) fn check_can_be_purged(queue: &Value) -> Result<(), CommandError> {
     let reason = if queue["type"] == "stream" {
         "the queue is a stream"
     } else if queue["delayed_exchange"].is_string() {
-        "the queue has the messages of a delayed exchange"
+        "the queue holds the pending messages of a delayed exchange"
     } else {
         return Ok(());
     };
-    Err(failure(reason, "`warren purge` deletes its messages"))
+    Err(failure(
+        reason,
+        "use `warren purge` if you really want to delete its messages",
+    ))
 }
 
 fn close_all(
@@ -152,8 +155,7 @@ impl Deletion {
     }
 }
 
-const HINT: &str =
-    "check the name and --vhost; `list_queues` and `list_connections pid` print names";
+const HINT: &str = "check the name and --vhost, or run `list_queues` or `list_connections pid` to see which names exist";
 
 /// Returns an error if the object does not exist.
 fn found(is_found: bool) -> Result<(), CommandError> {

@@ -7,7 +7,8 @@ use crate::error::CommandError;
 const REPLACEMENTS: &[(&[&str], &str)] = &[
     (
         &["stop_app"],
-        "Warren has no application apart from its process; `rabbitmqctl stop` ends it. To form a cluster, see docs/guides/cluster-without-kubernetes.md",
+        "Warren cannot stop serving without exiting; use `rabbitmqctl stop` to stop the process. To form a cluster, see \
+         docs/guides/cluster-without-kubernetes.md",
     ),
     (
         &["reset", "force_reset"],
@@ -22,7 +23,7 @@ const REPLACEMENTS: &[(&[&str], &str)] = &[
             "update_cluster_nodes",
             "force_boot",
         ],
-        "the settings name the nodes of a cluster, and `warren cluster` changes it; see docs/reference/cluster.md",
+        "list the cluster's nodes in the configuration, and change membership with `warren cluster`; see docs/reference/cluster.md",
     ),
     (
         &[
@@ -30,19 +31,19 @@ const REPLACEMENTS: &[(&[&str], &str)] = &[
             "set_disk_free_limit",
             "set_log_level",
         ],
-        "change the settings; see docs/reference/configuration.md",
+        "change this in the configuration instead; see docs/reference/configuration.md",
     ),
     (
         &["federation_status", "restart_federation_link"],
-        "Warren has no federation; a shovel moves messages between brokers",
+        "Warren does not support federation; use a shovel to move messages between brokers",
     ),
     (
         &["trace_on", "trace_off"],
-        "send OpenTelemetry traces; see docs/guides/apm.md",
+        "use OpenTelemetry tracing instead; see docs/guides/apm.md",
     ),
     (
         &["rotate_logs", "log_tail", "log_tail_stream", "log_location"],
-        "the node writes no log files; use `docker logs` or `kubectl logs`",
+        "Warren does not write log files; use `docker logs` or `kubectl logs`",
     ),
     (
         &["eval", "eval_file", "exec", "remote_shell", "observer"],
@@ -50,7 +51,7 @@ const REPLACEMENTS: &[(&[&str], &str)] = &[
     ),
     (
         &["report", "maybe_stuck", "consume_event_stream"],
-        "`warren doctor` finds problems of the node and its queues",
+        "run `warren doctor` to diagnose the node and its queues",
     ),
     (
         &["list_vhost_limits"],
@@ -62,7 +63,7 @@ const REPLACEMENTS: &[(&[&str], &str)] = &[
     ),
     (
         &["quorum_status"],
-        "`rabbitmqctl cluster_status` lists the nodes, which all have each queue",
+        "every queue is replicated to all nodes; run `rabbitmqctl cluster_status` to list the nodes",
     ),
     (
         &[
@@ -74,7 +75,7 @@ const REPLACEMENTS: &[(&[&str], &str)] = &[
             "add_member",
             "delete_member",
         ],
-        "all nodes of a cluster have the same queues",
+        "every queue is replicated to all nodes automatically, so there are no replicas to manage",
     ),
 ];
 
@@ -85,7 +86,7 @@ pub(super) fn error<'a>(command: &str, known: impl Iterator<Item = &'a str>) -> 
         .find(|(names, _)| names.contains(&command));
     if let Some((_, replacement)) = replacement {
         let what = format!("Warren does not have the command '{command}'");
-        let reason = "this broker works differently";
+        let reason = "it does not apply to this broker";
         return CommandError::new(&what, exit_code::SOFTWARE, reason, replacement);
     }
     let similar = known
@@ -93,7 +94,7 @@ pub(super) fn error<'a>(command: &str, known: impl Iterator<Item = &'a str>) -> 
         .max_by(|(one, _), (other, _)| one.total_cmp(other));
     let hint = match similar {
         Some((similarity, name)) if similarity > 0.8 => format!("did you mean '{name}'?"),
-        _ => "`rabbitmqctl help` lists all commands".to_owned(),
+        _ => "run `rabbitmqctl help` to list all commands".to_owned(),
     };
     let reason = format!("Command '{command}' not found");
     CommandError::new("invalid arguments", exit_code::USAGE, reason, &hint)
@@ -115,7 +116,7 @@ mod tests {
         assert!(
             error("xyz", known())
                 .to_string()
-                .contains("lists all commands")
+                .contains("list all commands")
         );
     }
 }

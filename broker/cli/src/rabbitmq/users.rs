@@ -226,7 +226,7 @@ fn password_or_input(argument: Option<&str>) -> Result<String, CommandError> {
     let read = std::io::stdin().lock().read_to_string(&mut password);
     let password = password.trim_end_matches(['\n', '\r']).to_owned();
     if read.is_err() || password.is_empty() {
-        let hint = "add it to the arguments, or write it to standard input in UTF-8";
+        let hint = "pass the password as an argument, or as UTF-8 on standard input";
         let reason = "Password is not provided via argument or stdin";
         return Err(CommandError::new(FAILED, exit_code::DATA, reason, hint));
     }
@@ -250,7 +250,7 @@ fn add(node: &Node, credentials: &Credentials, is_hash: bool) -> Result<(), Comm
     let path = path(USER, &[user]);
     if node.find(&path)?.is_some() {
         let reason = format!("User \"{user}\" already exists");
-        let hint = "`change_password` and `set_user_tags` change it";
+        let hint = "use `change_password` or `set_user_tags` to update the user";
         return Err(CommandError::new(FAILED, exit_code::SOFTWARE, reason, hint));
     }
     let field = if is_hash { "password_hash" } else { "password" };
@@ -266,7 +266,7 @@ fn authenticate(node: &Node, credentials: &Credentials) -> Result<(), CommandErr
     node.introduce(&format!("Authenticating user \"{user}\" ..."))?;
     let password = credentials.password()?;
     if user.contains(':') {
-        let reason = "HTTP cannot carry the login of a name with a colon";
+        let reason = "cannot check this user's password, because HTTP basic authentication does not allow a colon in the user name";
         return Err(failure(reason, "check the password with an AMQP client"));
     }
     let call = Call::get(FAILED, LOGIN, "any");
@@ -400,6 +400,6 @@ fn find(node: &Node, user: &str) -> Result<Value, CommandError> {
 
 fn missing(user: &str) -> CommandError {
     let reason = format!("User \"{user}\" does not exist");
-    let hint = "`list_users` prints the names";
+    let hint = "run `list_users` to see which users exist";
     CommandError::new(FAILED, exit_code::NO_USER, reason, hint)
 }

@@ -35,7 +35,7 @@ pub(super) fn parse(
             continue;
         };
         match expand(unquote(value), variables) {
-            Ok(value) if value.is_empty() => invalid.add_at(origin, key, "has no value"),
+            Ok(value) if value.is_empty() => invalid.add_at(origin, key, "is missing a value"),
             Ok(value) => entries.push(Entry {
                 // A backslash escapes a dot inside a name, as in `loopback_users.first\.last`.
                 key: key.replace(r"\.", "."),
@@ -89,7 +89,9 @@ fn expand(value: &str, variables: &[(OsString, OsString)]) -> Result<String, Str
         let variable = variables.iter().find(|(other, _)| *other == *name);
         let text = variable
             .and_then(|(_, value)| value.to_str())
-            .ok_or_else(|| format!("needs the environment variable {name}"))?;
+            .ok_or_else(|| {
+                format!("refers to the environment variable {name}, which is not set")
+            })?;
         expanded = expanded + before + text;
         rest = after;
     }

@@ -34,7 +34,7 @@ const MISSING: &[(&str, &str)] = &[
     ("rabbitmq_federation_management", MOVE),
     (
         "rabbitmq_sharding",
-        "exchanges of the types x-modulus-hash and x-consistent-hash distribute messages over queues",
+        "use an x-modulus-hash or x-consistent-hash exchange to distribute messages over queues",
     ),
     (
         "rabbitmq_tracing",
@@ -58,7 +58,7 @@ const MISSING: &[(&str, &str)] = &[
 ];
 
 const AMQP: &str = "connect with AMQP 0-9-1";
-const MOVE: &str = "a shovel moves messages between brokers; see docs/reference/shovels.md";
+const MOVE: &str = "use a shovel to move messages between brokers; see docs/reference/shovels.md";
 const LOGIN: &str = "use passwords, tokens or certificates; see docs/reference/authentication.md";
 const CLUSTER: &str =
     "list the nodes in the [cluster] section; see docs/guides/cluster-without-kubernetes.md";

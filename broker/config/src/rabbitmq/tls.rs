@@ -156,7 +156,8 @@ fn authorities(converter: &mut Converter<'_>, sections: &[&str]) {
         };
         match (file, trusted) {
             (None, _) => {
-                let text = format!("needs the CAs of the clients; add {section}.cacertfile");
+                let text =
+                    format!("needs a CA to verify client certificates; add {section}.cacertfile");
                 converter.refuse(verify, text);
             }
             (Some(file), Some(first)) if file.value != first.value => {

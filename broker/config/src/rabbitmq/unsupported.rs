@@ -98,8 +98,8 @@ const HARMLESS: &[(&str, &str)] = &[
         "queue_directory",
         "all queues are in the data directory; if this path is the only volume, set WARREN_DATA_DIR to it",
     ),
-    ("channel_max", "a connection has at most 2047 channels"),
-    ("frame_max", "a frame has at most 131072 bytes"),
+    ("channel_max", "a connection is limited to 2047 channels"),
+    ("frame_max", "frames are limited to 131072 bytes"),
     ("max_message_size", "the limit is 134217728 bytes"),
     (
         "vm_memory_high_watermark_",
@@ -174,11 +174,11 @@ const HARMLESS: &[(&str, &str)] = &[
     ("management.definitions.require_json_extension", MISSING),
     (
         "management.require_auth_for_api_reference",
-        "the broker serves no API reference",
+        "the broker does not serve an API reference",
     ),
     (
         "management.restrictions.quorum_queue_replica_operations",
-        "queues have no replicas of their own",
+        "replication applies to the whole broker, not to individual queues",
     ),
     ("management.*stats", STATISTICS),
     ("management.*db_cache_multiplier", STATISTICS),
@@ -231,7 +231,7 @@ const HARMLESS: &[(&str, &str)] = &[
     ("cluster_", CLUSTER),
     (
         "the node is named after its host",
-        "the node's name is the name of the host",
+        "the node is named after its host",
     ),
     (
         "deprecated_features",
@@ -279,7 +279,8 @@ const TOKENS: &str =
 const CLUSTER: &str =
     "add a [cluster] section, or use a MessageQueue with replicas; see docs/reference/cluster.md";
 const PROTOCOL: &str = "the broker supports AMQP 0-9-1 only";
-const COPY: &str = "a dynamic shovel moves messages between brokers; see docs/reference/shovels.md";
+const COPY: &str =
+    "use a dynamic shovel to move messages between brokers; see docs/reference/shovels.md";
 const MISSING: &str = "Warren does not support it; see docs/reference/configuration.md";
 const LOGINS: &str = "clients authenticate with passwords, tokens or certificates; see docs/reference/authentication.md";
 const NO_VALIDATOR: &str = "the broker does not enforce password rules";
@@ -335,8 +336,8 @@ pub(super) fn judge(entry: &Entry) -> Verdict {
             .iter()
             .any(|section| key.starts_with(section)) =>
         {
-            let text = "may restrict access, and the broker does not know it; correct or remove it. \
-                        docs/reference/rabbitmq-image.md lists the settings that apply";
+            let text = "is an unknown setting that may restrict access; correct or remove it. docs/reference/rabbitmq-image.md \
+                        lists the supported settings";
             Verdict::Error(text.to_owned())
         }
         None => Verdict::Warning(ignored(entry, MISSING)),

@@ -1,8 +1,8 @@
-//! Elections. A candidate wins in one of three ways:
+//! Elections. A candidate can win in three ways:
 //!
-//! 1. A majority of proven voters has voted for it, as in Raft.
-//! 2. All listed nodes have voted for it. At most one volume is bad, so another voter has each confirmed record.
-//! 3. It has waited 15 s for the others, and a majority without detected damage votes for it. Only this can lose records.
+//! 1. A majority of the voters, all of them proven, vote for it. This is plain Raft.
+//! 2. Every configured node votes for it. At most one volume is bad, so each confirmed record is on some other voter.
+//! 3. After waiting 15 s for the others, a majority with no known corruption votes for it. Only this case can lose records.
 
 use crate::log::{Record, Term};
 use crate::model::{Action, Spec};
@@ -35,7 +35,7 @@ impl Spec {
                 actions.push(Action::Vote { candidate, voter });
             }
         }
-        // Failed elections are no steps of the model. Instead, a candidate may choose any higher term.
+        // Failed elections aren't modelled. Instead, a candidate may pick any higher term.
         for term in candidate_term.max(voter_term) + 1..=self.bounds.terms {
             if state.history.distant_terms.contains(term) {
                 continue;
@@ -60,7 +60,7 @@ impl Spec {
         }
     }
 
-    /// Returns the nodes that accept the log of a candidate, with the candidate itself.
+    /// Returns the nodes that accept a candidate's log, including the candidate itself.
     pub(crate) fn supporters(&self, state: &State, candidate: Id) -> Nodes {
         let running = state.running().iter();
         Nodes::of(running.filter(|voter| self.accepts_log(state, candidate, *voter)))
@@ -72,7 +72,7 @@ impl Spec {
         if !own.is_ahead_of(offered) {
             return true;
         }
-        // A learner can have records that the leader lost in a power cut. It cannot lead, so it must not block the voters.
+        // A learner can hold records that the leader lost in a power failure. It can't lead, so it must not block the voters.
         let is_learner = !offered.voters().contains(voter) && !own.voters().contains(voter);
         self.rules.learner_accepts_any_log && is_learner
     }
@@ -113,7 +113,7 @@ impl Spec {
         standings != [Standing::Proven; 2]
     }
 
-    /// Begins a candidacy, and gets the first vote of another node.
+    /// Starts a candidacy and collects the first vote from another node.
     pub(crate) fn campaign(&self, state: &mut State, candidate: Id, voter: Id, term: Term) {
         let node = &mut state.nodes[candidate];
         let mut candidacy = Candidacy::default();
@@ -123,7 +123,7 @@ impl Spec {
         self.vote(state, candidate, voter);
     }
 
-    /// Counts a vote. A deciding vote that arrives late has the same effect as a leader that does nothing for a while.
+    /// Counts a vote. A late deciding vote needs no modelling, because it is equivalent to a leader that idles for a while.
     pub(crate) fn vote(&self, state: &mut State, candidate: Id, voter: Id) {
         let Role::Candidate(mut candidacy) = state.nodes[candidate].role else {
             unreachable!("only a candidate gets votes");
@@ -131,7 +131,7 @@ impl Spec {
         state.nodes[voter].term = state.nodes[candidate].term;
         state.nodes[voter].role = Role::Follower;
         candidacy.count(voter, state.nodes[voter].is_proven());
-        // This has an effect only without the rule that binds votes to processes.
+        // Only matters when `votes_are_bound_to_processes` is off.
         candidacy.restarted.remove(voter);
 
         let voters = state.nodes[candidate].log.voters();
@@ -151,7 +151,8 @@ impl Spec {
         if is_remaining_case(state, candidate, voter) {
             state.history.is_remaining_case = true;
         }
-        // A random term can be below a forgotten one. It is then so far below that later elections do not reach that term.
+        // The random term can be lower than a forgotten one. If so, assume that it is so much lower that later elections never
+        // reach the forgotten term.
         for higher in term + 1..=self.bounds.terms {
             if self.rules.wait_skips_terms && state.history.led_terms.contains(higher) {
                 state.history.distant_terms.insert(higher);
@@ -194,7 +195,8 @@ fn lead(state: &mut State, leader: Id, votes: Nodes, is_marked: bool) {
     state.history.led_terms.insert(node.term);
 }
 
-/// Returns whether an election after the wait is the one case that may lose records. No node can evaluate this.
+/// Returns whether this election is the *remaining case*, the only one that may lose records: one of the two nodes has an
+/// undetected stale volume, and the absent node has a newer log. Only the checker can know this.
 fn is_remaining_case(state: &State, candidate: Id, voter: Id) -> bool {
     let has_undetected_fault = [candidate, voter]
         .into_iter()

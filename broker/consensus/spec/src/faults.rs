@@ -1,6 +1,7 @@
-//! Restarts, power cuts, and faults of volumes.
+//! Restarts, power failures and volume faults.
 //!
-//! A node that is down, paused or cut off needs no step of its own: the checker also tries the runs in which it does nothing.
+//! A node that is down, paused or partitioned needs no action of its own, because the checker also explores runs in which it does
+//! nothing.
 
 use crate::log::{Index, Log, RecordIds, Term};
 use crate::model::{Action, Spec};
@@ -10,9 +11,9 @@ use crate::state::{Node, Role, Standing, State};
 /// The content of a volume after a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Damage {
-    /// An earlier log of the node, or a part of it.
+    /// An earlier version of the node's log, or a prefix of it.
     log: Log,
-    /// The current term if only the log has shrunk. With an earlier term, the node has forgotten its votes.
+    /// The current term if only the log was shortened. An earlier term means that the node has forgotten its votes.
     term: Term,
     is_detected: bool,
 }
@@ -34,7 +35,7 @@ impl Spec {
         }
     }
 
-    /// Returns whether a fault of this volume is within the guarantee: one of three volumes at a time.
+    /// Returns whether this volume may fail under the fault model, which allows one bad volume out of three at a time.
     fn may_fail(&self, state: &State, id: Id) -> bool {
         if state.history.faults == self.bounds.faults {
             return false;
@@ -42,13 +43,13 @@ impl Spec {
         if state.history.bad_volume.len() > 0 {
             return state.has_bad_volume(id);
         }
-        // Until the growth is committed, the founder can have the only copy of a confirmed record.
+        // Until the scale-up is committed, the founder may hold the only copy of a confirmed record.
         let is_founder = state.nodes[id].log.at(1).voters == Nodes::of([id]);
         !is_founder || state.has_grown()
     }
 }
 
-/// Returns the last record that a power cut cannot remove. A leader sends its records before it has synced them.
+/// Returns the last record that is sure to survive a power failure. A leader sends records before syncing them.
 fn synced(node: &Node) -> Index {
     let mut index = node.log.len();
     while node.leads() && index > node.commit && node.log.at(index).term == node.term {
@@ -57,7 +58,7 @@ fn synced(node: &Node) -> Index {
     index
 }
 
-/// Adds all combinations of an old or shortened log and an old term.
+/// Adds every combination of a stale or shortened log and an old term.
 fn damage_actions(state: &State, id: Id, actions: &mut Vec<Action>) {
     let node = &state.nodes[id];
     let before_cut = &state.history.log_before_cut[id];
@@ -65,7 +66,7 @@ fn damage_actions(state: &State, id: Id, actions: &mut Vec<Action>) {
     let first_cut = before_cut.last_common(&node.log) + 1;
     let restored = (first_cut..=before_cut.len()).map(|len| before_cut.prefix(len));
     for log in shortened.chain(restored) {
-        // At its start, a node raises its term to that of its last record.
+        // At startup, a node raises its term to that of its last record.
         for term in log.last().term..=node.term {
             if log == node.log && term == node.term {
                 continue;
@@ -92,7 +93,7 @@ impl State {
         if node.standing == Standing::Proven {
             node.standing = Standing::Unproven;
         }
-        // The others cannot confuse the new process with the old one. They keep the answers of the old one.
+        // Other nodes can tell the new process from the old one, but still count the old one's responses.
         for other in &mut self.nodes {
             match &mut other.role {
                 Role::Candidate(candidacy) => candidacy.restarted.insert(id),
@@ -105,7 +106,7 @@ impl State {
         }
     }
 
-    /// Restarts a node with a volume that is old, or whose log has shrunk.
+    /// Restarts a node with a stale volume or a shortened log.
     pub(crate) fn damage(&mut self, id: Id, damage: Damage) {
         let node = &mut self.nodes[id];
         node.log = damage.log;
@@ -120,7 +121,7 @@ impl State {
         self.note_fault(id);
     }
 
-    /// Replaces a node by one with an empty volume and a new id.
+    /// Replaces a node with one that has an empty volume and a new id.
     pub(crate) fn lose_volume(&mut self, id: Id) {
         self.nodes[id] = Node::default();
         self.history.log_before_cut[id] = Log::default();
@@ -133,11 +134,11 @@ impl State {
         self.history.bad_volume = Nodes::of([id]);
     }
 
-    /// Permits a fault of another volume, if this node is proven again and its place among the voters is committed.
+    /// Allows another volume to fail, once this node is proven again and its voter status is committed.
     pub(crate) fn note_recovery(&mut self, id: Id) {
         let node = &self.nodes[id];
         let is_voter = node.log.at(node.commit).voters.contains(id);
-        // In the remaining case, the node that was away can still have the only copy of a record.
+        // After a lossy election, the absent node may still hold the only copy of a record.
         if self.has_bad_volume(id)
             && node.is_proven()
             && is_voter

@@ -1,9 +1,9 @@
-//! An abstract model of Warren's consensus with old and damaged volumes, for the model checker Stateright.
+//! An abstract model of Warren's consensus under stale and corrupt volumes, for the Stateright model checker.
 //!
-//! The broker does not follow these rules yet. `README.md` has the faults, the results and the limits of the model.
+//! The model shares no code with the broker. See `README.md` for the fault model, the results and the limitations.
 //!
-//! Read `rules` and `state` first. The steps are in `election`, `replication`, `members` and `faults`, and `properties` has
-//! the claims that the checker verifies.
+//! Read `rules` and `state` first. The actions are in `election`, `replication`, `members` and `faults`, and `properties` defines
+//! what the checker verifies.
 
 mod election;
 mod faults;

@@ -2,10 +2,10 @@
 
 use crate::nodes::Nodes;
 
-/// A term of Raft. The first one is 1.
+/// A Raft term, starting at 1.
 pub(crate) type Term = u8;
 
-/// The position of a record in a log. The first one is 1.
+/// The position of a record in a log, starting at 1.
 pub(crate) type Index = u8;
 
 /// Upper limit for the bound on terms.
@@ -23,7 +23,7 @@ pub(crate) struct Record {
     pub(crate) is_marked: bool,
 }
 
-/// A log. It is an array because the checker copies each state many times.
+/// A log, stored as a fixed-size array because the checker copies each state many times.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Log {
     records: [Record; RECORDS_MAX as usize],
@@ -47,7 +47,7 @@ impl Log {
         self.at(self.len)
     }
 
-    /// Returns the current voters. They count as soon as their record is in the log (thesis §4.1).
+    /// Returns the current voters. A change takes effect as soon as its record is in the log (Raft thesis §4.1).
     pub(crate) fn voters(&self) -> Nodes {
         self.last().voters
     }

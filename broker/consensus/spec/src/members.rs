@@ -1,6 +1,6 @@
-//! Changes of the voters: growth from one node to three, and the replacement of a lost volume.
+//! Membership changes: scaling up from one node to three, and replacing a lost volume.
 //!
-//! A listed node that is no voter is a learner. The leader may promote a learner at any time, even one without records.
+//! Any configured node that isn't a voter is a learner. The leader may promote a learner at any time, even one with no records.
 
 use crate::model::{Action, Spec};
 use crate::nodes::{LISTED, Nodes};
@@ -19,14 +19,14 @@ impl Spec {
         }
     }
 
-    /// Returns the next voters on the way to the listed nodes.
+    /// Returns the voters after the next step towards the configured nodes.
     fn next_voters(&self, mut voters: Nodes, listed: Nodes) -> Option<Nodes> {
-        // Raft changes one voter at a time, because the old and the new voters could otherwise elect two leaders. Here the
-        // only old voter needs the votes of all new ones, so growth needs no joint consensus.
+        // Raft changes one voter at a time so that the old and new voters can't each elect a leader. Here the sole old voter
+        // needs the votes of all the new ones, so scaling up is safe without joint consensus.
         if voters.len() == 1 && self.rules.growth_is_one_step {
             return Some(listed);
         }
-        // The id of a lost volume leaves before the new id joins.
+        // Remove the lost volume's id before adding the new one.
         if voters.len() == LISTED {
             let lost = voters.iter().find(|id| !listed.contains(*id))?;
             voters.remove(lost);
@@ -38,7 +38,8 @@ impl Spec {
     }
 }
 
-/// Returns whether a node leads, and has committed a record of its term and the last change (thesis §4.1).
+/// Returns whether a node is the leader and has committed both a record from its own term and the last membership change (Raft
+/// thesis §4.1).
 fn may_change_voters(node: &Node) -> bool {
     let committed = node.log.at(node.commit);
     node.leads() && committed.term == node.term && committed.voters == node.log.voters()

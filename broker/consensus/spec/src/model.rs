@@ -1,4 +1,4 @@
-//! The first state, the steps, and the bounds of a check.
+//! The Stateright model: its initial state, actions and bounds.
 
 use stateright::{Model, Property};
 
@@ -14,28 +14,28 @@ use crate::{properties, replication};
 pub struct Spec {
     /// The rules that the nodes follow.
     pub rules: Rules,
-    /// The runs that the checker visits.
+    /// Limits on the runs that the checker explores.
     pub bounds: Bounds,
 }
 
-/// Limits for the runs. Restarts and power cuts have no limit.
+/// Limits on the state space. Restarts and power failures are unlimited.
 #[derive(Debug, Clone, Copy)]
 pub struct Bounds {
-    /// The first state.
+    /// The initial state.
     pub start: Start,
     /// The highest term, at most 6.
     pub terms: u8,
     /// Maximum length of a log, at most 5.
     pub records: u8,
-    /// Maximum number of faults of volumes.
+    /// Maximum number of volume faults.
     pub faults: u8,
     /// True if one of the faults may be the loss of a whole volume.
     pub loses_volume: bool,
-    /// False if the third node always answers within 15 s, so that no election follows the wait.
+    /// False if the third node always responds within 15 s, so that no election ever follows the wait.
     pub wait_ends: bool,
 }
 
-/// The first state. The founder leads term 1, and has committed one record.
+/// The initial state. The founder leads term 1 and has committed one record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Start {
     /// The two other nodes are empty learners.
@@ -44,7 +44,7 @@ pub enum Start {
     ThreeVoters,
 }
 
-/// A step of the cluster.
+/// A state transition of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     Campaign {
@@ -152,7 +152,7 @@ impl Model for Spec {
             Action::LoseVolume { id } => state.lose_volume(id),
         }
         if state.history.faults == self.bounds.faults {
-            // No further fault needs these logs. Without them, more states are equal.
+            // Only further faults would need these logs. Clearing them merges equivalent states.
             state.history.log_before_cut = Default::default();
         }
         if state == *before {

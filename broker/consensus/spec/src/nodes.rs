@@ -1,4 +1,4 @@
-//! Ids of nodes, and sets of them.
+//! Node ids and sets of nodes.
 
 /// The id of a node. It belongs to a volume, so an empty volume has a new id.
 pub(crate) type Id = usize;
@@ -12,7 +12,7 @@ pub(crate) const IDS: usize = LISTED + 1;
 /// The node that has created the cluster.
 pub(crate) const FOUNDER: Id = 0;
 
-/// The node that starts in the place of a lost volume.
+/// The node that replaces one whose volume is lost.
 pub(crate) const REPLACEMENT: Id = 3;
 
 /// A set of nodes, with one bit for each id.

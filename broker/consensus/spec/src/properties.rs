@@ -1,4 +1,6 @@
-//! The claims that the checker verifies. The constants are their names.
+//! The properties that the checker verifies. The constants are their names.
+//!
+//! The *remaining case* is the one kind of election that may lose records. `README.md` describes it.
 
 use stateright::Property;
 
@@ -7,25 +9,25 @@ use crate::model::{Spec, Start};
 use crate::nodes::{Id, LISTED, REPLACEMENT};
 use crate::state::{Candidacy, Role, Standing, State};
 
-/// One log has all confirmed records, except in the remaining case.
+/// Some log holds every confirmed record, except in the remaining case.
 pub const NO_LOSS: &str = "no confirmed record is lost";
 
-/// Each confirmed record is in a log, or a node has set it aside and reported that. This includes the remaining case.
+/// Every confirmed record is either in a log, or has been quarantined and reported. This holds even in the remaining case.
 pub const NO_SILENT_LOSS: &str = "no confirmed record is lost silently";
 
-/// No node cuts a record that it knows to be committed.
+/// No node truncates a record that it knows to be committed.
 pub const KNOWN_COMMIT_STAYS: &str = "a known commit stays in the log";
 
 /// A node stops only in the remaining case.
 pub const NO_NEEDLESS_STOP: &str = "no node stops needlessly";
 
-/// No term has a second leader. Different records would otherwise have the same term and index.
+/// No term has two leaders. Otherwise different records could share a term and index.
 pub const ONE_LEADER_PER_TERM: &str = "each term has one leader";
 
-/// If all listed nodes run, they can elect a leader without a person.
+/// If all configured nodes are running, they can elect a leader without manual intervention.
 pub const ELECTION_IS_POSSIBLE: &str = "an election is possible";
 
-/// Returns the properties that hold in all states, and those that show that the bounds reach the interesting states.
+/// Returns the invariants, plus `sometimes` properties that show the bounds are wide enough to reach the interesting states.
 pub(crate) fn all(spec: &Spec) -> Vec<Property<Spec>> {
     let mut properties = vec![
         Property::always(NO_LOSS, no_loss),
@@ -79,7 +81,7 @@ fn one_leader_per_term(_: &Spec, state: &State) -> bool {
     !state.history.has_reused_term
 }
 
-/// Ignores the bounds on terms and records, which end each run at some point.
+/// Checks that some node could win, ignoring the bounds on terms and records that eventually end every run.
 fn election_is_possible(spec: &Spec, state: &State) -> bool {
     node_stops(spec, state) || state.running().iter().any(|id| can_win(spec, state, id))
 }

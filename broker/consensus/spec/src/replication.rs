@@ -1,4 +1,4 @@
-//! Records, acknowledgements and commits, and the proof that a process is up to date.
+//! Replication, commits, and how a process becomes proven.
 
 use crate::log::{Index, Log, Record};
 use crate::model::{Action, Spec};
@@ -26,7 +26,7 @@ impl Spec {
         }
     }
 
-    /// Sends the next record, if the follower lacks one, and the index of the last commit. Receives the acknowledgement.
+    /// Sends the commit index and the follower's next missing record, if any, and receives the acknowledgement.
     pub(crate) fn replicate(&self, state: &mut State, leader: Id, follower: Id) {
         let sender = state.nodes[leader];
         let Role::Leader(mut leadership) = sender.role else {
@@ -65,7 +65,7 @@ impl Spec {
         state.note_recovery(follower);
     }
 
-    /// Removes the records behind `common` from the log of a follower.
+    /// Truncates a follower's log after `common`.
     fn cut(&self, state: &mut State, follower: Id, common: Index, leader_log: &Log) {
         let node = &mut state.nodes[follower];
         let kept = node.log.prefix(common);
@@ -73,7 +73,7 @@ impl Spec {
         let leader_has_mark = self.rules.mark_of_leader_is_reported
             && leader_log.has_mark_after(common)
             && !is_replaced_safely(&node.log, leader_log.at(common + 1));
-        // The node that was away can also return with the higher term. It then replaces the records of the other two.
+        // The absent node can also return with the higher term, and then overwrites the other two nodes' records.
         let follower_has_mark = self.rules.own_mark_is_reported && node.log.has_mark_after(common);
         if leader_has_mark || follower_has_mark {
             node.set_aside.add(node.log.ids().without(kept.ids()));
@@ -88,10 +88,10 @@ impl Spec {
         node.log = kept;
     }
 
-    /// Returns whether a follower is proven if it has the committed records up to `commit`.
+    /// Returns whether holding the committed records up to `commit` proves a follower.
     ///
-    /// The commit of a new record shows that no later leader existed when the process started. The record also follows all
-    /// records that earlier processes of the node have acknowledged, including those that the leader has yet to commit.
+    /// Committing a new record shows that no later leader existed when the process started. That record also comes after
+    /// everything that the node's earlier processes acknowledged, including records that the leader has yet to commit.
     fn is_proof(&self, leader: &Node, commit: Index, started_at: Index) -> bool {
         if leader.log.at(commit).term != leader.term {
             return false;
@@ -103,7 +103,7 @@ impl Spec {
         }
     }
 
-    /// Returns whether the acknowledgements of a follower count. An unproven one may have forgotten a later leader.
+    /// Returns whether a follower's acknowledgements count. An unproven follower may have forgotten about a newer leader.
     fn counts(&self, leadership: &Leadership, id: Id, follower: &Node) -> bool {
         if !self.rules.unproven_acknowledgements_are_ignored {
             return true;
@@ -112,13 +112,13 @@ impl Spec {
     }
 }
 
-/// Returns whether `next`, the leader's record behind the last common one, shows that no cut record was confirmed in the
-/// terms of `own`. Its leader was elected later and without the wait, so it had all confirmed records.
+/// Returns whether `next`, the leader's first record after the fork, shows that none of the records truncated from `own` were
+/// confirmed. It does if its leader was elected later and without the wait, and so held every confirmed record.
 fn is_replaced_safely(own: &Log, next: Record) -> bool {
     !next.is_marked && next.term > own.last().term
 }
 
-/// Writes a record with these voters. It stands for a client's message, an empty record, or a change of the members.
+/// Appends a record with these voters. It stands for a client message, an empty record or a membership change.
 pub(crate) fn append(leader: &mut Node, voters: Nodes) {
     leader.log.push(Record {
         term: leader.term,
@@ -149,7 +149,7 @@ pub(crate) fn commit(state: &mut State, leader: Id, index: Index) {
     node.commit = index;
     node.standing = Standing::Proven;
     if let Role::Leader(leadership) = &mut node.role {
-        // These acknowledgements have no further effect. Without them, more states are equal.
+        // These acknowledgements no longer matter. Clearing them merges equivalent states.
         for acknowledged in &mut leadership.acknowledged {
             if *acknowledged <= index {
                 *acknowledged = 0;

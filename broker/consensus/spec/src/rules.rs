@@ -1,6 +1,6 @@
 //! The rules that the model adds to Raft.
 //!
-//! No node can see that its volume is an old copy. So every process starts *unproven*: it may have forgotten votes and
+//! A node can't tell whether its volume is stale, so every process starts *unproven*: it may have forgotten votes and
 //! acknowledged records. Among *proven* processes, the cluster follows plain Raft.
 
 /// A switch for each rule. The tests turn off one rule at a time.
@@ -10,24 +10,24 @@ pub struct Rules {
     pub unproven_votes_need_all: bool,
     /// "All nodes" means the nodes that the configuration lists. The candidate's voters may be outdated.
     pub all_means_listed_nodes: bool,
-    /// A vote counts only from a process that already ran when the candidacy began.
+    /// A vote only counts if its process was already running when the candidacy began.
     pub votes_are_bound_to_processes: bool,
-    /// A leader ignores the acknowledgements of an unproven process, unless its election needed the vote of this process.
+    /// A leader ignores acknowledgements from an unproven process, unless it needed that process's vote to win.
     pub unproven_acknowledgements_are_ignored: bool,
-    /// A process is proven when it has a committed record that the leader wrote after the start of the process.
+    /// A process is proven once it holds a committed record that the leader wrote after the process started.
     pub proof_needs_new_record: bool,
-    /// A node with detected damage takes no part in an election after the wait.
+    /// A node with known corruption doesn't take part in an election after the wait.
     pub damaged_node_waits: bool,
     /// An election after the wait skips a random number of terms.
     pub wait_skips_terms: bool,
-    /// The first record of such a term has a mark. If the leader's log has a mark behind the place of a cut, the follower
-    /// sets its removed records aside and reports a possible loss.
+    /// The first record after an election that followed the wait is marked. If the leader's log has a mark after the truncation
+    /// point, the follower quarantines the truncated records and reports a possible loss.
     pub mark_of_leader_is_reported: bool,
-    /// A follower does the same if one of its removed records has a mark.
+    /// A follower also quarantines and reports truncated records if one of them is marked.
     pub own_mark_is_reported: bool,
-    /// A node stops and reports a loss instead of cutting a record that it knows to be committed.
+    /// A node stops and reports a loss rather than truncate a record that it knows to be committed.
     pub known_commit_is_kept: bool,
-    /// The only voter of a cluster needs the votes of all listed nodes, however long it waits.
+    /// A sole voter needs the votes of all configured nodes, however long it waits.
     pub lone_voter_waits: bool,
     /// A node does not compare logs if both its own log and the candidate's make it a learner.
     pub learner_accepts_any_log: bool,

@@ -1,7 +1,7 @@
-//! The state of a cluster.
+//! The state of the modelled cluster.
 //!
-//! There is no network. One step delivers a request and its answer, and the sender acts on the answer in a later step. So
-//! a candidate or a leader can still count an answer that the other node has since forgotten.
+//! The network isn't modelled. One step delivers a request and its response, and the sender acts on the response in a later step.
+//! A candidate or leader can therefore count a response that the other node has since forgotten.
 
 use crate::log::{Index, Log, RecordIds, Term, Terms};
 use crate::nodes::{IDS, Id, Nodes};
@@ -15,11 +15,11 @@ pub struct State {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Node {
-    /// The current term, on the volume. A node votes only for a higher term, so the model needs no field for the vote.
+    /// The persisted term. A node only votes for a higher term, so the model doesn't need to store the vote.
     pub(crate) term: Term,
     /// The log, on the volume.
     pub(crate) log: Log,
-    /// The records that the node has cut, kept on its volume, and reported as a possible loss.
+    /// The records that the node has truncated, quarantined and reported as a possible loss.
     pub(crate) set_aside: RecordIds,
     pub(crate) standing: Standing,
     pub(crate) role: Role,
@@ -27,15 +27,15 @@ pub(crate) struct Node {
     pub(crate) commit: Index,
 }
 
-/// The trust of a node in its own volume.
+/// How far a node trusts its own volume.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Standing {
-    /// The volume looks consistent, but may be old. Every process starts in this way, unless it finds damage.
+    /// The volume looks consistent but may be stale. Every process starts here unless it detects corruption.
     #[default]
     Unproven,
     /// The node has detected that its volume lacks data. It remembers this across restarts.
     Damaged,
-    /// The node has everything that it ever promised. This ends with the process.
+    /// The node holds everything that it ever promised. This lasts until the process exits.
     Proven,
 }
 
@@ -48,7 +48,7 @@ pub(crate) enum Role {
     Follower,
     Candidate(Candidacy),
     Leader(Leadership),
-    /// The node has reported a loss. It keeps its log and waits for a person.
+    /// The node has reported a loss. It keeps its log and waits for an administrator.
     Stopped,
 }
 
@@ -65,13 +65,13 @@ pub(crate) struct Candidacy {
 pub(crate) struct Leadership {
     /// The last acknowledged record of each node, or 0 if that record is committed. A restart of the node does not reset it.
     pub(crate) acknowledged: [Index; IDS],
-    /// The length of the leader's log when each unproven process started. 0: it started before the election.
+    /// The length of the leader's log when each unproven process started, or 0 if it started before the election.
     pub(crate) started_at: [Index; IDS],
     /// The unproven processes whose votes the election needed.
     pub(crate) electors: Nodes,
 }
 
-/// Facts for the properties and the faults. No rule reads them, except for the choice of a random term.
+/// Ghost state for the properties and the faults. No rule reads it, except to choose a random term.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(crate) struct History {
     /// The records that any leader has committed.
@@ -82,13 +82,13 @@ pub(crate) struct History {
     pub(crate) distant_terms: Terms,
     pub(crate) has_reused_term: bool,
     pub(crate) has_cut_known_commit: bool,
-    /// True after two nodes, one with an undetected old volume, have elected a leader while the third had a newer log.
+    /// True once two nodes, one with an undetected stale volume, have elected a leader while the third had a newer log.
     pub(crate) is_remaining_case: bool,
-    /// Number of faults of volumes.
+    /// Number of volume faults so far.
     pub(crate) faults: u8,
-    /// The node that has not recovered from a fault of its volume yet. The set has at most one.
+    /// The node, if any, that has yet to recover from a volume fault.
     pub(crate) bad_volume: Nodes,
-    /// The log of each node before its last cut. An old copy of the volume can bring it back.
+    /// Each node's log before its last truncation. Restoring a stale volume can bring it back.
     pub(crate) log_before_cut: [Log; IDS],
 }
 

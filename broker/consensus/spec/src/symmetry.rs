@@ -1,6 +1,6 @@
-//! Renames the nodes of a state, so that the checker visits only one of several states that differ in their ids.
+//! Symmetry reduction: renumbers the nodes so that the checker visits only one of several states that differ only in node ids.
 //!
-//! This file has no rules. No step and no property depends on the order of the first three ids.
+//! This is sound because no action or property depends on the order of the first three ids.
 
 use stateright::Representative;
 

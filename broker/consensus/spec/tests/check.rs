@@ -1,4 +1,4 @@
-//! Checks the model with all rules, and without each single rule.
+//! Checks the model with all rules enabled, and then with each rule disabled in turn.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -125,7 +125,7 @@ mod all_rules {
     }
 }
 
-/// The bounds of each test lie within those of a test in `all_rules`. So the missing rule is the cause of the violation.
+/// Each test's bounds lie within those of a test in `all_rules`, so the missing rule must be what causes the violation.
 mod one_rule_missing {
     use super::*;
 
@@ -160,7 +160,7 @@ mod one_rule_missing {
         assert_violated(ONE_LEADER_PER_TERM, rules, NO_WAIT);
     }
 
-    /// A volume returns to the middle of a replacement. "All voters" are then this node and a late one.
+    /// A volume is rolled back to the middle of a replacement, when "all voters" were just this node and a lagging one.
     #[test]
     fn outdated_voters_lose_a_record() {
         let rules = Rules {
@@ -203,7 +203,7 @@ mod one_rule_missing {
         assert_violated(NO_LOSS, rules, NO_WAIT);
     }
 
-    /// The leader's commits do not prove a node. The leader may be deposed, or may still count a forgotten acknowledgement.
+    /// An existing commit can't prove a node: the leader may be deposed, or may still be counting a forgotten acknowledgement.
     #[test]
     fn proof_by_an_old_commit_loses_a_record() {
         let rules = Rules {
@@ -241,7 +241,7 @@ mod one_rule_missing {
         assert_violated(NO_SILENT_LOSS, rules, SMALL);
     }
 
-    /// The node that was away leads a forgotten, higher term. It replaces the records that the others have confirmed since.
+    /// The absent node leads a higher term that the others have forgotten, and overwrites the records they have confirmed since.
     #[test]
     fn loss_is_silent_without_the_own_mark() {
         let rules = Rules {
@@ -264,7 +264,7 @@ mod one_rule_missing {
         checker.assert_no_discovery(NO_SILENT_LOSS);
     }
 
-    /// The founder returns to a time before the growth, and asks only the node that has not heard of the growth.
+    /// The founder is rolled back to before the scale-up, and asks only the node that hasn't heard about it.
     #[test]
     fn lone_voter_that_asks_a_majority_loses_a_record() {
         let rules = Rules {
@@ -281,7 +281,7 @@ mod one_rule_missing {
         );
     }
 
-    /// A power cut leaves the founder behind its learner.
+    /// A power failure leaves the founder behind its learner.
     #[test]
     fn learner_that_compares_logs_blocks_the_election() {
         let rules = Rules {

@@ -1,4 +1,4 @@
-//! Events of the consensus for the log of the node.
+//! Consensus events, which the caller turns into log lines.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -11,29 +11,29 @@ mod wait;
 
 pub use wait::{Wait, WaitReason};
 
-/// A change of the leadership, or a decision about a vote. The caller of [`Node`](crate::Node) logs it.
+/// A leadership change, voting decision or fault that the caller of [`Node`](crate::Node) should log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// The node has no leader, and asks the other voters whether they would elect it.
+    /// This node has no leader and started a pre-vote.
     AsksForPreVotes {
         /// The current term.
         term: u64,
     },
-    /// The node is a candidate.
+    /// This node started an election.
     BecameCandidate {
         /// The new term.
         term: u64,
         /// Type of the election.
         ballot: Ballot,
     },
-    /// The node has voted for another one.
+    /// This node voted for another node.
     Voted {
         /// The current term.
         term: u64,
         /// The candidate.
         candidate: NodeId,
     },
-    /// The node does not vote for a candidate.
+    /// This node refused to vote for a candidate.
     RejectedVote {
         /// The current term.
         term: u64,
@@ -41,10 +41,10 @@ pub enum Event {
         candidate: NodeId,
         /// Type of the requested vote.
         ballot: Ballot,
-        /// The reason.
+        /// Why the vote was refused.
         reason: Rejection,
     },
-    /// The node has won an election.
+    /// This node won an election.
     BecameLeader {
         /// The current term.
         term: u64,
@@ -53,149 +53,152 @@ pub enum Event {
         /// The nodes that voted for it.
         votes: Vec<NodeId>,
     },
-    /// The node follows another leader.
+    /// This node started following a new leader.
     Follows {
         /// The current term.
         term: u64,
         /// The leader.
         leader: NodeId,
     },
-    /// The node does not lead any more.
+    /// This node is no longer the leader.
     SteppedDown {
         /// The term that it led.
         term: u64,
-        /// The reason.
+        /// Why it stepped down.
         reason: Resignation,
     },
-    /// This process has not run for a while.
+    /// This process was paused or starved of CPU time.
     Stalled {
-        /// The delay of its timer. The stall can be up to one [`HEARTBEAT`](crate::HEARTBEAT) longer.
+        /// How late the timer fired. The stall itself can be up to one [`HEARTBEAT`](crate::HEARTBEAT) longer.
         duration: Duration,
     },
-    /// The lease of this leader had lapsed because no majority answered, and is valid again.
+    /// The leader renewed a lease that had expired because no majority was responding.
     LeaseRenewed {
-        /// The time without a lease.
+        /// How long the leader was without a lease.
         after: Duration,
     },
-    /// Another node has a term that no elections explain. The node ignores its message.
+    /// A message was ignored because its term is implausibly high.
     IgnoredTerm {
-        /// The other node.
+        /// The sender.
         node: NodeId,
-        /// Its term.
+        /// The term in the message.
         term: u64,
     },
-    /// The log of a follower ends before a record that the follower has acknowledged.
+    /// A follower lost records that it had already acknowledged.
     LostRecords {
         /// The follower.
         node: NodeId,
-        /// Index of its last record.
+        /// Index of the last record in the follower's log.
         end: u64,
         /// Index of the last acknowledged record.
         acknowledged: u64,
     },
-    /// A rule prevents the election of a leader.
+    /// A safety rule is blocking the election.
     Waits(Wait),
-    /// The log ends before a committed record that it has had. The node is damaged from now on.
+    /// This node's log has lost committed records, so the node is now marked as corrupt.
     ShortLog {
         /// The last record of the log.
         end: RecordId,
-        /// The committed record.
+        /// The last record that the node knew to be committed.
         committed: RecordId,
     },
-    /// The node was damaged, and has all committed records again.
+    /// This node recovered from corruption and holds all committed records again.
     Recovered,
-    /// The node takes no further part in its cluster.
+    /// This node stopped participating in the cluster.
     Stopped(Stop),
 }
 
-/// The reason why a node neither votes nor stores records. Its text contains the remedy.
+/// Why a node has stopped voting and storing records. The error message tells the administrator how to fix it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Stop {
-    /// The leader lacks a record that this node knows to be committed.
+    /// The leader is missing a record that this node knows to be committed.
     #[error(
-        "Confirmed messages are lost: the leader lacks record {committed}, which this node has. The other nodes elected it \
-         while this node was away, and one of their volumes was an old copy. This node keeps its log and takes no part in the \
-         cluster. Save a copy of its data directory, and then start it with an empty one"
+        "Confirmed messages were lost: the leader is missing record {committed}, which this node has. The leader was elected \
+         while this node was unreachable and another node was running on a stale volume. This node has kept its message log and \
+         stopped participating in the cluster. Back up its data directory, then restart it with an empty one"
     )]
     LeaderLacksRecords {
-        /// The last committed record of this node.
+        /// The last record that this node knows to be committed.
         committed: RecordId,
     },
-    /// A person has continued the cluster without this node.
+    /// An administrator force-recovered the cluster without this node.
     #[error(
-        "The cluster has continued without this node after `warren cluster recover`, as generation {generation}. This \
-         node serves no clients, and may have messages that the cluster lacks. Save a copy of its data directory if you need \
-         them, and then start it with an empty one"
+        "The cluster has continued without this node since `warren cluster recover` was run (now generation {generation}). This \
+         node no longer serves clients, and may hold messages that the cluster is missing. Back up its data directory if you \
+         need them, then restart it with an empty one"
     )]
     Superseded {
-        /// The later generation.
+        /// The generation of the recovered cluster.
         generation: u64,
     },
     /// Another running node has the same id.
     #[error(
-        "The volume of this node is a copy of another running node's volume. This node restarts and joins with a new id"
+        "Another running node has the same id, because one node's volume was cloned from the other's. No action is needed: this \
+         node restarts automatically and joins with a new id"
     )]
     Twin,
 }
 
-/// The reason why a node does not vote for a candidate.
+/// Why a node refused to vote for a candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Rejection {
-    /// A leader may still have its lease.
-    #[error("this node has heard from a leader or started less than a second ago")]
+    /// The current leader may still hold its lease.
+    #[error("this node started or heard from a leader less than a second ago")]
     HasLeader,
-    /// The node might be unable to save a vote.
-    #[error("this node waits for its disk")]
+    /// A member file write is still pending, so the node might be unable to persist a vote.
+    #[error("this node is still waiting for a disk write to complete")]
     Saving,
-    /// The candidate could lack committed records.
-    #[error("the candidate's log ends at record {candidate}, before record {required}")]
+    /// The candidate may be missing committed records.
+    #[error(
+        "the candidate's message log is behind: it ends at record {candidate}, but must reach record {required}"
+    )]
     LogBehind {
         /// The last record of the candidate.
         candidate: RecordId,
-        /// The record that the candidate needs.
+        /// The record that the candidate's log must reach.
         required: RecordId,
     },
-    /// A node votes once in a term.
-    #[error("this node has voted for node {} in this term", .0.0)]
+    /// The node has already voted for someone else in this term.
+    #[error("this node already voted for node {} in this term", .0.0)]
     HasVoted(NodeId),
     /// See [`Stop`].
-    #[error("this node takes no part in the cluster")]
+    #[error("this node has stopped participating in the cluster")]
     Stopped,
 }
 
-/// The reason for the end of a leadership.
+/// Why a leader stepped down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Resignation {
-    /// The lease has lapsed, and was not renewed.
-    #[error("no majority has answered heartbeats within the election timeout")]
+    /// The lease expired and wasn't renewed within the election timeout.
+    #[error("a majority of the voters did not respond to heartbeats within the election timeout")]
     NoMajority,
     /// Another node has a higher term.
-    #[error("node {} has the higher term {term}", .node.0)]
+    #[error("node {} has a higher term ({term})", .node.0)]
     HigherTerm {
-        /// The node.
+        /// The other node.
         node: NodeId,
-        /// Its term.
+        /// The other node's term.
         term: u64,
     },
-    /// Another node takes over, as requested.
-    #[error("node {} takes over", .0.0)]
+    /// Leadership was transferred to this other node.
+    #[error("leadership was transferred to node {}", .0.0)]
     HandedOver(NodeId),
-    /// A majority answers heartbeats and waits for records, which do not arrive.
+    /// A majority responds to heartbeats, but records aren't reaching it.
     #[error(
-        "the followers answer heartbeats, but receive no records; check whether the network drops large packets (MTU), \
-         and whether the disk of this node is readable. If this node is elected again, stop it"
+        "the followers respond to heartbeats but are not receiving records; check whether the network drops large packets (MTU) \
+         and whether this node's disk is readable. If this node is elected again, shut it down"
     )]
     RecordsDoNotArrive,
-    /// A majority stores records, but includes a follower that is not proven.
+    /// Commits are stuck because the only majority that stores records includes an unproven follower.
     #[error(
-        "a follower stores no records, and another one has restarted and counts only after an election; check the volumes of \
-         the followers"
+        "commits are blocked: one follower is not storing records, and another has restarted and cannot count towards the \
+         majority until after an election; check the followers' volumes"
     )]
     ProofIsMissing,
     /// See [`Stop`].
-    #[error("this node takes no further part in the cluster")]
+    #[error("this node has stopped participating in the cluster")]
     Stopped,
-    /// The disk does not contain records for which the node was elected.
-    #[error("the disk has not accepted the last records of this node's log")]
+    /// The node was elected on the strength of records that it then failed to write to disk.
+    #[error("failed to write the latest records to this node's message log")]
     LostRecords,
 }

@@ -1,4 +1,4 @@
-//! Explains why a node has no leader, and what a person can do.
+//! Explains to an administrator why no leader can be elected, and what to do about it.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -7,33 +7,34 @@ use core::fmt;
 use super::Stop;
 use crate::timing::WAIT;
 
-/// The reason why this node neither has a leader nor can elect one. Its text contains the remedy.
+/// Why this node has no leader and can't elect one. The `Display` text includes the fix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wait {
-    /// The rule that prevents an election.
+    /// The rule that is blocking the election.
     pub reason: WaitReason,
-    /// The listed addresses at which no node answers.
+    /// The configured addresses at which no node responds.
     pub absent: Vec<String>,
 }
 
-/// A rule that prevents an election.
+/// A safety rule that blocks an election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WaitReason {
-    /// The node takes no part in elections.
+    /// This node has stopped participating in the cluster.
     Stopped(Stop),
-    /// The log of this node is damaged.
+    /// This node's log is corrupt.
     Damaged,
-    /// The node has to copy the log of a leader first.
+    /// This node must first copy the log from a leader.
     NoLog,
-    /// This node lacks records that it knows to be committed.
+    /// This node is missing records that it knows to be committed.
     Behind,
-    /// This node is the only voter, and the configuration lists others.
+    /// This node is the only voter, but the configuration lists other nodes.
     LoneVoter,
-    /// A majority would elect this node, but some of its processes are not proven. The wait ends by itself.
+    /// A majority would elect this node, but some of those voters are unproven. The election goes ahead after [`WAIT`].
     Unproven,
-    /// Like [`Unproven`](Self::Unproven), but the configuration makes the wait last until all nodes answer.
+    /// Like [`Unproven`](Self::Unproven), but the node is configured to wait until every node responds.
     AllNodes,
-    /// A majority would elect this node, but one of them is damaged or knows of a newer log, or most listed nodes are absent.
+    /// A majority would elect this node, but one of those voters is corrupt or has seen a newer log, or most of the configured
+    /// nodes are unreachable.
     Doubtful,
 }
 
@@ -43,29 +44,30 @@ impl fmt::Display for Wait {
             WaitReason::Stopped(stop) => return stop.fmt(f),
             WaitReason::Unproven => return self.explain_timed_wait(f),
             WaitReason::Damaged => {
-                "The log of this node is damaged, so its vote counts only together with those of all other nodes"
+                "This node's message log is corrupt, so it can only help elect a leader if all other nodes vote too"
             }
-            WaitReason::NoLog => "This node is new or far behind, and needs a leader whose log it can copy",
+            WaitReason::NoLog => "This node is new or too far behind, and is waiting for a leader to copy the message log from",
             WaitReason::Behind => {
-                "This node lacks confirmed records, and votes only for a node that has them"
+                "This node is missing committed records, and can only vote for a node that has them"
             }
             WaitReason::LoneVoter => {
-                "This node is the only voter according to its volume, which may be an old copy. It leads when all nodes in \
-                 cluster.nodes answer and none has newer records"
+                "This node is the only voter according to its volume, but the volume may be stale. It will become the leader \
+                 once all nodes in cluster.nodes respond and none of them has newer records"
             }
             WaitReason::AllNodes => {
-                "A restarted node can't prove that its volume is current, and cluster.wait_for_all_nodes is set"
+                "The election is waiting for every node, because cluster.wait_for_all_nodes is set and a restarted node cannot \
+                 prove that its volume is up to date"
             }
             WaitReason::Doubtful => {
-                "Most voters answer, but may lack confirmed records: one of their logs is damaged, another node has a newer \
-                 log, or most nodes in cluster.nodes are absent"
+                "A majority of the voters is reachable, but electing a leader could lose confirmed messages: one of them has a \
+                 corrupt message log, another node has a newer one, or most nodes in cluster.nodes are unreachable"
             }
         })?;
         if !self.absent.is_empty() {
             write!(f, ". Start the nodes at {}", self.absent.join(", "))?;
         }
         f.write_str(
-            ". If no node with the newest records can return, `warren cluster recover` continues without them",
+            ". If the nodes with the newest records are gone for good, run `warren cluster recover` to continue without them",
         )
     }
 }
@@ -74,8 +76,8 @@ impl Wait {
     fn explain_timed_wait(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "A majority answers, but one of its nodes has restarted and cannot prove that its volume is current. The \
-             election waits up to {} s for the other nodes",
+            "A majority is reachable, but one of those nodes has restarted and cannot prove that its volume is up to date. The \
+             election will wait up to {} s for the other nodes",
             WAIT.as_secs()
         )?;
         if !self.absent.is_empty() {

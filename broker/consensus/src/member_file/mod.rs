@@ -1,8 +1,8 @@
-//! The member file: the durable state of a node beside the log.
+//! The member file, which holds a node's persistent Raft state: its id, term, vote and the cluster membership.
 //!
 //! ```text
-//! file: two slots of 4096 bytes. A change is durable when one of them is synced, and the other one follows soon. The valid
-//!       slot with the higher revision counts.
+//! file: two slots of 4096 bytes. A change is durable once one slot is synced, and is copied to the other soon after. The valid
+//!       slot with the higher revision wins.
 //!
 //! slot, all integers are little-endian
 //!      0  magic        8 bytes  "WARRENMF"
@@ -11,11 +11,11 @@
 //!     16  revision     u64      number of changes
 //!     24  cluster_id   u128
 //!     40  generation   u64
-//!     48  later        u64      a later generation that the node has met; 0: none
+//!     48  later        u64      a newer generation that the node has seen; 0: none
 //!     56  node_id      u64
 //!     64  term         u64
 //!     72  vote         u64      0: no vote in this term
-//!     80  damage       2 × u64  term and index of the last record before the log was damaged
+//!     80  damage       2 × u64  term and index of the last record before the log was corrupted
 //!     96  changed by   2 × u64  term and index of the record with the current members
 //!    112  members               current voters and learners, previous voters and learners: each list
 //!                               has its length as u64, then node ids as u64
@@ -49,7 +49,7 @@ pub(crate) const COMMITTED_TERMS_MAX: usize = 128;
 const MAGIC: u64 = u64::from_le_bytes(*b"WARRENMF");
 const VERSION: u32 = 2;
 
-/// The bits of the field `flags`.
+/// Bits of the on-disk `flags` field.
 mod flag {
     pub(super) const COPIES_LOG: u32 = 1;
     pub(super) const LEADS_ALONE: u32 = 1 << 1;
@@ -62,11 +62,11 @@ mod flag {
 /// The nodes of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
-    /// Nodes whose disks and votes count for majorities.
+    /// Nodes that vote and count towards majorities.
     pub voters: Vec<NodeId>,
-    /// Nodes that only copy the log.
+    /// Nodes that replicate the log but don't count towards majorities.
     pub learners: Vec<NodeId>,
-    /// Maximum number of voters and learners. 0: the leader's configuration decides.
+    /// Maximum number of voters and learners combined, or 0 to use the leader's configuration.
     pub limit: u64,
 }
 
@@ -76,7 +76,7 @@ impl Members {
         self.voters.iter().chain(&self.learners).copied()
     }
 
-    /// Encodes the payload of a record that changes the members.
+    /// Encodes the payload of a membership change record.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.put_nodes(&mut bytes);
@@ -86,7 +86,7 @@ impl Members {
         bytes
     }
 
-    /// Decodes the payload of a record that changes the members. Returns `None` if it is invalid.
+    /// Decodes the payload of a membership change record. Returns `None` if it is invalid.
     pub fn decode(mut payload: &[u8]) -> Option<Self> {
         let mut members = Self::take_nodes(&mut payload)?;
         if !payload.is_empty() {
@@ -113,26 +113,27 @@ impl Members {
     }
 }
 
-/// The members of a cluster, and those before the last change.
+/// The current members of a cluster, along with the members before the last change.
 ///
-/// A node uses new members as soon as its log contains the record that changes them (Raft §6). If
-/// the node removes this record, the previous members count again.
+/// A membership change takes effect as soon as its record is in the log, committed or not (Raft §6). If that record is later
+/// truncated, the node falls back to the previous members.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
-    /// The members since the record `changed_by`.
+    /// The members as of the record `changed_by`.
     pub current: Members,
-    /// The members before that record.
+    /// The members before the record `changed_by`.
     pub previous: Members,
-    /// The record with the current members. Index 0: the bootstrap of the cluster.
+    /// The record that set the current members. Index 0 means that they date from cluster bootstrap.
     pub changed_by: RecordId,
-    /// The record with the previous members. Index 0: the bootstrap of the cluster.
+    /// The record that set the previous members. Index 0 means that they date from cluster bootstrap.
     pub previous_changed_by: RecordId,
 }
 
 impl Membership {
-    /// Updates the members with the last `changes` in a log, oldest first. A log can be on disk before the member file.
+    /// Reconciles the membership with the latest `changes` found in `log`, given oldest first.
     ///
-    /// The log may also have replaced the last change that the member file knows.
+    /// The log can reach the disk before the member file does. It may therefore hold newer changes, or may have overwritten the
+    /// last change that the member file knows about.
     pub fn update(
         &mut self,
         log: &LogTerms,
@@ -146,12 +147,12 @@ impl Membership {
         }
     }
 
-    /// Returns whether a log contains the last change. Records before its oldest known one are committed.
+    /// Returns whether `log` includes the last change. Trimmed records are committed, so they count as included.
     pub(crate) fn is_in(&self, log: &LogTerms) -> bool {
         self.changed_by.index <= log.oldest().index || log.contains(self.changed_by)
     }
 
-    /// Applies a change, unless this contains it.
+    /// Applies a change, unless it has already been applied.
     pub(crate) fn apply(&mut self, members: Members, changed_by: RecordId) {
         if changed_by.index > self.changed_by.index {
             self.previous = mem::replace(&mut self.current, members);
@@ -159,7 +160,8 @@ impl Membership {
         }
     }
 
-    /// Returns the members before the last change. The change before it is committed, so no cut removes that one.
+    /// Returns the membership with the last change rolled back. One step is enough: the change before it is committed, so it can
+    /// never be truncated.
     pub(crate) fn without_last_change(&self) -> Self {
         Self {
             current: self.previous.clone(),
@@ -170,15 +172,15 @@ impl Membership {
     }
 }
 
-/// The state of a node whose log may lack records that the node has acknowledged.
+/// Marks a node whose log is corrupt, and so may be missing records that the node has acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Damage {
-    /// The last record that the log had. `None`: the end of the log is lost, too.
+    /// The last record that the log held, or `None` if even that is unknown.
     pub last: Option<RecordId>,
 }
 
 impl Damage {
-    /// Returns the state after this damage and another one.
+    /// Combines two instances of corruption into the worst case of both.
     pub(crate) fn and(self, other: Self) -> Self {
         let last = match (self.last, other.last) {
             (Some(own), Some(other)) => Some(own.max(other)),
@@ -188,47 +190,46 @@ impl Damage {
     }
 }
 
-/// The fate of records that a follower replaces by those of its leader.
+/// What a follower does with local records that the leader's records replace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OldRecords {
-    /// The leader has them, or no leader has confirmed them.
+    /// Delete them: either the leader has them too, or they were never confirmed.
     Delete,
-    /// They may be confirmed, and the leader lacks them. Keep them in other files, and report this.
+    /// Quarantine them in separate files and report it: they may have been confirmed, and the leader doesn't have them.
     SetAside,
 }
 
-/// The content of the member file.
+/// The contents of the member file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberFile {
-    /// Number of changes to the file.
+    /// Incremented on every change. Identifies the newer of the two slots.
     pub revision: u64,
-    /// Random id of the cluster. 0: the node has not joined a cluster yet.
+    /// Random cluster id, or 0 if the node hasn't joined a cluster yet.
     pub cluster: u128,
-    /// Grows each time that an administrator continues the cluster without a majority.
+    /// Increases each time an administrator force-recovers the cluster without a majority.
     pub generation: u64,
-    /// A later generation that this node has met. The node then takes no part in any cluster.
+    /// A newer generation that this node has seen. Once this is set, the node no longer participates in any cluster.
     pub later_generation: Option<u64>,
-    /// Random id of this node, not 0.
+    /// Random, non-zero id of this node.
     pub node: NodeId,
-    /// True if another node has the same id. The next start replaces this file by that of a new node.
+    /// True if another node has the same id. On the next start, this node rejoins under a new id.
     pub needs_new_id: bool,
-    /// The [location](crate::Start::location) of the node's last proven process, or of its first one. It tells a volume from
-    /// its copy on another machine.
+    /// The [location](crate::Start::location) at which this node was last proven, or else where it first started. Distinguishes
+    /// the original volume from a clone on another machine.
     pub location: Option<NonZeroU64>,
     /// The current term.
     pub term: u64,
     /// The node that this node voted for in the current term.
     pub vote: Option<NodeId>,
-    /// The last terms of the records that this node has synced and knows to be committed. Later ones can be committed, too.
-    /// They include records that the log has deleted.
+    /// The most recent terms of the records that this node has synced and knows to be committed, including records since trimmed
+    /// from the log. This is a lower bound: later records may be committed too.
     pub committed: LogTerms,
-    /// Present until a process of this node is proven, if the log has lost or replaced records.
+    /// Set when the log has lost or discarded records, and cleared once the node is proven again.
     pub damage: Option<Damage>,
-    /// Present while the node replaces its log by a copy of the leader's. The files of the log are incomplete then.
+    /// Set while the log is being replaced with a full copy of the leader's, during which the log files are incomplete.
     pub pending_copy: Option<OldRecords>,
-    /// Permits the only voter of a cluster to begin its next term without an answer from the other configured nodes. The
-    /// term uses up the permission. Only a process that is about to lead may set it, because an old copy of the volume must
-    /// not have it.
+    /// Allows a sole voter to start its next term without hearing from the other configured nodes. Starting a term clears it.
+    /// Only set this in a process that is about to lead, so that it doesn't end up in a snapshot of the volume.
     pub may_lead_alone: bool,
     /// The members of the cluster.
     pub membership: Membership,
@@ -237,29 +238,30 @@ pub struct MemberFile {
 /// Errors from reading a member file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum MemberFileError {
-    /// Both slots are damaged.
+    /// Both slots are corrupt.
     #[error(
-        "both copies in the member file are damaged, so the node's vote is unknown. Remove this node from the cluster \
-         and start it with an empty data directory"
+        "both copies in the member file are corrupt, so this node's vote cannot be recovered. Remove the node from the cluster, \
+         then restart it with an empty data directory"
     )]
     Damaged,
-    /// Another version of this binary wrote the file.
+    /// The file was written in an unsupported format version.
     #[error(
-        "the member file has format version {0}, but this binary supports version {VERSION}. Start the version that wrote it"
+        "the member file uses format version {0}, but this binary only supports version {VERSION}. Run the Warren version that \
+         wrote the file"
     )]
     Version(u32),
 }
 
 impl MemberFile {
-    /// Notes that the log may have had records behind its `last` readable one. Save the file afterwards.
+    /// Marks the log as corrupt: it may have lost records after `last`, its last readable one. Save the file afterwards.
     pub fn add_damage(&mut self, last: Option<RecordId>) {
-        // A log that ends before a known commit has certainly lost its end.
+        // If the log ends before a known commit, its tail is definitely gone and the true end is unknown.
         let last = last.filter(|last| *last >= self.committed.end());
         self.merge_damage(Damage { last });
         self.revision += 1;
     }
 
-    /// Adds `damage` to earlier damage, from which the node has not recovered yet.
+    /// Merges `damage` with any earlier corruption that the node hasn't recovered from yet.
     pub(crate) fn merge_damage(&mut self, damage: Damage) {
         self.damage = match self.damage {
             Some(earlier) => Some(earlier.and(damage)),
@@ -267,7 +269,7 @@ impl MemberFile {
         };
     }
 
-    /// Creates the file of a new node without a cluster.
+    /// Creates the member file of a new node that hasn't joined a cluster.
     pub fn new(node: NodeId) -> Self {
         Self {
             revision: 0,
@@ -287,14 +289,14 @@ impl MemberFile {
         }
     }
 
-    /// Bootstraps a cluster with this node as its only voter. Call this once in the life of a cluster.
+    /// Bootstraps a cluster with this node as its sole voter. Call this only once per cluster.
     pub fn found(&mut self, cluster: u128) {
         self.cluster = cluster;
         self.may_lead_alone = true;
         self.membership.current.voters = vec![self.node];
     }
 
-    /// Joins a cluster with these members. The node copies the leader's log before anything else.
+    /// Joins an existing cluster. The node must then start by copying the leader's log.
     pub fn join(&mut self, cluster: u128, generation: u64, membership: Membership) {
         self.cluster = cluster;
         self.generation = generation;
@@ -302,7 +304,8 @@ impl MemberFile {
         self.pending_copy.get_or_insert(OldRecords::Delete);
     }
 
-    /// Returns the next content for a node that [needs a new id](Self::needs_new_id). It keeps only the fate of the old log.
+    /// Returns a fresh member file for a node that [needs a new id](Self::needs_new_id). Only the decision to delete or
+    /// quarantine the old log carries over.
     #[must_use]
     pub fn with_new_id(&self, node: NodeId) -> Self {
         Self {
@@ -312,8 +315,8 @@ impl MemberFile {
         }
     }
 
-    /// Continues the cluster in a later `generation`, with this node as its only member. `last`: the last record of its log.
-    /// Records that only other nodes have are lost.
+    /// Force-recovers the cluster as a new `generation`, with this node as its only member. `last` is the last record in this
+    /// node's log. Records that exist only on other nodes are lost.
     pub fn recover(&mut self, generation: u64, last: RecordId) {
         let members = Members {
             voters: vec![self.node],
@@ -327,7 +330,7 @@ impl MemberFile {
             membership: Membership {
                 current: members.clone(),
                 previous: members,
-                // Records up to this one cannot change the members again.
+                // Keeps older membership records in the log from being applied again.
                 changed_by: last,
                 previous_changed_by: last,
             },
@@ -335,10 +338,10 @@ impl MemberFile {
         };
     }
 
-    /// Returns whether no other node can have a newer log: this node is the only voter, and the configuration lists no other
-    /// node or a person has decided so. `listed`: the number of configured nodes.
+    /// Returns whether this node can assume that no other node has a newer log. That requires it to be the sole voter, and either
+    /// the only configured node (`listed` is their number) or [allowed to lead alone](Self::may_lead_alone).
     ///
-    /// Only such a node may continue without damaged records before it has asked the others.
+    /// Only such a node may drop corrupt records without first asking the others for them.
     pub fn is_alone(&self, listed: usize) -> bool {
         self.membership.current.voters == [self.node] && (listed <= 1 || self.may_lead_alone)
     }
@@ -362,10 +365,10 @@ impl MemberFile {
         flags
     }
 
-    /// Encodes a slot of [`SLOT_LEN`] bytes. Write it to the slot with the older content first.
+    /// Encodes the file as one slot of [`SLOT_LEN`] bytes. Overwrite the older slot first.
     ///
     /// # Panics
-    /// The cluster has more than [`MEMBERS_MAX`] members.
+    /// Panics if the members don't fit in a slot, which takes more than [`MEMBERS_MAX`] of them.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(SLOT_LEN);
         let last_before_damage = self.damage.and_then(|damage| damage.last);
@@ -405,16 +408,16 @@ impl MemberFile {
         bytes
     }
 
-    /// Decodes the member file from the bytes of both slots.
+    /// Decodes both slots and returns the newest valid one.
     ///
     /// # Errors
-    /// No slot is valid.
+    /// Fails if neither slot is valid.
     pub fn decode(file: &[u8]) -> Result<Self, MemberFileError> {
         file.chunks(SLOT_LEN)
             .map(Self::decode_slot)
             .max_by_key(|slot| match slot {
                 Ok(file) => Some(file.revision),
-                // A damaged slot is older than all others.
+                // An invalid slot sorts before any valid one.
                 Err(_) => None,
             })
             .unwrap_or(Err(MemberFileError::Damaged))

@@ -1,6 +1,6 @@
 use super::*;
 
-/// Returns the longest history that the file stores.
+/// Returns the longest commit history that the file can store.
 fn committed() -> LogTerms {
     let mut terms = LogTerms::default();
     for term in 1..COMMITTED_TERMS_MAX as u64 {

@@ -1,4 +1,4 @@
-//! Elections: timeouts, candidates and voters (Raft §5.2, thesis §9.6).
+//! Leader election: timeouts, campaigning and voting (Raft §5.2, Raft thesis §9.6).
 
 use core::time::Duration;
 
@@ -11,32 +11,30 @@ use crate::message::{Ballot, Body, ProcessId, Support};
 use crate::node_id::NodeId;
 use crate::timing::{HEARTBEAT, SILENCE, WAIT};
 
-/// Maximum time between two elections, in multiples of the usual one. A vote can need several seconds on a slow disk.
+/// Maximum backoff factor for the delay between elections. Persisting a vote can take several seconds on a slow disk.
 const PATIENCE_MAX: u32 = 8;
 
 impl Node {
-    /// Sets the time for which this node waits for a silent leader, or as the leader for a silent majority. `timeout`: at
-    /// least [`SILENCE`]. Default: [`ELECTION_TIMEOUT`](crate::ELECTION_TIMEOUT).
+    /// Sets how long a follower waits for an unresponsive leader, and a leader for an unresponsive majority. `timeout` must be at
+    /// least [`SILENCE`]. Defaults to [`ELECTION_TIMEOUT`](crate::ELECTION_TIMEOUT).
     pub fn set_election_timeout(&mut self, timeout: Duration) {
         self.election_timeout = timeout;
     }
 
-    /// Returns the value of [`set_election_timeout`](Self::set_election_timeout).
+    /// Returns the [election timeout](Self::set_election_timeout).
     pub fn election_timeout(&self) -> Duration {
         self.election_timeout
     }
 
-    /// Turns off rule 4 of the specification, so that this node's vote never helps an unproven majority to continue after
-    /// [`WAIT`]. That is the only kind of election that can lose confirmed records.
+    /// If `waits` is true, this node's vote never helps an unproven majority elect a leader after [`WAIT`] (rule 4 of the
+    /// specification). That is the only kind of election that can lose confirmed records.
     pub fn set_wait_for_all_nodes(&mut self, waits: bool) {
         self.waits_for_all_nodes = waits;
     }
 
-    /// Sends heartbeats and starts elections that are due. Call it at the time of
-    /// [`next_tick`](Self::next_tick).
+    /// Sends heartbeats and starts elections as they come due. Call this at the time returned by [`next_tick`](Self::next_tick).
     ///
-    /// `election_delay`: a new random duration between 1 and 2 seconds. A node without a leader waits that long between
-    /// two elections.
+    /// `election_delay` is a fresh random duration between 1 and 2 seconds. A leaderless node waits that long between elections.
     pub fn tick(&mut self, now: Duration, election_delay: Duration) {
         self.now = self.now.max(now);
         self.tick_clock();
@@ -50,17 +48,17 @@ impl Node {
             }
             let term = self.file.term;
             self.report(Event::AsksForPreVotes { term });
-            // A pre-vote does not raise the term, so a node that cannot win does not unseat a working leader.
+            // A pre-vote doesn't increment the term, so a node that can't win won't depose a healthy leader.
             self.request_votes(Candidacy::new(Ballot::PreVote));
         } else if !self.can_lead() && self.now >= self.timeout_at() {
-            // A learner must not forward clients to a leader that does not respond any more.
+            // Forget an unresponsive leader even if we can't replace it, so that we stop forwarding clients to it.
             self.role = Role::Follower { leader: None };
         } else if self.now >= self.repeat_at && self.is_saved() {
             self.repeat_requests();
         }
     }
 
-    /// Returns the time of the next [`tick`](Self::tick). `None`: the node needs none, because it leads without other members.
+    /// Returns when to call [`tick`](Self::tick) next, or `None` if this node leads a single-node cluster and needs no timer.
     pub fn next_tick(&self) -> Option<Duration> {
         let timer = match &self.role {
             Role::Leader(leadership) if leadership.replicas.is_empty() => return None,
@@ -71,8 +69,8 @@ impl Node {
         Some(timer.unwrap_or(Duration::MAX).min(self.clock.next_tick()))
     }
 
-    /// Returns the time of the next election. A node whose member file waits for the disk requests no votes, because it
-    /// cannot win, and its requests would delay the other candidates.
+    /// Returns when this node will next campaign, if it can. It doesn't while a member file write is pending: it couldn't win,
+    /// and its requests would delay other candidates.
     fn next_election(&self) -> Option<Duration> {
         if !self.is_saved() || !self.can_lead() {
             return None;
@@ -80,7 +78,7 @@ impl Node {
         Some(self.timeout_at())
     }
 
-    /// Returns the time at which this node gives up its leader or its election.
+    /// Returns when this node gives up on its current leader or election.
     fn timeout_at(&self) -> Duration {
         match self.awaits_leader_until {
             Some(until) if self.leader().is_some() => self.clock.real(until),
@@ -88,21 +86,21 @@ impl Node {
         }
     }
 
-    /// Reports that the connection to the process that led `term` is closed, and that its machine refuses a new one. The
-    /// process has probably ended, so the next election begins as soon as the other nodes may vote. A heartbeat undoes this, so
-    /// report each refusal.
+    /// Reports that the connection to the leader of `term` has closed and that reconnecting was refused. The leader has probably
+    /// exited, so the next election starts as soon as the other nodes are allowed to vote. A heartbeat cancels this, so report
+    /// every refusal.
     ///
-    /// This is no proof: a firewall can refuse the connections of a leader that still serves clients.
+    /// The lease is still honoured, because a firewall can refuse connections to a leader that is still serving clients.
     pub fn leader_disconnected(&mut self, now: Duration, term: u64) {
         self.now = self.now.max(now);
-        // Further reports must not disturb the election.
+        // Ignore repeated reports once the election is under way.
         if self.file.term == term && self.leader().is_some() {
             self.hasten_election();
         }
     }
 
-    /// Reports proof that the process that led `term` has ended: its node has answered from a newer process. The node need
-    /// not wait for [`SILENCE`].
+    /// Reports that the leader of `term` has definitely exited, because a newer process responded from the same node. Its lease
+    /// is gone, so this node needn't wait for [`SILENCE`] before voting.
     pub fn leader_ended(&mut self, now: Duration, term: u64) {
         self.now = self.now.max(now);
         if self.heard == Some(term) {
@@ -111,8 +109,8 @@ impl Node {
         }
     }
 
-    /// Returns the running time since this node started, led or heard from a leader. After a long silence, the
-    /// cluster may have removed this node.
+    /// Returns the [running time](Self::running_time) since this node last started, led or heard from a leader. If that was long
+    /// ago, the node may have been removed from the cluster.
     pub fn silence(&self, now: Duration) -> Duration {
         if self.is_leader() {
             return Duration::ZERO;
@@ -132,10 +130,10 @@ impl Node {
         let ballot = candidacy.ballot;
         let omits_nodes =
             matches!(ballot, Ballot::AfterWait | Ballot::Alone) || candidacy.has_empty_nodes();
-        // A new cluster has no forgotten terms.
+        // A new cluster can't have forgotten any terms.
         let is_first_leader = ballot == Ballot::Alone && self.file.term == 0;
         let term = if omits_nodes && !is_first_leader {
-            // An omitted node may have led the next term already, so this election skips to a new era.
+            // A node that isn't taking part may already have led the next term, so skip to a new era.
             let time_of_day = self.started_at_time_of_day + self.now.saturating_sub(self.started);
             era::skip(self.file.term, time_of_day, self.random)
         } else {
@@ -147,7 +145,8 @@ impl Node {
         self.request_votes(candidacy);
     }
 
-    /// The candidate's own vote counts when it is saved. The others save theirs at the same time.
+    /// Becomes a candidate and requests votes. In a real election, our own vote counts only once it is persisted, which happens
+    /// in parallel with the other voters' writes.
     fn request_votes(&mut self, candidacy: Candidacy) {
         let ballot = candidacy.ballot;
         self.role = Role::Candidate(candidacy);
@@ -157,12 +156,12 @@ impl Node {
         }
     }
 
-    /// Continues after the member file is saved with the vote of this node.
+    /// Resumes the election once this node's vote is on disk.
     pub(super) fn vote_is_saved(&mut self) {
         if self.leader().is_some() || self.file.vote.is_none() {
             return;
         }
-        // The other voters may need as long.
+        // Restart the election timer, because the other voters' disks may be just as slow.
         self.postpone_election();
         if let Role::Candidate(Candidacy { ballot, .. }) = self.role
             && ballot != Ballot::PreVote
@@ -171,8 +170,8 @@ impl Node {
         }
     }
 
-    /// Sends the candidate's requests to all nodes that have not answered. Pre-votes are requested again and again, because
-    /// the wait for the other nodes counts only while they arrive.
+    /// Sends vote requests to every node that hasn't voted yet. Pre-vote requests go to all nodes every time, because [`WAIT`]
+    /// only elapses while pre-votes keep arriving.
     fn repeat_requests(&mut self) {
         let Role::Candidate(candidacy) = &self.role else {
             return;
@@ -205,7 +204,7 @@ impl Node {
         let Role::Candidate(candidacy) = &mut self.role else {
             return;
         };
-        // A pre-vote and its election are different ballots, and the answers to one do not count for the other.
+        // A pre-vote must not count towards the real election, or vice versa.
         if candidacy.ballot != answered {
             return;
         }
@@ -219,12 +218,12 @@ impl Node {
         self.finish_ballot();
     }
 
-    /// Begins the election after a successful pre-vote, or the leadership after a successful election.
+    /// Checks for a quorum. Winning a pre-vote starts the election, and winning the election makes this node the leader.
     pub(super) fn finish_ballot(&mut self) {
         let Role::Candidate(candidacy) = &self.role else {
             return;
         };
-        // Without its own vote, the node could lead the same term again after a power cut.
+        // Until our own vote is persisted, a power failure could let us lead the same term twice.
         if !candidacy.votes.contains_key(&self.id()) {
             return;
         }
@@ -247,7 +246,7 @@ impl Node {
         }
     }
 
-    /// Votes for a candidate, unless there is a reason against it. `is_voter`: see [`Body::RequestVote`].
+    /// Handles a [`Body::RequestVote`], granting the vote unless there is an [objection](Self::objection).
     pub(super) fn consider_vote(
         &mut self,
         from: NodeId,
@@ -258,10 +257,10 @@ impl Node {
         let is_binding = ballot != Ballot::PreVote;
         let is_candidate = matches!(self.role, Role::Candidate(_));
         if is_binding && is_candidate && self.unsaved == 0 {
-            // Two candidates have split the votes, so another election is needed soon.
+            // Split vote: another election will be needed soon.
             self.hasten_election();
         }
-        // This comes before the objections, because a rejected candidate is present, too.
+        // Note the candidate's log even if we reject it, because the request shows that the node is up.
         self.note_log(end);
         let term = self.file.term;
         if let Some(reason) = self.objection(from, ballot, end, is_voter) {
@@ -271,7 +270,7 @@ impl Node {
                 ballot,
                 reason,
             });
-            // The candidate may be waiting for absent nodes. Only requests of this node show it the newer log in time.
+            // The candidate may be waiting out `WAIT`. Campaign now, so that it learns of our newer log before the wait ends.
             if matches!(reason, Rejection::LogBehind { .. }) && self.leader().is_some() {
                 self.hasten_election();
             }
@@ -289,11 +288,12 @@ impl Node {
             self.postpone_election();
         }
         let support = self.support(end);
-        // A binding vote leaves the node only after the save above.
+        // `send` holds a binding vote back until the save above completes.
         self.send(from, Body::Vote { ballot, support });
     }
 
-    /// Reports that another node has answered, and that its log ends with `end`. It may end again before it asks for votes.
+    /// Reports that `node` responded and that its log ends at `end`. This matters because the node may crash again before it
+    /// requests any votes.
     pub fn found_log(&mut self, now: Duration, node: NodeId, end: RecordId) {
         self.now = self.now.max(now);
         if self.members().voters.contains(&node) {
@@ -301,7 +301,7 @@ impl Node {
         }
     }
 
-    /// Remembers the newest log of another node. That node is not absent, so no election may omit it.
+    /// Remembers the newest log seen on another node. For the next [`WAIT`], this node won't help elect an older log without it.
     fn note_log(&mut self, end: RecordId) {
         let now = self.running_time(self.now);
         if let Some(known) = self.newest_log
@@ -316,7 +316,7 @@ impl Node {
         });
     }
 
-    /// Returns the reason against a vote for this candidate.
+    /// Returns the reason to refuse this candidate a vote, if there is one.
     fn objection(
         &self,
         candidate: NodeId,
@@ -327,18 +327,18 @@ impl Node {
         if self.stopped().is_some() {
             return Some(Rejection::Stopped);
         }
-        // A leader may still have its lease. Before a hand-over it has resigned, so the lease has ended.
+        // The leader may still hold its lease, except in a leadership transfer, where it has already stepped down.
         let is_silent = self.now >= self.silent_until || ballot == Ballot::HandOver;
         if self.is_leader() || !is_silent {
             return Some(Rejection::HasLeader);
         }
-        // If the disk does not respond, the candidate would count on a vote that never comes, and never wait without it.
+        // If our disk hangs, the candidate would keep counting on a vote that never arrives instead of proceeding without us.
         if ballot == Ballot::PreVote && !self.is_saved() {
             return Some(Rejection::Saving);
         }
         let mut required = self.known_commit();
-        // The candidate could lack committed records (Raft §5.4.1). A learner can have records that their leader lost in a
-        // power cut. It cannot lead, so it must not block the voters with them.
+        // Reject a candidate that may be missing committed records (Raft §5.4.1). Learners skip the log comparison: a learner can
+        // hold records that the leader lost in a power failure, and since it can't lead, it would block every election.
         if is_voter || self.members().voters.contains(&self.id()) {
             required = required.max(self.log.end());
         }
@@ -348,7 +348,7 @@ impl Node {
                 required,
             });
         }
-        // The same candidate gets the vote again, because it repeats its request if the answer is lost.
+        // Grant the vote again to the same candidate, in case our response was lost.
         match self.file.vote {
             Some(vote) if ballot != Ballot::PreVote && vote != candidate => {
                 Some(Rejection::HasVoted(vote))
@@ -357,7 +357,7 @@ impl Node {
         }
     }
 
-    /// Handles a heartbeat, which delays elections.
+    /// Handles a heartbeat: follows the sender, resets the election timer and responds.
     pub(super) fn hear(
         &mut self,
         leader: NodeId,
@@ -386,17 +386,17 @@ impl Node {
             is_idle: self.is_idle(),
         };
         self.send(leader, answer);
-        // The last acknowledgement may be lost. Without it, a new leader commits no record, serves no client, and
-        // gets no further record to acknowledge.
+        // Resend the last acknowledgement in case it was lost. Otherwise a new leader would be stuck: it can't commit, so it
+        // serves no clients, so there is never another record to acknowledge.
         self.acknowledge();
         self.reported_commit = self.reported_commit.max(committed);
-        // Behind the last shared record, this log can have other records than the committed ones.
+        // Past the last record shared with the leader, our log may differ from the committed one.
         if let Some(record) = self.log.at(committed.index.min(self.last_shared())) {
             self.note_commit(record);
         }
     }
 
-    /// Ends any leadership or candidacy.
+    /// Steps down to follower, ending any leadership or candidacy.
     pub(super) fn resign(&mut self, reason: Resignation) {
         if self.is_leader() {
             let term = self.file.term;
@@ -415,29 +415,28 @@ impl Node {
         self.role = Role::Follower { leader: None };
     }
 
-    /// Starts the election timeout. Up to 500 ms are added, so that two followers rarely become candidates at once.
+    /// Restarts the election timeout, with up to 500 ms of jitter so that two followers rarely campaign at once.
     fn await_leader(&mut self) {
         let jitter = self.election_delay.saturating_sub(SILENCE) / 2;
         let now = self.running_time(self.now);
         self.awaits_leader_until = Some(now + self.election_timeout + jitter);
     }
 
-    /// Moves the next election to the end of the election delay. After failed elections it is longer.
+    /// Schedules the next election one election delay from now, backing off after failed elections.
     fn postpone_election(&mut self) {
         self.election_at = self.now + self.election_delay * self.patience();
     }
 
-    /// Moves the next election to the next 100 ms in which the other nodes may vote. The random part of the election delay
-    /// determines the moment, so that two nodes rarely choose the same.
+    /// Brings the next election forward to when the other nodes are first allowed to vote, plus jitter to avoid split votes.
     fn hasten_election(&mut self) {
         self.awaits_leader_until = None;
-        // The delay is between 1 and 2 s, so a tenth of its random part is between 0 and 100 ms.
+        // The election delay is 1 to 2 s, so this gives 0 to 100 ms of jitter before backoff.
         let delay = self.election_delay.saturating_sub(SILENCE) / 10 * self.patience();
         let earliest = self.now.max(self.silent_until);
         self.election_at = self.election_at.min(earliest + delay);
     }
 
-    /// Returns the factor for election delays. It doubles with each failed election.
+    /// Returns the backoff factor for election delays, which doubles with each failed election.
     fn patience(&self) -> u32 {
         // The count includes the current term, whose election has not failed yet.
         let failed = self.failed_elections.saturating_sub(1);

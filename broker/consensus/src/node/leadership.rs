@@ -1,4 +1,4 @@
-//! The methods of a leader: records, commits, heartbeats, hand-over and changes of the members.
+//! Leader duties: appending and committing records, heartbeats, leadership transfer and membership changes.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -22,60 +22,62 @@ pub(super) struct Leadership {
     committed: u64,
     pub(super) heartbeat_at: Duration,
     pub(super) replicas: Vec<Replica>,
-    /// The next leader, from the request until it has all records.
+    /// The target of a leadership transfer, while it catches up.
     successor: Option<NodeId>,
-    /// Running time since which commits wait only because a follower is not proven.
+    /// When commits became blocked solely on an unproven follower, in running time.
     lacks_proof_since: Option<Duration>,
 }
 
-/// The error if another node has to handle a request.
+/// The request can only be handled by the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this node does not lead the cluster, or is handing over its leadership; ask the leader")]
+#[error("this node is not the leader, or is transferring leadership; retry on the leader")]
 pub struct NotLeader;
 
-/// Errors from starting a link.
+/// Errors from opening a replication link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ConnectError {
-    /// The receiver of the request does not lead.
+    /// This node is not the leader.
     #[error(transparent)]
     NotLeader(#[from] NotLeader),
-    /// The node is not a member.
-    #[error("node {} is not a member of this cluster; add it as a learner", .0.0)]
+    /// The follower is not a member of the cluster.
+    #[error("node {} is not a member of this cluster; add it as a learner first", .0.0)]
     NotMember(NodeId),
-    /// The leader has deleted the next records of the follower.
-    #[error("the leader's log begins behind the follower's; install a checkpoint")]
+    /// The leader has already deleted the records that the follower needs next.
+    #[error(
+        "the leader no longer has the records that the follower needs; the follower must install a checkpoint"
+    )]
     NoCommonRecord,
 }
 
-/// Errors from changing the members.
+/// Errors from a membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// The receiver of the request does not lead.
+    /// This node is not the leader.
     #[error(transparent)]
     NotLeader(#[from] NotLeader),
-    /// The leader has not committed its first record or the previous change yet.
-    #[error("an earlier change is not committed yet; repeat the request later")]
+    /// The leader has yet to commit the first record of its term, or the previous membership change.
+    #[error("an earlier membership or leader change is not committed yet; try again shortly")]
     Pending,
-    /// The change affects several voters.
-    #[error("the request changes {0} voters; change one voter at a time")]
+    /// The change adds or removes more than one voter.
+    #[error("cannot change {0} voters at once; add or remove one voter at a time")]
     SeveralVoters(usize),
     /// The change removes the leader.
-    #[error("the leader cannot leave the voters; hand over the leadership first")]
+    #[error("cannot remove the leader from the voters; transfer leadership first")]
     RemovesLeader,
-    /// The change makes a voter a learner. See [`Node::change_members`].
-    #[error("node {} is a voter and cannot become a learner; remove it, and add it with a new id", .0.0)]
+    /// The change demotes a voter to a learner. See [`Node::change_members`].
+    #[error("cannot demote voter {} to a learner; remove the node, then add it again with a new id", .0.0)]
     Demotion(NodeId),
     /// The cluster would have too many members.
-    #[error("the cluster would have {0} members, but the limit is {MEMBERS_MAX}")]
+    #[error("cannot grow the cluster to {0} members: the limit is {MEMBERS_MAX}")]
     TooMany(usize),
 }
 
 impl Node {
-    /// Assigns ids to the next `count` records of the log, and returns the first one. Write the
-    /// records in this order, and send them to the followers. `count`: at least 1.
+    /// Assigns ids to the next `count` records (at least 1) and returns the first id. The caller must write the records in that
+    /// order and send them to the followers.
     ///
     /// # Errors
-    /// This node does not lead, or is handing over its leadership.
+    /// Fails if this node is not the leader, or is transferring leadership.
     pub fn append(&mut self, count: u64) -> Result<RecordId, NotLeader> {
         self.leadership()?;
         self.is_cutting = false;
@@ -88,13 +90,13 @@ impl Node {
         Ok(RecordId { term, index })
     }
 
-    /// Starts the link with number `link` to a follower. `log`: the terms of the follower's log.
-    /// Returns the last common record. The first batch of the link follows this record.
+    /// Opens replication link number `link` to a follower whose log has the terms `log`. Returns the last record that both logs
+    /// share, after which replication starts.
     ///
-    /// The acknowledgements on the link count when the `process` is proven. For that it may [need a record](Self::needs_record).
+    /// Acknowledgements on the link count once `process` is proven, which may [require a new record](Self::needs_record).
     ///
     /// # Errors
-    /// The follower cannot copy records from this node.
+    /// Fails if the follower can't replicate from this node. See [`ConnectError`].
     pub fn connect(
         &mut self,
         from: NodeId,
@@ -102,7 +104,7 @@ impl Node {
         link: u64,
         log: &LogTerms,
     ) -> Result<RecordId, ConnectError> {
-        // The follower would copy removed records that are still on the disk.
+        // Truncated records are still on disk, and the follower would replicate them.
         if self.is_cutting {
             return Err(NotLeader.into());
         }
@@ -122,24 +124,25 @@ impl Node {
         Ok(common)
     }
 
-    /// Returns whether this leader has to append a record, because a follower needs a new one for its proof. The record may
-    /// be empty. The answer is true until such a record is synced.
+    /// Returns whether the leader must append a record, possibly an empty one, so that a follower can become proven. Stays true
+    /// until such a record is synced.
     pub fn needs_record(&self) -> bool {
-        // An idle log ends with a record that it does not sync, so that record is never committed.
+        // Compare with the synced index: an idle log ends with a record that isn't synced, and so won't be committed.
         self.replicas()
             .iter()
             .filter_map(Replica::awaited_proof)
             .any(|proof| proof > self.synced)
     }
 
-    /// Resigns if commits have waited for `timeout`, and an election would help. Call it with each heartbeat.
+    /// Steps down if commits have been stuck for `timeout` and an election would help. Call this on every heartbeat.
     pub fn resign_if_commits_stall(&mut self, timeout: Duration) {
         self.resign_if_records_do_not_arrive(timeout);
         self.resign_if_proof_is_missing(timeout);
     }
 
-    /// A restarted follower needs a commit for its proof. If the other followers answer heartbeats but store no records,
-    /// that commit needs the restarted one. Only an election that needs its vote lets it count (rule 2).
+    /// Breaks a deadlock: a restarted follower needs a commit to become proven, but if the other followers respond to heartbeats
+    /// without storing records, that commit needs the restarted follower. The only way out is an election that depends on its
+    /// vote, after which it counts (rule 2 of the specification).
     fn resign_if_proof_is_missing(&mut self, timeout: Duration) {
         let stored = self.reached(self.synced, |replica| replica.synced);
         let counted = self.reached(self.synced, |replica| replica.counted);
@@ -153,14 +156,14 @@ impl Node {
         }
         let since = *leadership.lacks_proof_since.get_or_insert(now);
         if since + timeout <= now {
-            // With this proof, the same nodes would elect a leader without the restarted one again.
+            // If we stayed proven, the same nodes would elect a leader without the restarted follower again.
             self.is_proven = false;
             self.resign(Resignation::ProofIsMissing);
         }
     }
 
-    /// Heartbeats have their own connection, so they can arrive while records do not. If a majority without this leader
-    /// waits for records, it can elect another one.
+    /// Steps down if a majority of voters responds to heartbeats but receives no records, so that it can elect another leader.
+    /// This can happen because heartbeats use a separate connection.
     fn resign_if_records_do_not_arrive(&mut self, timeout: Duration) {
         let voters = &self.members().voters;
         let mut starving = 0;
@@ -178,15 +181,14 @@ impl Node {
         }
     }
 
-    /// Returns the term of a link that [`connect`](Self::connect) has started. `None`: the leadership has
-    /// ended, or a newer request of the same node has replaced the link. The caller then ends the link.
+    /// Returns the term of a link opened by [`connect`](Self::connect). Returns `None` if this node is no longer the leader or
+    /// the follower has opened a newer link, in which case the caller should close this one.
     pub fn link_term(&self, link: u64) -> Option<u64> {
         let is_current = self.replicas().iter().any(|replica| replica.link == link);
         is_current.then_some(self.file.term)
     }
 
-    /// Returns the index of the last committed record, or 0 before the leader has committed a record
-    /// of its own term.
+    /// Returns the commit index, or 0 unless this node is the leader and has committed a record from its own term.
     pub fn committed(&self) -> u64 {
         match &self.role {
             Role::Leader(leadership) => leadership.committed,
@@ -194,7 +196,7 @@ impl Node {
         }
     }
 
-    /// Returns the state of the other members, if this node leads.
+    /// Returns the replication state of the other members. Empty unless this node is the leader.
     pub fn replicas(&self) -> &[Replica] {
         match &self.role {
             Role::Leader(leadership) => &leadership.replicas,
@@ -202,8 +204,8 @@ impl Node {
         }
     }
 
-    /// Returns whether a member has answered a heartbeat within [`LEASE`]. A learner that does not answer must
-    /// not become a voter, because the leader could lose its majority.
+    /// Returns whether a member has responded to a heartbeat within [`LEASE`]. Don't promote a learner that hasn't, because the
+    /// leader could lose its majority.
     pub fn answers(&self, now: Duration, node: NodeId) -> bool {
         let Some(replica) = self.replicas().iter().find(|replica| replica.node == node) else {
             return false;
@@ -213,8 +215,8 @@ impl Node {
             .is_some_and(|answered| now < answered + LEASE)
     }
 
-    /// Returns the members that have answered no heartbeat of the last `duration`, if this node has sent them
-    /// heartbeats for that long. The stalls of this node do not count.
+    /// Returns the members that have been sent heartbeats for at least `duration` without responding to any of them. Time during
+    /// which this node was stalled doesn't count.
     pub fn silent_members(&self, now: Duration, duration: Duration) -> Vec<NodeId> {
         let mut silent = Vec::new();
         for replica in self.replicas() {
@@ -225,11 +227,10 @@ impl Node {
         silent
     }
 
-    /// Hands the leadership over to another voter, as soon as it has all records. Until then the
-    /// node counts no new records, but the log may contain some and send them to the successor. The hand-over is complete with
-    /// [`Output::Resign`].
+    /// Transfers leadership to the voter `to` as soon as it has caught up. [`Output::Resign`] signals completion. Meanwhile
+    /// [`append`](Self::append) fails, although the log itself may still write records and send them to the successor.
     ///
-    /// Returns false if this node does not lead, or `to` is not another voter.
+    /// Returns false if this node is not the leader, or `to` is not another voter.
     pub fn hand_over(&mut self, to: NodeId) -> bool {
         let is_voter = self.members().voters.contains(&to) && to != self.id();
         let Ok(leadership) = self.leadership() else {
@@ -242,8 +243,8 @@ impl Node {
         is_voter
     }
 
-    /// Returns whether this node leads and has committed its first record and the last change of the
-    /// members. Only then can the members change.
+    /// Returns whether a membership change is allowed: this node must be the leader, and must have committed both the first
+    /// record of its term and the previous change.
     pub fn can_change_members(&self) -> bool {
         let changed_by = self.file.membership.changed_by.index;
         match &self.role {
@@ -252,19 +253,19 @@ impl Node {
         }
     }
 
-    /// Changes one voter (thesis §4.1), or adds any number to the only voter. Returns the id of the record for the new members, and its
-    /// payload is [`Members::encode`]. The new members count from now on.
+    /// Adds or removes one voter (Raft thesis §4.1), or adds any number of voters to a sole voter. The change takes effect
+    /// immediately. Returns the id of the membership record, which the caller writes with [`Members::encode`] as its payload.
     ///
-    /// Close the link to a removed node before the record is sent. The node could otherwise have the
-    /// longest log, refuse its vote to the others, and not lead itself.
+    /// Close the link to a removed node before sending the record. Otherwise that node could end up with the longest log and
+    /// refuse to vote for the others, while being unable to lead itself.
     ///
     /// # Errors
-    /// This node does not lead, or the change is not safe now.
+    /// Fails if this node is not the leader, or the change isn't currently safe.
     pub fn change_members(&mut self, members: Members) -> Result<RecordId, ChangeError> {
         self.check_change(self.now, &members)?;
         let record = self.append(1)?;
         if self.replicas().is_empty() {
-            // This node has needed no ticks so far, so their gap is no stall.
+            // A single node doesn't tick, so don't mistake the time since the last tick for a stall.
             self.clock.tick(self.now);
         }
         self.change_membership(members, record);
@@ -290,8 +291,8 @@ impl Node {
         let added = count_missing(&members.voters, voters);
         let removed = count_missing(voters, &members.voters);
         let changes = added + removed;
-        // With several changes, the old and the new voters could each elect a leader. The only voter cannot: it needs the
-        // votes of all listed nodes.
+        // Changing several voters at once could let the old and new voters each elect a leader. A sole voter is exempt, because
+        // it needs the votes of all configured nodes.
         if changes > 1 && voters.len() > 1 {
             return Err(ChangeError::SeveralVoters(changes));
         }
@@ -308,7 +309,7 @@ impl Node {
         Ok(())
     }
 
-    /// Begins the leadership after an election.
+    /// Becomes the leader after winning `election`.
     pub(super) fn lead(&mut self, election: &Candidacy) {
         self.report(Event::BecameLeader {
             term: self.file.term,
@@ -327,7 +328,7 @@ impl Node {
         });
         self.outputs.push_back(Output::Lead);
         self.update_replicas();
-        // Rule 2: the unproven processes that this election needed count for commits and for the lease.
+        // Rule 2 of the specification: unproven processes whose votes were needed to win count towards commits and the lease.
         if needs_unproven_votes {
             for (node, vote) in &election.votes {
                 if let Ok(Some(replica)) = self.replica(*node) {
@@ -338,7 +339,7 @@ impl Node {
         self.tick_leader();
     }
 
-    /// Sends heartbeats. Resigns if no majority has answered within the election timeout.
+    /// Sends heartbeats when due. Steps down if no majority has responded within the election timeout.
     pub(super) fn tick_leader(&mut self) {
         self.note_lease();
         if self.has_lost_majority() {
@@ -366,7 +367,7 @@ impl Node {
         }
     }
 
-    /// Handles the answer to a heartbeat, which extends the lease.
+    /// Handles a heartbeat response, which may extend the lease.
     pub(super) fn count_answer(
         &mut self,
         from: NodeId,
@@ -378,7 +379,7 @@ impl Node {
         let Role::Leader(leadership) = &self.role else {
             return;
         };
-        // Before its first record is synced, the leader may still be waiting for its own disk.
+        // Until our first record is synced, an idle follower may just be waiting for our own disk.
         let offered = if self.synced >= leadership.first {
             self.synced
         } else {
@@ -411,14 +412,14 @@ impl Node {
         }
     }
 
-    /// Commits the records that a majority with this leader has synced. Records of earlier terms wait
-    /// for the first record of this term (Raft §5.4.2).
+    /// Advances the commit index to what a majority, including the leader, has synced. Records from earlier terms are only
+    /// committed along with the first record of this term (Raft §5.4.2).
     pub(super) fn update_commit(&mut self) {
         let synced = self.reached(self.synced, |replica| replica.counted);
         let Role::Leader(leadership) = &mut self.role else {
             return;
         };
-        // New members have to be durable before they commit records.
+        // A membership change must be persisted before the new members can commit anything.
         if self.unsaved == 0 && synced >= leadership.first {
             leadership.committed = leadership.committed.max(synced);
         }
@@ -431,10 +432,10 @@ impl Node {
             has_new_proof |= replica.prove(index);
         }
         if has_new_proof {
-            // Until the follower knows its proof, it cannot help to replace this leader at once.
+            // Tell the follower now. Until it knows that it is proven, it can't take part in a fast failover.
             self.send_heartbeats();
         }
-        // The leader has written the committed record itself, so the record is newer than its process (rule 3).
+        // This process wrote the committed record itself, which proves it (rule 3 of the specification).
         self.become_proven();
         let term = self.file.term;
         self.note_commit(RecordId { term, index });
@@ -448,7 +449,7 @@ impl Node {
         let Some(successor) = leadership.successor else {
             return;
         };
-        // The voters would refuse a successor with a shorter log than theirs.
+        // Wait for the successor to catch up, because voters would reject a log shorter than their own.
         let has_all_records = leadership
             .replicas
             .iter()
@@ -462,7 +463,7 @@ impl Node {
     /// Returns the highest value that a majority of voters, including this leader, has reached.
     pub(super) fn reached<T: Copy + Default + Ord>(&self, own: T, of: impl Fn(&Replica) -> T) -> T {
         let voters = &self.members().voters;
-        // The leader and half of the voters, rounded down, are a majority.
+        // The leader plus half of the voters, rounded down, is a majority.
         let needed = voters.len() / 2;
         if needed == 0 {
             return own;
@@ -494,7 +495,7 @@ impl Node {
         Ok(replicas.iter_mut().find(|replica| replica.node == node))
     }
 
-    /// Adds and removes replicas according to the members.
+    /// Brings the list of replicas in line with the current members.
     fn update_replicas(&mut self) {
         let own_id = self.id();
         let now = self.now;

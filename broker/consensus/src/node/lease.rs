@@ -1,8 +1,9 @@
-//! The lease, during which no other node can lead.
+//! The leader lease, during which no other node can be elected.
 //!
-//! A leader whose lease has lapsed serves no clients, but keeps them until the election timeout. A majority that answers in its
-//! term renews the lease. Only processes that count for commits belong to that majority (rule 2), because another one may have
-//! forgotten a later election. So a renewal proves as much as the commit of a new record, and does not wait for a disk.
+//! When the lease expires, the leader stops serving clients but keeps them connected until the election timeout. It renews the
+//! lease as soon as a majority responds in its term. Only processes that count towards commits count here (rule 2 of the
+//! specification), because any other may have forgotten a later election. A renewal is therefore as strong a guarantee as
+//! committing a new record, without waiting for a disk.
 
 use core::time::Duration;
 
@@ -10,17 +11,17 @@ use super::{Node, Role};
 use crate::event::Event;
 use crate::timing::LEASE;
 
-/// The last valid lease of a leader.
+/// The most recent valid lease that a leader held.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct LastLease {
-    /// Running time of its start, or of the election.
+    /// When the lease started, in running time. Before the first lease, the time of the election.
     start: Duration,
-    /// Real time of its end. `None`: the leader has had no lease yet.
+    /// When the lease expires, in real time. `None` before the first lease.
     end: Option<Duration>,
 }
 
 impl LastLease {
-    /// Returns the state of a leader that is elected at this running time.
+    /// Returns the initial state for a leader elected at running time `start`.
     pub(super) fn none(start: Duration) -> Self {
         Self { start, end: None }
     }
@@ -32,31 +33,31 @@ impl Node {
         self.committed() > 0 && now < self.lease_end()
     }
 
-    /// Returns the end of this leader's lease. Do not send data to clients afterwards, unless a later call returns a higher value.
-    /// [`Duration::MAX`]: the node needs no other one. Zero: the node has no lease.
+    /// Returns when this leader's lease expires. Don't send data to clients after that, unless a later call returns a later time.
+    /// Returns [`Duration::MAX`] for a sole voter, and zero if the node has no lease.
     pub fn lease_end(&self) -> Duration {
         if !self.is_leader() {
             return Duration::ZERO;
         }
-        // The latest time at which this leader sent a heartbeat that a majority answered.
+        // The lease starts at the send time of the latest heartbeat that a majority responded to.
         match self.reached(Some(Duration::MAX), |replica| replica.leased) {
             Some(start) => start.saturating_add(LEASE),
             None => Duration::ZERO,
         }
     }
 
-    /// Remembers a valid lease, and reports the end of a lapse.
+    /// Records the current lease if it is valid, and reports a renewal if the previous one had expired.
     pub(super) fn note_lease(&mut self) {
         let end = self.lease_end();
         let Role::Leader(leadership) = &mut self.role else {
             return;
         };
-        // Answers that always come too late must not keep the leader in office.
+        // Responses that always arrive too late must not keep the leader from stepping down.
         if end <= self.now {
             return;
         }
         let last = &mut leadership.last_lease;
-        // A stall of this process has its own event.
+        // Don't report an expiry caused by our own stall, which has a separate event.
         let were_others_silent = last.start + LEASE <= self.clock.running(self.now);
         let start = end.saturating_sub(LEASE).min(self.now);
         last.start = last.start.max(self.clock.running(start));
@@ -70,7 +71,7 @@ impl Node {
         }
     }
 
-    /// Returns whether this leader has waited for a new lease until the election timeout.
+    /// Returns whether this leader has gone a full election timeout without renewing its lease.
     pub(super) fn has_lost_majority(&self) -> bool {
         let Role::Leader(leadership) = &self.role else {
             return false;

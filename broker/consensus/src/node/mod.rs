@@ -1,31 +1,28 @@
-//! The consensus state machine of a node: elections, the leader's lease, commits, hand-over and
-//! changes of the members.
+//! The per-node consensus state machine: elections, the leader lease, commits, leadership transfer and membership changes.
 //!
-//! The machine follows Raft, with these differences:
-//! - The leader's own disk is part of every majority, because the shards read message bodies from
-//!   it.
-//! - A node grants no vote within [`SILENCE`] after it heard from a leader or started. The leader
-//!   stops serving clients [`LEASE`](crate::LEASE) after it sent the last heartbeat that a majority answered. So
-//!   two nodes never serve at once.
-//! - A change of the leader disconnects all clients. So nodes wait for a silent one until the
-//!   [election timeout](Node::set_election_timeout), which is longer than the lease.
-//! - A volume may be damaged, or an old copy. So Raft's majorities consist only of *proven* processes, and other
-//!   elections need all nodes or a wait. The directory `spec` specifies these rules.
+//! It follows Raft, with these differences:
+//! - The leader's own disk is part of every majority, because the shards read message bodies from it.
+//! - A node doesn't vote for [`SILENCE`] after starting or hearing from a leader. The leader stops serving clients
+//!   [`LEASE`](crate::LEASE) after sending the last heartbeat that a majority responded to. Together, these ensure that two nodes
+//!   never serve at once.
+//! - A leader change disconnects every client, so nodes tolerate an unresponsive leader for the [election
+//!   timeout](Node::set_election_timeout), which is longer than the lease.
+//! - A volume may be corrupt or stale, so only *proven* processes form an ordinary Raft majority. Any other election needs every
+//!   node, or must wait first. The `spec` directory specifies these rules.
 //!
-//! The machine has no thread, clock, randomness or IO. Its caller passes the time and random election
-//! delays, handles each [`Output`], and writes and sends the records. Any thread may call it under
-//! a lock. The payloads of records do not pass through it.
+//! The state machine has no threads, clock, randomness or IO, and never sees record payloads. The caller supplies the time and
+//! random election delays, handles each [`Output`], and writes and sends the records. Any thread may call it under a lock.
 //!
 //! Modules, in reading order:
-//! - `election`: timeouts, candidates and voters.
-//! - `stalls`: the time in which the silence of other nodes counts.
-//! - `standing`: proven, damaged and stopped nodes.
-//! - `quorum`: the votes that elect a leader.
-//! - `wait`: the reasons for which no leader is elected.
-//! - `leadership`: the methods of a leader.
-//! - `lease`: the time in which a leader serves clients, or waits for a majority.
-//! - `replica`: the followers, as their leader knows them.
-//! - `records`: the log of a follower.
+//! - `election`: timeouts, campaigning and voting.
+//! - `stalls`: a clock that excludes this process's own pauses.
+//! - `standing`: whether this node is proven, corrupt or stopped.
+//! - `quorum`: which votes are enough to win an election.
+//! - `wait`: why no leader can be elected.
+//! - `leadership`: the leader's duties.
+//! - `lease`: when the leader may serve clients.
+//! - `replica`: the leader's view of each follower.
+//! - `records`: the follower's side of replication.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -62,85 +59,85 @@ use leadership::Leadership;
 use quorum::{Candidacy, Supporter};
 use stalls::RunningClock;
 
-/// Maximum number of terms by which another node can be ahead. No number of elections explains more, and after the highest
-/// term the cluster could not elect a leader.
+/// How far ahead of ours a peer's term may be. Real elections can't produce a larger gap, and adopting a bogus term near
+/// `u64::MAX` would leave no terms for future elections.
 const TERMS_AHEAD_MAX: u64 = 1 << 60;
 
-/// Number of recent events that a node does not report again. Candidates repeat their requests.
+/// Number of recent events remembered for deduplication. Candidates resend their requests, which would otherwise flood the logs.
 const RECENT_EVENTS: usize = 8;
 
-/// A task for the caller of [`Node`].
+/// An action that the caller of [`Node`] must perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// Write and sync a slot of the member file, then call [`Node::saved`]. Before that, the node returns only messages
-    /// that do not depend on the file.
+    /// Write and sync a slot of the member file, then call [`Node::saved`]. Until then, the node only emits messages that don't
+    /// depend on the file.
     Save(Box<MemberFile>),
-    /// Send a message. It may get lost.
+    /// Send a message. Delivery doesn't have to be reliable.
     Send {
         /// The receiver.
         to: NodeId,
         /// The message.
         message: Message,
     },
-    /// This node is the leader. [Append](Node::append) an empty record. When it is committed, the
-    /// log contains all committed records, and the node may accept clients.
+    /// This node became the leader. [Append](Node::append) an empty record. Once that commits, the log is known to hold every
+    /// committed record and the node may accept clients.
     Lead,
-    /// This node does not lead any more. Close all client connections.
+    /// This node is no longer the leader. Close all client connections.
     Resign,
 }
 
-/// The conditions under which a node starts.
+/// Parameters for [`Node::start`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Start {
     /// The current time.
     pub now: Duration,
     /// See [`Node::tick`].
     pub election_delay: Duration,
-    /// The addresses of all nodes in the configuration, with this one. Empty for a broker without others.
+    /// The addresses of all configured nodes, including this one. Empty for a standalone broker.
     pub listed: Vec<String>,
     /// The id of this process.
     pub process: ProcessId,
-    /// A number for the host and the port of this node, which a restart keeps. `None` for a broker without others.
+    /// A number that identifies this node's host and port, and is stable across restarts. `None` for a standalone broker.
     pub location: Option<NonZeroU64>,
-    /// The time since 1970. It only orders [eras](crate::is_later_era), and may be wrong.
+    /// Time since the Unix epoch. Only used to order [eras](crate::is_later_era), so it needn't be accurate.
     pub time_of_day: Duration,
-    /// A random number, from which the node chooses the term that begins an era.
+    /// Randomness for picking the first term of a new era.
     pub random: u64,
-    /// Present if the log cannot be opened. The node continues after [`Node::open_log`].
+    /// Set if the log is too corrupt to open. Call [`Node::open_log`] once it has been repaired or replaced.
     pub damage: Option<Damage>,
-    /// The result of [`Node::proof`], if the program has replaced itself in a running process.
+    /// The result of [`Node::proof`], if the broker re-executed itself within the same OS process.
     pub proof: Option<Proof>,
 }
 
-/// The consensus state of a node.
+/// The consensus state machine of one node.
 ///
-/// Times are durations since a fixed moment, from a clock that never goes back.
+/// All times are durations since a fixed origin, read from a monotonic clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
     file: MemberFile,
     log: LogTerms,
     /// Index of the last synced record.
     synced: u64,
-    /// Index up to which the log is equal to that of the current term's leader.
+    /// Index up to which our log is known to match the current leader's.
     agreed: u64,
-    /// The link of the last accepted batch.
+    /// The link on which the last accepted batch arrived.
     link: u64,
-    /// True while the caller removes records behind the end of this log from the disk.
+    /// True while the caller is truncating the on-disk log to match `log`.
     is_cutting: bool,
-    /// The last committed record that a heartbeat has named. The log may lack it.
+    /// The latest commit announced in a heartbeat. Our log may not contain that record yet.
     reported_commit: RecordId,
     process: ProcessId,
     /// See [`Start::location`].
     location: Option<NonZeroU64>,
     is_proven: bool,
-    /// Damage that has prevented the log from opening. It is not saved, so that a complete repair leaves no trace.
+    /// Corruption that kept the log from opening. Not persisted, so that a full repair leaves no trace.
     damage_at_start: Option<Damage>,
     stop: Option<Stop>,
-    /// The addresses in the configuration, with their last answers.
+    /// The configured addresses, with the latest probe result for each.
     listed: BTreeMap<String, Listed>,
-    /// The nodes that have given this one their pre-votes since it last had a leader.
+    /// The nodes that have granted us a pre-vote since we last had a leader.
     supporters: BTreeMap<NodeId, Supporter>,
-    /// The newest log that another node has shown since this one last had a leader.
+    /// The newest log seen on another node since we last had a leader.
     newest_log: Option<NewestLog>,
     /// Time at which this process started.
     started: Duration,
@@ -154,7 +151,7 @@ pub struct Node {
     stalls: Stalls,
     /// The node grants no votes before this time.
     silent_until: Duration,
-    /// Term of the last heartbeat. `None`: no heartbeat since the start.
+    /// Term of the last heartbeat received, or `None` if there has been none since startup.
     heard: Option<u64>,
     /// Running time at which this node last started, led or received a heartbeat.
     had_leader_at: Duration,
@@ -165,31 +162,30 @@ pub struct Node {
     election_timeout: Duration,
     /// See [`Node::set_wait_for_all_nodes`].
     waits_for_all_nodes: bool,
-    /// Running time before which this node starts no election against its leader. `None`: the leader seems to have ended.
+    /// The running time at which we give up on the current leader. `None` if the leader appears to have exited.
     awaits_leader_until: Option<Duration>,
-    /// Number of terms without a heartbeat. The more elections fail, the longer the node waits for the next one, because the
-    /// disks may be slow.
+    /// Number of terms since the last heartbeat. Drives the election backoff, in case slow disks are making elections fail.
     failed_elections: u32,
-    /// Time at which a candidate repeats its requests.
+    /// When a candidate next resends its vote requests.
     repeat_at: Duration,
-    /// Outputs in their order. Those behind a [`Output::Save`] wait for it.
+    /// Ordered outputs. Anything queued after an [`Output::Save`] waits for that save to complete.
     outputs: VecDeque<Output>,
-    /// Messages that do not depend on a saved member file.
+    /// Messages that can be sent without waiting for the member file.
     messages: VecDeque<Output>,
     events: VecDeque<Event>,
-    /// The last events, which are not repeated.
+    /// The latest events, kept to suppress duplicates.
     recent_events: VecDeque<Event>,
-    /// Number of [`Output::Save`] that are not complete.
+    /// Number of [`Output::Save`]s that are queued or in progress.
     unsaved: usize,
-    /// True while the caller writes the member file.
+    /// True while the caller is writing the member file.
     is_saving: bool,
 }
 
-/// The log of another node, which no election may omit while that node is present.
+/// The end of another node's log. While that node is reachable, no election may go ahead without it for an older log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct NewestLog {
     end: RecordId,
-    /// Running time from which the other node counts as absent.
+    /// The running time after which the other node counts as unreachable.
     until: Duration,
 }
 
@@ -201,9 +197,9 @@ enum Role {
 }
 
 impl Node {
-    /// Starts a node with the content of its member file and of its log, which is synced.
+    /// Starts a node from its member file and its log, which must already be synced.
     ///
-    /// The only voter of a cluster leads at once, unless the configuration lists others that it has to ask.
+    /// A sole voter becomes the leader immediately, unless other nodes are configured that it has to ask first.
     pub fn start(file: MemberFile, log: LogTerms, start: Start) -> Self {
         let now = start.now;
         let mut node = Self {
@@ -229,7 +225,7 @@ impl Node {
             now,
             clock: RunningClock::new(now),
             stalls: Stalls::default(),
-            // The last process may have answered a heartbeat just before its end, so a leader can still have a lease.
+            // The previous process may have responded to a heartbeat just before exiting, so a leader may still hold a lease.
             silent_until: now + SILENCE,
             heard: None,
             had_leader_at: now,
@@ -256,7 +252,8 @@ impl Node {
         }
         node.compare_log_with_commits();
         node.restore_members();
-        // The last process may have ended before it saved the members of its last records, which a checkpoint can delete.
+        // The previous process may have exited before persisting a membership change in the log. Save it now, before a checkpoint
+        // can delete that record.
         node.save();
         if let Some(proof) = start.proof {
             node.inherit(proof);
@@ -267,7 +264,8 @@ impl Node {
         node
     }
 
-    /// The log can be on disk before the member file. The node may have voted in the term of its last record.
+    /// Raises the term to that of the last record, because the log can reach the disk before the member file. The node may
+    /// already have voted in that term, so its vote is treated as spent.
     fn raise_term_to_log(&mut self) {
         let term = self.log.end().term;
         if self.file.term < term {
@@ -277,9 +275,9 @@ impl Node {
         }
     }
 
-    /// Returns the next task. Handle the tasks in this order.
+    /// Returns the next action to perform. Actions must be handled in order.
     pub fn next_output(&mut self) -> Option<Output> {
-        // These messages overtake a save, because the leader's lease must not depend on a slow disk.
+        // These messages bypass a pending save, so that a slow disk can't cost the leader its lease.
         if let Some(message) = self.messages.pop_front() {
             return Some(message);
         }
@@ -291,12 +289,12 @@ impl Node {
         output
     }
 
-    /// Returns the next event for the log.
+    /// Returns the next event to log.
     pub fn next_event(&mut self) -> Option<Event> {
         self.events.pop_front()
     }
 
-    /// Reports that the member file of the last [`Output::Save`] is synced.
+    /// Reports that the last [`Output::Save`] has been written and synced.
     pub fn saved(&mut self, now: Duration) {
         self.now = self.now.max(now);
         self.is_saving = false;
@@ -307,7 +305,7 @@ impl Node {
         self.update_commit();
     }
 
-    /// Returns whether the member file has all changes.
+    /// Returns whether all changes to the member file are on disk.
     pub fn is_saved(&self) -> bool {
         self.unsaved == 0
     }
@@ -370,12 +368,12 @@ impl Node {
         }
     }
 
-    /// Returns the terms of this node's log. A follower sends them at the start of a link.
+    /// Returns the terms of this node's log, which a follower sends when it opens a link.
     pub fn log(&self) -> &LogTerms {
         &self.log
     }
 
-    /// Returns the members with their last change.
+    /// Returns the current and previous members.
     pub fn membership(&self) -> &Membership {
         &self.file.membership
     }
@@ -389,9 +387,9 @@ impl Node {
         }
     }
 
-    /// Returns whether the log contains the last change of the members.
+    /// Returns whether the log contains the last membership change.
     fn has_last_change(&self) -> bool {
-        // Until the log is repaired or copied, only the member file has the members.
+        // Until the log is repaired or replaced, the member file is the only source for the members.
         if !self.has_log() {
             return true;
         }
@@ -406,8 +404,7 @@ impl Node {
         matches!(self.role, Role::Leader(_))
     }
 
-    /// Returns whether a message with this term counts. Adopts a higher term, which ends any
-    /// leadership.
+    /// Returns whether a message with `term` should be processed. A higher term is adopted, which makes a leader step down.
     fn check_term(&mut self, from: NodeId, term: u64, is_request: bool) -> bool {
         if term > self.file.term.saturating_add(TERMS_AHEAD_MAX) {
             self.report(Event::IgnoredTerm { node: from, term });
@@ -417,7 +414,7 @@ impl Node {
             self.resign(Resignation::HigherTerm { node: from, term });
             self.begin_term(term, None);
         }
-        // The answer has the current term, which the sender adopts.
+        // The reply carries our term, so the sender catches up.
         if term < self.file.term && is_request {
             self.send(from, Body::Outdated);
         }
@@ -428,14 +425,14 @@ impl Node {
         self.file.term = term;
         self.file.vote = vote;
         self.file.may_lead_alone = false;
-        // The next leader can have other records than the last one.
+        // The new leader's log may differ from the previous leader's.
         self.agreed = 0;
         self.awaits_leader_until = None;
         self.failed_elections = self.failed_elections.saturating_add(1);
         self.save();
     }
 
-    /// Follows the leader of the current term. Returns false if this node leads the same term.
+    /// Follows `leader` in the current term. Returns false if this node is itself the leader of that term.
     fn follow(&mut self, leader: NodeId) -> bool {
         if self.is_leader() {
             return false;
@@ -444,7 +441,7 @@ impl Node {
             let term = self.file.term;
             self.report(Event::Follows { term, leader });
         }
-        // No other node can lead this term, even if an old copy of this volume has forgotten its vote.
+        // Treat our vote as spent, even if a stale volume has forgotten it, so that this term can't get a second leader.
         self.file.vote.get_or_insert(leader);
         self.role = Role::Follower {
             leader: Some(leader),
@@ -458,8 +455,7 @@ impl Node {
         self.save();
     }
 
-    /// Stores the previous members as the current ones, if the log has lost the record that changed
-    /// them.
+    /// Rolls back the last membership change if its record is no longer in the log.
     fn restore_members(&mut self) {
         if !self.has_last_change() {
             self.file.membership = self.file.membership.without_last_change();
@@ -470,7 +466,7 @@ impl Node {
     fn save(&mut self) {
         self.file.revision += 1;
         let file = Box::new(self.file.clone());
-        // No output waits for a save at the end of the queue, so one write is sufficient for both changes.
+        // If a save is last in the queue, nothing is waiting behind it, so both changes can share one write.
         if let Some(Output::Save(last)) = self.outputs.back_mut() {
             *last = file;
         } else {
@@ -490,7 +486,7 @@ impl Node {
         outputs.push_back(Output::Send { to, message });
     }
 
-    /// Adds an event, unless it repeats a recent one.
+    /// Queues an event, unless it duplicates a recent one.
     fn report(&mut self, event: Event) {
         if self.recent_events.contains(&event) {
             return;

@@ -1,8 +1,9 @@
-//! The votes that elect a leader (rules 1, 4 and 6 of the specification). A candidate wins in one of three ways:
+//! Election quorums (rules 1, 4 and 6 of the specification). A candidate can win in three ways:
 //!
-//! 1. A majority of proven voters has voted for it, as in Raft.
-//! 2. All voters and all listed nodes have voted for it. Then each confirmed record is on a node that has compared its log.
-//! 3. A majority without detected damage has waited [`WAIT`] for the others. Only this can lose confirmed records.
+//! 1. A majority of the voters, all of them proven, vote for it. This is plain Raft.
+//! 2. Every voter and every configured node votes for it, so each confirmed record is on a node that has compared logs with it.
+//! 3. A majority with no known corruption votes for it after waiting [`WAIT`] for the others. Only this case can lose confirmed
+//!    records.
 
 use alloc::borrow::ToOwned;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -14,17 +15,17 @@ use crate::message::{Ballot, ProcessId, Support};
 use crate::node_id::NodeId;
 use crate::timing::WAIT;
 
-/// Time without a pre-vote after which the wait of its voter begins again. Candidates ask five times per second.
+/// If a voter's pre-votes pause for longer than this, its wait starts over. Candidates request them five times per second.
 const SUPPORT_GAP_MAX: Duration = Duration::from_secs(2);
 
-/// The answer from an address in the configuration.
+/// The result of probing a configured address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Listed {
-    /// No node of this cluster answers.
+    /// No node of this cluster responds.
     Silent,
-    /// The node has no data of this cluster, for example because its volume is new.
+    /// A node responds but holds no data for this cluster, for example because its volume is new.
     Empty,
-    /// This node of the cluster answers.
+    /// The node with this id responds.
     Node(NodeId),
 }
 
@@ -33,13 +34,13 @@ pub enum Listed {
 pub(super) struct Candidacy {
     pub(super) ballot: Ballot,
     pub(super) votes: BTreeMap<NodeId, Support>,
-    /// The processes that have answered the pre-vote, and so were running when the election began.
+    /// The processes that granted the pre-vote, and so were already running when the election began.
     processes: BTreeMap<NodeId, ProcessId>,
-    /// The listed addresses that were [empty](Listed::Empty) during the pre-vote.
+    /// The configured addresses that were [empty](Listed::Empty) during the pre-vote.
     empty: BTreeSet<String>,
 }
 
-/// The pre-votes of a process without interruption, in running time.
+/// An unbroken run of pre-votes from one process. Times are running times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Supporter {
     process: ProcessId,
@@ -57,7 +58,7 @@ impl Candidacy {
         }
     }
 
-    /// Returns the election that follows this successful pre-vote.
+    /// Returns the candidacy for the real election that follows this successful pre-vote.
     pub(super) fn followed_by(&self, ballot: Ballot) -> Self {
         Self {
             ballot,
@@ -71,22 +72,22 @@ impl Candidacy {
         }
     }
 
-    /// Returns whether the vote of another node counts.
+    /// Returns whether another node's vote may be counted.
     ///
-    /// A process that has started during the election may have forgotten a vote for another candidate. A proven one has not:
-    /// a majority has the record of its proof, which no earlier candidate has.
+    /// A process that started during the election may have forgotten voting for another candidate. A proven process is safe
+    /// regardless: a majority holds the record that proved it, and no earlier candidate does.
     pub(super) fn accepts(&self, voter: NodeId, vote: Support) -> bool {
         self.ballot == Ballot::PreVote
             || vote.is_proven
             || self.processes.get(&voter) == Some(&vote.process)
     }
 
-    /// Returns whether the election counts an empty node. The records that this address once had may be elsewhere.
+    /// Returns whether the election relies on an empty node, whose former volume may still hold records elsewhere.
     pub(super) fn has_empty_nodes(&self) -> bool {
         !self.empty.is_empty()
     }
 
-    /// Counts the `voters` that have voted, and whose vote meets the condition.
+    /// Counts the votes from `voters` that satisfy `condition`.
     fn count(&self, voters: &[NodeId], condition: impl Fn(NodeId, &Support) -> bool) -> usize {
         let mut count = 0;
         for (node, vote) in &self.votes {
@@ -99,7 +100,7 @@ impl Candidacy {
 }
 
 impl Node {
-    /// Reports the addresses of all nodes in the configuration, including this one.
+    /// Sets the addresses of all configured nodes, including this one.
     pub fn configure(&mut self, addresses: &[String]) {
         self.listed.retain(|address, _| addresses.contains(address));
         for address in addresses {
@@ -107,8 +108,8 @@ impl Node {
         }
     }
 
-    /// Reports the answer from a listed address. Repeat [`Listed::Empty`] several times per second, because an election
-    /// counts only the answers during its pre-vote.
+    /// Reports the result of probing a configured address. Report [`Listed::Empty`] several times per second, because an election
+    /// only counts the reports made during its pre-vote.
     pub fn found(&mut self, now: Duration, address: &str, answer: Listed) {
         self.now = self.now.max(now);
         let Some(listed) = self.listed.get_mut(address) else {
@@ -127,12 +128,12 @@ impl Node {
         }
     }
 
-    /// Returns the addresses in the configuration with their last answers.
+    /// Returns the configured addresses, with the latest probe result for each.
     pub fn listed(&self) -> &BTreeMap<String, Listed> {
         &self.listed
     }
 
-    /// Returns the other nodes whose votes a candidate requests: all members and all listed nodes.
+    /// Returns the nodes that a candidate asks for votes: all other members and configured nodes.
     pub(super) fn electorate(&self) -> BTreeSet<NodeId> {
         let mut nodes: BTreeSet<NodeId> = self.members().all().collect();
         for listed in self.listed.values() {
@@ -144,25 +145,25 @@ impl Node {
         nodes
     }
 
-    /// Returns whether a majority of proven voters has voted.
+    /// Returns whether the proven voters that voted form a majority.
     ///
-    /// The only voter of a cluster is no such majority. Its log can lack the record that has added other voters.
+    /// A sole voter never qualifies, because its log may be missing the record that added more voters.
     pub(super) fn has_proven_majority(&self, candidacy: &Candidacy) -> bool {
         let voters = &self.members().voters;
         let proven = candidacy.count(voters, |_, vote| vote.is_proven);
         voters.len() > 1 && proven > voters.len() / 2
     }
 
-    /// Returns whether all voters have voted, and all other listed nodes have voted or are empty.
+    /// Returns whether every voter has voted, and every other configured node has either voted or is empty.
     ///
-    /// The configuration counts, because an old volume also has old members. An empty node never stands for a voter, which
-    /// may still run at another address.
+    /// The configuration is checked because a stale volume also has a stale membership. An empty node never stands in for a
+    /// voter, because that voter may still be running at another address.
     pub(super) fn has_all_votes(&self, candidacy: &Candidacy) -> bool {
         let voters = &self.members().voters;
         if candidacy.count(voters, |_, _| true) < voters.len() {
             return false;
         }
-        // A confirmed record can be lost if a majority has lost its log, or the end of its log.
+        // If a majority has lost all or the tail of its log, a confirmed record may be gone.
         let compared = candidacy.count(voters, |_, vote| vote.has_compared);
         if voters.len() - compared > voters.len() / 2 {
             return false;
@@ -170,7 +171,7 @@ impl Node {
         self.listed_answers(candidacy) >= self.listed.len()
     }
 
-    /// Counts the listed nodes that have voted or are empty.
+    /// Counts the configured nodes that have voted or are empty.
     fn listed_answers(&self, candidacy: &Candidacy) -> usize {
         let mut answers = candidacy.empty.len();
         for node in candidacy.votes.keys() {
@@ -178,7 +179,7 @@ impl Node {
                 .listed
                 .values()
                 .any(|listed| *listed == Listed::Node(*node));
-            // The name of this node may not resolve yet.
+            // Always count ourselves, because our own hostname may not resolve yet.
             if *node == self.id() || is_listed {
                 answers += 1;
             }
@@ -186,16 +187,16 @@ impl Node {
         answers
     }
 
-    /// Returns whether a majority of the voters would elect this node without the others, after they have waited for them.
+    /// Returns whether a majority of the voters is willing to elect this node without the others once [`WAIT`] has elapsed.
     pub(super) fn has_willing_majority(&self, candidacy: &Candidacy) -> bool {
         let voters = &self.members().voters;
         let willing = candidacy.count(voters, |_, vote| vote.may_omit_others);
-        // Old volumes can have the voters from before the growth of the cluster.
+        // Also require most configured nodes, because stale volumes may list the voters from before a scale-up.
         let has_listed_majority = self.listed_answers(candidacy) > self.listed.len() / 2;
         voters.len() > 1 && willing > voters.len() / 2 && has_listed_majority
     }
 
-    /// Returns whether such a majority has given its pre-votes for [`WAIT`].
+    /// Returns whether a willing majority has been granting pre-votes continuously for [`WAIT`].
     pub(super) fn has_waited(&self, candidacy: &Candidacy) -> bool {
         let voters = &self.members().voters;
         let waited = candidacy.count(voters, |node, vote| {
@@ -207,8 +208,8 @@ impl Node {
         voters.len() > 1 && waited > voters.len() / 2
     }
 
-    /// Notes the pre-vote of another node. The wait begins with the first one, so that the other nodes have the whole time
-    /// after a power failure or a partition of all nodes.
+    /// Records a pre-vote from another node. The wait starts at the first one, so that the remaining nodes get the full time to
+    /// return after a cluster-wide power failure or partition.
     pub(super) fn note_supporter(&mut self, node: NodeId, process: ProcessId) {
         let now = self.running_time(self.now);
         let since = match self.supporters.get(&node) {

@@ -1,7 +1,8 @@
-//! The log of a follower: new records, cuts, and copies of the leader's whole log (rule 5 of the specification).
+//! The follower's side of replication: appending, truncating, and replacing the whole log with a copy of the leader's (rule 5 of
+//! the specification).
 //!
-//! A node never removes a record that it knows to be committed, unless the leader has it. It stops instead. Other records can
-//! be confirmed, too, if the leader belongs to a later [era](crate::is_later_era). The node sets these aside.
+//! A node never removes a record that it knows to be committed unless the leader has it. It stops instead. If the leader belongs
+//! to a later [era](crate::is_later_era), other conflicting records may have been confirmed too, so the node quarantines them.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,54 +14,54 @@ use crate::member_file::{COMMITTED_TERMS_MAX, Damage, Membership, OldRecords};
 use crate::message::{Batch, Body};
 use crate::node_id::NodeId;
 
-/// The answer to a [`Batch`].
+/// What the caller should do with a [`Batch`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Accepted {
     /// Write the records, sync them and call [`Node::synced`].
     Write,
     /// The log already contains the records.
     Known,
-    /// Remove all records behind [`Batch::previous`] from the disk, and offer the batch again. The node has already
-    /// removed them from its state, because it could be elected for them meanwhile.
+    /// Truncate the on-disk log after [`Batch::previous`], then offer the batch again. The node has already dropped those records
+    /// from its own state, so that it can't be elected on the strength of them in the meantime.
     Cut(OldRecords),
-    /// Ignore the records, because they are from an old leader or do not follow this node's log.
-    /// Start a new link, unless the node has [stopped](Node::stopped).
+    /// Discard the records: they come from a deposed leader or don't continue this node's log. Open a new link, unless the node
+    /// has [stopped](Node::stopped).
     Refused,
 }
 
-/// The records that a leader has, or had before a checkpoint.
+/// Summarizes the records that a leader holds, including those already compacted into a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
     /// The leader's term.
     pub term: u64,
     /// The last record that the leader knows to be committed.
     pub committed: RecordId,
-    /// The last terms of its log.
+    /// The most recent terms of the leader's log.
     pub records: LogTerms,
 }
 
 impl History {
-    /// Returns whether the leader has had this record. It has all records of its own term.
+    /// Returns whether the leader ever held `record`. That is always true for records from its own term.
     fn contains(&self, record: RecordId) -> bool {
         record.term == self.term || self.records.contains(record)
     }
 }
 
-/// The place at which this node's log differs from its leader's.
+/// The point at which this node's log diverges from the leader's.
 struct Fork {
-    /// The last record of both logs.
+    /// The last record that both logs share.
     common: RecordId,
     /// The last record of this node's log.
     own_last: RecordId,
-    /// The term of the leader's record behind `common`.
+    /// The term of the leader's first record after `common`.
     next_term: u64,
 }
 
 impl Fork {
-    /// Returns the fate of this node's records behind the fork.
+    /// Decides whether to delete or quarantine this node's records after the fork.
     fn old_records(&self, leader_term: u64) -> OldRecords {
-        // A later leader that was elected without the wait had all confirmed records of the terms before it. This is the usual
-        // fork after a failover, whatever elections have followed.
+        // This is the usual fork after a failover: a later leader, elected without the wait, replaced our records. It held every
+        // record confirmed in earlier terms, so ours were never confirmed, whatever elections came afterwards.
         let is_replaced_safely =
             self.next_term > self.own_last.term && !is_later_era(self.next_term, self.common.term);
         if is_later_era(leader_term, self.common.term) && !is_replaced_safely {
@@ -72,8 +73,9 @@ impl Fork {
 }
 
 impl Node {
-    /// Decides about records from a leader, before they are written. Offer the batches of a link in
-    /// their order, and then those of the next link. A late batch could remove acknowledged records.
+    /// Decides what to do with a batch from the leader. Call this before writing the records.
+    ///
+    /// Offer batches in order, and finish one link before starting the next. A late batch could truncate acknowledged records.
     pub fn accept(&mut self, from: NodeId, batch: &Batch) -> Accepted {
         self.is_cutting = false;
         if self.stopped().is_some() || !self.has_log() {
@@ -83,7 +85,7 @@ impl Node {
             return Accepted::Refused;
         }
         self.link = batch.link;
-        // Two logs with the same record are equal up to it (Raft §5.3), so the last record decides for the whole batch.
+        // Logs that share a record are identical up to it (Raft §5.3), so checking the last record covers the whole batch.
         if self.log.contains(batch.last) {
             self.agreed = self.agreed.max(batch.last.index);
             self.acknowledge();
@@ -107,14 +109,14 @@ impl Node {
         Accepted::Write
     }
 
-    /// Returns whether a batch has another record in the place of one that this node knows to be committed.
+    /// Returns whether `batch` conflicts with a record that this node knows to be committed.
     fn replaces_committed_record(&self, batch: &Batch) -> bool {
         let committed = &self.file.committed;
         let index = committed.end().index.min(batch.last.index);
         if index <= batch.previous.index {
             return false;
         }
-        // The member file keeps only the last terms. The log can still know an earlier one.
+        // The member file only keeps recent terms, so fall back to the log for older ones.
         let Some(known) = committed.at(index).or_else(|| self.log.at(index)) else {
             return false;
         };
@@ -125,7 +127,7 @@ impl Node {
     fn cut_before(&mut self, batch: &Batch) -> Accepted {
         let committed = self.file.committed.end();
         if committed.index > batch.previous.index && self.log.contains(committed) {
-            // The batch begins with records that this log has. The next link begins behind them.
+            // The batch starts with committed records that we already have. A new link will resume after them.
             return Accepted::Refused;
         }
         let fork = Fork {
@@ -142,15 +144,15 @@ impl Node {
         self.stop(Stop::LeaderLacksRecords { committed });
     }
 
-    /// Ends the log with `last`, because the disk has not accepted the records behind it. Ends the leadership of a node that
-    /// was elected for them.
+    /// Truncates the log after `last` because the later records couldn't be written to disk. If this node was elected on the
+    /// strength of those records, it steps down.
     pub fn cut(&mut self, last: RecordId) {
         self.resign(Resignation::LostRecords);
         self.end_log(last);
     }
 
-    /// Until the next [`accept`](Self::accept) or [`append`](Self::append), no follower can connect, because it would copy
-    /// the removed records from the disk.
+    /// Truncates the in-memory log after `last`. Followers can't connect until the next [`accept`](Self::accept) or
+    /// [`append`](Self::append), because they would replicate the truncated records that are still on disk.
     fn end_log(&mut self, last: RecordId) {
         self.is_cutting = true;
         self.log.cut(last);
@@ -158,23 +160,23 @@ impl Node {
         self.restore_members();
     }
 
-    /// Returns whether this node has stored all received records, and could store more.
+    /// Returns whether this node has stored every record it received and is ready for more.
     pub(super) fn is_idle(&self) -> bool {
         let has_stored_all = self.synced == self.log.end().index && self.is_saved();
         has_stored_all && self.has_log() && !self.is_cutting && self.stopped().is_none()
     }
 
-    /// Returns whether the disk may still have records that a [cut](Accepted::Cut) has removed from this node's state.
+    /// Returns whether a [truncation](Accepted::Cut) may not have reached the disk yet.
     pub fn is_cutting(&self) -> bool {
         self.is_cutting
     }
 
-    /// Returns the last record that this node knows to be committed. The log may lack it.
+    /// Returns the last record that this node knows to be committed, which may not be in its log yet.
     pub fn known_commit(&self) -> RecordId {
         self.reported_commit.max(self.file.committed.end())
     }
 
-    /// Reports that a record is committed. Has no effect unless the log has synced it.
+    /// Reports that `record` is committed. Has no effect unless this node has synced it.
     pub fn note_commit(&mut self, record: RecordId) {
         let before = self.file.committed.end();
         if record <= before || record.index > self.synced || !self.log.contains(record) {
@@ -182,7 +184,7 @@ impl Node {
         }
         let committed = &mut self.file.committed;
         committed.extend_from(&self.log, record, COMMITTED_TERMS_MAX);
-        // One write for each term is sufficient for the history. A single broker runs no task that would save the file.
+        // Saving once per term is enough for the commit history. A standalone broker has no task that would perform the save.
         if record.term != before.term && self.members().voters.len() > 1 {
             self.save();
         }
@@ -193,15 +195,15 @@ impl Node {
         self.synced
     }
 
-    /// Returns the index of the last synced record that this node shares with the current leader. 0: this node has not
-    /// received records from that leader yet.
+    /// Returns the index of the last synced record known to match the current leader's log, or 0 if that leader hasn't sent any
+    /// records yet.
     pub fn last_shared(&self) -> u64 {
         self.synced.min(self.agreed)
     }
 
     /// Reports that all records up to `index` are synced on this node.
     pub fn synced(&mut self, index: u64) {
-        // After a cut, the disk can have more records than this log for a moment.
+        // During a truncation, the disk can briefly hold more records than `self.log`.
         self.synced = index.min(self.log.end().index);
         self.acknowledge();
         self.update_commit();
@@ -212,7 +214,7 @@ impl Node {
         self.log.trim(oldest);
     }
 
-    /// Returns the history of this node's log. `None`: this node does not lead.
+    /// Returns the history of this node's log, or `None` unless it is the leader.
     pub fn history(&self) -> Option<History> {
         if !self.is_leader() {
             return None;
@@ -226,10 +228,11 @@ impl Node {
         })
     }
 
-    /// Decides to replace the log by a copy of the leader's. Returns false if the history is not that of the current leader,
-    /// or if the node has stopped.
+    /// Starts replacing the log with a full copy of the leader's. Returns false if `leader` isn't the current leader's history,
+    /// or if this node has stopped.
     ///
-    /// The caller may remove the log after the next [`Output::Save`](super::Output::Save), as [`pending_copy`](Self::pending_copy) says.
+    /// After the next [`Output::Save`](super::Output::Save), the caller may delete or quarantine the old log, as directed by
+    /// [`pending_copy`](Self::pending_copy).
     pub fn begin_copy(&mut self, leader: &History) -> bool {
         if leader.term != self.file.term || self.is_leader() || self.stopped().is_some() {
             return false;
@@ -238,14 +241,14 @@ impl Node {
             return true;
         }
         let committed = self.file.committed.end();
-        // The history cannot show the absence of a record before its oldest one.
+        // The history says nothing about records before its oldest one, so only check those within its range.
         if committed.index >= leader.records.oldest().index && !leader.contains(committed) {
             self.stop_for_lost_records();
             return false;
         }
         let old_records = self.fate_of_log(leader);
-        // A record that this node has never had was committed by a majority without it. That majority has all earlier
-        // records, too, so the cluster needs nothing of this log.
+        // If a record that we never had is committed, a majority committed it without us. That majority holds all earlier records
+        // too, so the cluster needs nothing from our log.
         let is_behind = leader.committed > committed && !self.log.contains(leader.committed);
         if is_behind && self.damage_at_start.is_none() {
             self.replace_log(old_records);
@@ -255,7 +258,7 @@ impl Node {
         true
     }
 
-    /// Returns the fate of this node's whole log, if a copy of the leader's replaces it.
+    /// Decides whether to delete or quarantine this node's log when a copy of the leader's replaces it.
     fn fate_of_log(&self, leader: &History) -> OldRecords {
         if self.last_held().is_some_and(|last| leader.contains(last)) {
             return OldRecords::Delete;
@@ -271,7 +274,7 @@ impl Node {
             };
             return fork.old_records(leader.term);
         }
-        // The fork is unknown, but not before the last known commit.
+        // We can't locate the fork, but it can't be before the last known commit.
         if is_later_era(leader.term, self.file.committed.end().term) {
             OldRecords::SetAside
         } else {
@@ -279,8 +282,8 @@ impl Node {
         }
     }
 
-    /// As [`begin_copy`](Self::begin_copy), for a log that the cluster may need but cannot use. The node counts as damaged,
-    /// because it will lack records that it has acknowledged.
+    /// Like [`begin_copy`](Self::begin_copy), but for an unusable log that may hold records the cluster needs. The node is marked
+    /// as corrupt, because it will be missing records that it acknowledged.
     pub fn abandon_log(&mut self, old_records: OldRecords) {
         self.file.merge_damage(Damage {
             last: self.last_held(),
@@ -297,7 +300,7 @@ impl Node {
         self.save();
     }
 
-    /// Returns the last record on this node's disk. `None`: the end of the log is unreadable.
+    /// Returns the last record on this node's disk, or `None` if the end of the log is unreadable.
     fn last_held(&self) -> Option<RecordId> {
         match self.damage_at_start {
             Some(damage) => damage.last,
@@ -305,18 +308,18 @@ impl Node {
         }
     }
 
-    /// Returns the fate of the old log, if the node has to copy the leader's.
+    /// Returns what to do with the old log, if this node has to copy the leader's.
     pub fn pending_copy(&self) -> Option<OldRecords> {
         self.file.pending_copy
     }
 
-    /// Reports that the old log is set aside. Begin the copy after the next [`Output::Save`](super::Output::Save).
+    /// Reports that the old log has been quarantined. Start copying after the next [`Output::Save`](super::Output::Save).
     pub fn old_log_is_set_aside(&mut self) {
         self.file.pending_copy = Some(OldRecords::Delete);
         self.save();
     }
 
-    /// Continues with a log that was repaired or copied, and with its members.
+    /// Resumes with a repaired or freshly copied log, and the membership found in it.
     pub fn open_log(&mut self, log: LogTerms, membership: Membership) {
         self.damage_at_start = None;
         self.file.pending_copy = None;
@@ -329,7 +332,7 @@ impl Node {
         self.save();
     }
 
-    /// Acknowledges the synced records that the leader has, too.
+    /// Acknowledges the synced records that match the leader's log.
     pub(super) fn acknowledge(&mut self) {
         let Role::Follower {
             leader: Some(leader),

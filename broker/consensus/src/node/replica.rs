@@ -1,48 +1,48 @@
-//! A follower, as its leader knows it (rules 2 and 3 of the specification).
+//! The leader's view of a follower (rules 2 and 3 of the specification).
 //!
-//! A process that is not proven may have forgotten a later leader. Its answers and acknowledgements therefore count neither
-//! for the lease nor for commits, unless the election of this leader needed its vote.
+//! An unproven process may have forgotten about a newer leader. Its heartbeat responses and acknowledgements therefore don't
+//! count towards the lease or commits, unless this leader needed its vote to win.
 
 use core::time::Duration;
 
 use crate::message::{ProcessId, Standing};
 use crate::node_id::NodeId;
 
-/// The state of another node's log, as its leader knows it.
+/// The leader's view of one follower's replication progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replica {
-    /// The node.
+    /// The follower's id.
     pub node: NodeId,
-    /// Index of the last record that the node has acknowledged in this term, and still has.
+    /// Index of the last record that the follower acknowledged in this term and still holds (Raft's `matchIndex`).
     pub synced: u64,
     /// Time at which the node acknowledged `synced`.
     pub synced_at: Duration,
-    /// Index of the last record whose acknowledgement counts for commits.
+    /// The highest acknowledged index that counts towards commits.
     pub(super) counted: u64,
-    /// Number of the node's last link.
+    /// The number of the follower's latest replication link.
     pub(super) link: u64,
-    /// The process at the other end of that link.
+    /// The follower process on the latest link.
     linked: Option<LinkedProcess>,
     /// The last process that is known to be proven.
     pub(super) proven: Option<ProcessId>,
-    /// The process whose vote the election needed.
+    /// The follower process whose vote this leader needed to win.
     pub(super) elector: Option<ProcessId>,
-    /// The process that has answered the newest heartbeat.
+    /// The process that responded to the most recent heartbeat.
     pub answering: Option<ProcessId>,
-    /// Running time of the last heartbeat that the node answered, or else of the first one.
+    /// When the last answered heartbeat was sent, or else the first heartbeat, in running time.
     pub(super) silent_since: Duration,
-    /// Time at which the leader sent the last heartbeat that the node answered.
+    /// When the last answered heartbeat was sent, in real time.
     pub(super) answered: Option<Duration>,
-    /// The same time for answers that count for the lease.
+    /// Like `answered`, but only for responses that count towards the lease.
     pub(super) leased: Option<Duration>,
-    /// Running time since which the node lacks records and waits for them, without receiving any.
+    /// Since when the follower has been behind and idle without receiving any records, in running time.
     pub(super) starves_since: Option<Duration>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct LinkedProcess {
     process: ProcessId,
-    /// Index of the first record that the leader wrote after it had met the process.
+    /// Index of the first record written after this process connected. Committing it, once acknowledged, proves the process.
     proof: u64,
 }
 
@@ -65,20 +65,19 @@ impl Replica {
         }
     }
 
-    /// Returns whether the node's current process is proven, so that it counts for majorities.
+    /// Returns whether the follower's current process is proven, and so counts towards majorities.
     pub fn is_proven(&self) -> bool {
         self.proven.is_some() && self.proven == self.answering
     }
 
-    /// Starts a link to a process whose log is equal to the leader's up to `common`. `next`: the index of the leader's next
-    /// record.
+    /// Opens a link to a process whose log matches the leader's up to `common`. `next` is the index of the leader's next record.
     pub(super) fn connect(&mut self, process: ProcessId, link: u64, common: u64, next: u64) {
         self.link = link;
-        // Earlier acknowledgements keep counting. A process that has lost these records cannot vote as a proven one before it
-        // has them again.
+        // Leave `counted` alone: earlier acknowledgements still count. A process that lost those records can't vote as proven
+        // until it has them again.
         self.synced = self.synced.min(common);
         if self.linked.is_none_or(|linked| linked.process != process) {
-            // The volume of a new process can be an old copy, so only a record that is written from now on proves it.
+            // A new process may be running on a stale volume, so only a record written from now on can prove it.
             self.synced = 0;
             self.linked = Some(LinkedProcess {
                 process,
@@ -87,9 +86,9 @@ impl Replica {
         }
     }
 
-    /// Notes the answer to the heartbeat that the leader has `sent` at this time.
+    /// Records the response to the heartbeat that was sent at time `sent`.
     pub(super) fn answer(&mut self, sent: Duration, process: ProcessId, standing: Standing) {
-        // A delayed answer must neither shorten the lease nor bring back an earlier process.
+        // Ignore a delayed response, which would shorten the lease or bring back an earlier process.
         if self.answered.is_some_and(|answered| sent < answered) {
             return;
         }
@@ -110,7 +109,7 @@ impl Replica {
         self.count();
     }
 
-    /// Notes an acknowledgement on the current link.
+    /// Records an acknowledgement received on the current link.
     pub(super) fn acknowledge(&mut self, index: u64, now: Duration) {
         if index > self.synced {
             self.synced = index;
@@ -120,7 +119,7 @@ impl Replica {
         }
     }
 
-    /// Returns the index of the record that the linked process needs for its proof. `None`: it needs none.
+    /// Returns the index that must commit to prove the connected process, or `None` if no process is waiting for that.
     pub(super) fn awaited_proof(&self) -> Option<u64> {
         let linked = self.linked?;
         if self.proven == Some(linked.process) {
@@ -129,12 +128,12 @@ impl Replica {
         Some(linked.proof)
     }
 
-    /// Notes the last committed record. Returns true if this proves the linked process.
+    /// Checks the new commit index, and returns true if it has just proven the connected process.
     pub(super) fn prove(&mut self, committed: u64) -> bool {
         let Some(proof) = self.awaited_proof() else {
             return false;
         };
-        // The acknowledgement alone is no proof, because this leader may be deposed. Only the commit shows that it was not.
+        // An acknowledgement isn't enough, because this leader may have been deposed. Only a commit rules that out.
         if committed < proof || self.synced < proof {
             return false;
         }
@@ -143,7 +142,7 @@ impl Replica {
         true
     }
 
-    /// Lets the acknowledged records count for commits, if they are from a trusted process (rule 2).
+    /// Counts the acknowledged records towards commits, provided that the process is trusted (rule 2 of the specification).
     fn count(&mut self) {
         if self.linked.is_some_and(|it| self.is_trusted(it.process)) {
             self.counted = self.counted.max(self.synced);

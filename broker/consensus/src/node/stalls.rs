@@ -1,7 +1,8 @@
-//! Tells the stalls of this process from the silence of other nodes.
+//! Distinguishes a pause of this process from other nodes being unresponsive.
 //!
-//! A process that stands still receives no messages. So it measures the silence of others in *running time*, which omits its
-//! own stalls. Leases and the promise not to vote use the real time, because the other nodes may have continued.
+//! A paused process receives no messages, and shouldn't blame its peers for that. Peer timeouts are therefore measured in
+//! *running time*, which excludes this process's own stalls. Leases and the promise not to vote use real time, because the other
+//! nodes may have kept running.
 
 use core::time::Duration;
 
@@ -9,23 +10,23 @@ use super::Node;
 use crate::event::Event;
 use crate::timing::HEARTBEAT;
 
-/// Time without a tick after which the running time stops. Ticks are due every [`HEARTBEAT`].
+/// Running time stops advancing after this long without a tick. Ticks are due every [`HEARTBEAT`].
 const TICK_GAP_MAX: Duration = Duration::from_millis(500);
 
-/// The sums of all interruptions since the start of a node.
+/// The total length of interruptions since the node started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stalls {
-    /// The sum of all [`Event::Stalled`].
+    /// Total time for which this process was stalled, as reported by [`Event::Stalled`].
     pub own: Duration,
-    /// Time between the ends of a leader's leases and their renewals.
+    /// Total time between this leader's lease expiring and being renewed.
     pub without_lease: Duration,
 }
 
-/// Converts between the real time and the running time.
+/// Converts between real time and running time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RunningClock {
     ticked_at: Duration,
-    /// The difference of both times at the last tick.
+    /// How far running time lagged behind real time at the last tick.
     omitted: Duration,
 }
 
@@ -37,14 +38,14 @@ impl RunningClock {
         }
     }
 
-    /// Returns the running time of a moment. For a moment before the last stall, the result is too early.
+    /// Converts real time to running time. The result is too early for times before the last stall.
     pub(super) fn running(&self, real: Duration) -> Duration {
-        // After a stall, other calls can come before the next tick.
+        // After a stall, other calls can arrive before the tick that detects it.
         let limited = real.min(self.ticked_at + TICK_GAP_MAX);
         limited.saturating_sub(self.omitted)
     }
 
-    /// Returns the moment at which the running time reaches a value, unless the process stalls again.
+    /// Converts running time to real time, assuming no further stalls.
     pub(super) fn real(&self, running: Duration) -> Duration {
         running + self.omitted
     }
@@ -53,7 +54,7 @@ impl RunningClock {
         self.ticked_at + HEARTBEAT
     }
 
-    /// Notes that the process runs. Returns the delay of this tick, if it counts as a stall.
+    /// Records a tick. Returns how late it was, if that is long enough to count as a stall.
     pub(super) fn tick(&mut self, now: Duration) -> Option<Duration> {
         let gap = now.saturating_sub(self.ticked_at);
         self.ticked_at = now;
@@ -63,12 +64,12 @@ impl RunningClock {
 }
 
 impl Node {
-    /// Returns the time `now` without the stalls of this process.
+    /// Converts `now` to running time, which excludes the time for which this process was stalled.
     pub fn running_time(&self, now: Duration) -> Duration {
         self.clock.running(now)
     }
 
-    /// Returns the sums of all interruptions.
+    /// Returns the total length of interruptions so far.
     pub fn stalls(&self) -> Stalls {
         self.stalls
     }

@@ -1,7 +1,7 @@
-//! The trust in this node's volume (rule 3 of the specification).
+//! Tracks whether this node's volume can be trusted (rule 3 of the specification).
 //!
-//! No node can see that its volume is an old copy. So each process starts unproven. It is *proven* when it has a committed
-//! record that the leader wrote after the start of the process.
+//! A node can't tell whether its volume was restored from an old snapshot, so every process starts unproven. It becomes *proven*
+//! once it holds a committed record that the leader wrote after the process started.
 
 use super::{Node, Role};
 use crate::event::{Event, Resignation, Stop};
@@ -10,23 +10,23 @@ use crate::member_file::{Damage, OldRecords};
 use crate::message::{Standing, Support};
 use crate::node_id::NodeId;
 
-/// The state of a proven process, for the program that replaces it in the same process. The volume stays mounted meanwhile,
-/// so it cannot become an old copy.
+/// Carries a process's proven status across a re-exec of the broker. That is safe because the volume stays mounted, so it can't
+/// have been swapped for a stale one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Proof {
     /// The id of the node.
     pub node: NodeId,
-    /// The term of the last synced record, and its index.
+    /// The last synced record.
     pub synced: RecordId,
 }
 
 impl Node {
-    /// Returns whether this process has all records that the node has ever acknowledged.
+    /// Returns whether this process is *proven*: known to hold every record that the node has ever acknowledged.
     pub fn is_proven(&self) -> bool {
         self.is_proven
     }
 
-    /// Returns whether the volume comes from another [location](super::Start::location), and this process is not proven yet.
+    /// Returns whether the volume came from another [location](super::Start::location) and hasn't been proven at this one yet.
     pub fn has_moved(&self) -> bool {
         self.location.is_some() && self.location != self.file.location
     }
@@ -41,7 +41,7 @@ impl Node {
         }
     }
 
-    /// Returns the value for [`Start::proof`](super::Start::proof). `None`: this process is not proven.
+    /// Returns the value to pass as [`Start::proof`](super::Start::proof) after a re-exec, or `None` if this process is unproven.
     pub fn proof(&self) -> Option<Proof> {
         if !self.is_proven {
             return None;
@@ -52,7 +52,7 @@ impl Node {
         })
     }
 
-    /// Returns the damage that this node has detected, until it is repaired or the process is proven.
+    /// Returns any corruption that this node has detected. It clears once the log is repaired or the process is proven.
     pub fn damage(&self) -> Option<Damage> {
         match (self.file.damage, self.damage_at_start) {
             (Some(earlier), Some(new)) => Some(earlier.and(new)),
@@ -60,12 +60,12 @@ impl Node {
         }
     }
 
-    /// Returns whether the log is open and complete. Otherwise the node neither leads nor acknowledges records.
+    /// Returns whether the log is open and complete. Until it is, the node can't lead or acknowledge records.
     pub fn has_log(&self) -> bool {
         self.damage_at_start.is_none() && self.file.pending_copy.is_none()
     }
 
-    /// Returns the reason why this node takes no part in its cluster until a person decides.
+    /// Returns why this node has stopped participating in the cluster, if it has.
     pub fn stopped(&self) -> Option<Stop> {
         if let Some(generation) = self.file.later_generation {
             return Some(Stop::Superseded { generation });
@@ -76,14 +76,14 @@ impl Node {
         self.stop
     }
 
-    /// Returns whether this node ignores all messages. A node that has stopped for lost records still answers heartbeats, so
-    /// that the leader can report its problem.
+    /// Returns whether this node ignores all messages. That excludes a node that stopped because of lost records, which still
+    /// responds to heartbeats so that the leader can report the issue.
     pub(super) fn has_left(&self) -> bool {
         self.file.later_generation.is_some() || self.file.needs_new_id
     }
 
-    /// Reports that another node belongs to this generation of the cluster. If it is a later one, a person has continued the
-    /// cluster without this node, which stops for good.
+    /// Reports another node's cluster generation. A newer generation means that the cluster was force-recovered without this
+    /// node, which then stops permanently.
     pub fn found_generation(&mut self, generation: u64) {
         if generation > self.file.generation && self.file.later_generation.is_none() {
             self.file.later_generation = Some(generation);
@@ -91,8 +91,8 @@ impl Node {
         }
     }
 
-    /// Gives up the id of this node, because another running node has it, too. The node joins with a new id after its next
-    /// start, and then replaces its log as `old_records` says.
+    /// Gives up this node's id because another running node has the same one. On the next start, the node rejoins under a new id
+    /// and handles its old log as `old_records` specifies.
     pub fn give_up_id(&mut self, old_records: OldRecords) {
         if !self.has_left() {
             self.file.pending_copy.get_or_insert(old_records);
@@ -101,7 +101,7 @@ impl Node {
         }
     }
 
-    /// Ends all votes and acknowledgements of this process.
+    /// Stops this process from voting or acknowledging records.
     pub(super) fn stop(&mut self, reason: Stop) {
         self.stop = Some(reason);
         self.is_proven = false;
@@ -109,17 +109,17 @@ impl Node {
             self.resign(Resignation::Stopped);
         }
         self.report(Event::Stopped(reason));
-        // With the known commits, the next process stops again.
+        // Persist the known commits, so that the node stops again after a restart.
         self.save();
     }
 
-    /// Accepts the proof of the program that ran in this process before, if the log still has its records.
+    /// Takes over the proven status from before a re-exec, provided that the log hasn't lost any records since.
     pub(super) fn inherit(&mut self, proof: Proof) {
         let is_intact = self.has_log() && self.damage().is_none() && self.stopped().is_none();
         self.is_proven = is_intact && proof.node == self.id() && self.log.end() >= proof.synced;
     }
 
-    /// Notes that this process has a committed record that is newer than the process.
+    /// Marks this process as proven. Call this once it holds a committed record that was written after it started.
     pub(super) fn become_proven(&mut self) {
         if self.is_proven || !self.has_log() || self.stopped().is_some() {
             return;
@@ -135,7 +135,7 @@ impl Node {
         }
     }
 
-    /// Continues with the records that the log has, because no other node could supply lost ones.
+    /// Accepts the log as it is and clears any corruption, because there is no other node to recover lost records from.
     pub(super) fn accept_own_log(&mut self) {
         self.file.damage = None;
         if self.log.end() < self.file.committed.end() {
@@ -143,7 +143,7 @@ impl Node {
         }
     }
 
-    /// Notes damage if the log ends before a committed record that it has had.
+    /// Marks the log as corrupt if it ends before a committed record that it used to hold.
     pub(super) fn compare_log_with_commits(&mut self) {
         let end = self.log.end();
         let committed = self.file.committed.end();
@@ -153,7 +153,7 @@ impl Node {
         }
     }
 
-    /// Returns the weight of this node's vote for a candidate whose log ends with `end`.
+    /// Returns the [`Support`] that this node can give a candidate whose log ends at `end`.
     pub(super) fn support(&self, end: RecordId) -> Support {
         let damage = self.damage();
         let knows_newer_log = self
@@ -167,13 +167,13 @@ impl Node {
         }
     }
 
-    /// Returns whether this node knows that a log which ends with `end` lacks none of the records that it has lost.
+    /// Returns whether a log ending at `end` is known to cover every record that this node has lost.
     fn has_compared(&self, end: RecordId) -> bool {
         let Some(damage) = self.damage() else {
             return true;
         };
         let Some(last) = damage.last else {
-            // The end of the log is lost, so the node may have had any record.
+            // We don't know where our log ended, so we may have lost any record.
             return false;
         };
         last <= end

@@ -1,4 +1,4 @@
-//! Finds the rule that keeps a node from electing a leader.
+//! Works out which safety rule is blocking an election.
 
 use alloc::vec::Vec;
 
@@ -6,7 +6,7 @@ use super::{Listed, Node, Role};
 use crate::event::{Wait, WaitReason};
 
 impl Node {
-    /// Returns what this node waits for. `None`: it has a leader, or no rule beyond a majority prevents an election.
+    /// Returns what is blocking an election. Returns `None` if there is a leader, or if all that's missing is a majority.
     pub fn waits_for(&self) -> Option<Wait> {
         let mut absent = Vec::new();
         for (address, answer) in &self.listed {

@@ -8,7 +8,7 @@ use super::{EntryError, Publish, take_u32};
 use crate::identity::QueueId;
 use crate::location::Place;
 
-/// Bytes of a [`Reference`] in a compaction record.
+/// Encoded size of a [`Reference`] in bytes.
 pub const REFERENCE_LEN: usize = 12;
 
 /// Identifies a logged message, independent of its location in the log.
@@ -25,14 +25,14 @@ pub struct Reference {
 pub struct MovedMessage<'a> {
     /// References from queues to the message.
     pub references: &'a [Reference],
-    /// The place from which `command` was read.
+    /// Where `command` was read from.
     pub from: Place,
     /// The publish command.
     pub command: &'a [u8],
 }
 
-/// The references of a compaction record with the ranges of their messages in its payload, ascending. All shards
-/// [apply](crate::queue::Shard::move_messages) the same value.
+/// A decoded compaction record: each reference, in ascending order, with the payload range of its
+/// message. Decoded once and [applied](crate::queue::Shard::move_messages) by every shard.
 #[derive(Debug)]
 pub struct Moves(pub(crate) Vec<(Reference, Range<u32>)>);
 
@@ -51,9 +51,10 @@ impl Moves {
     }
 }
 
-/// Encodes a compaction record, for [`place_compaction`](super::place_compaction).
+/// Encodes a compaction record, to be passed to [`place_compaction`](super::place_compaction).
 ///
-/// A command that fails its check at the old location also fails it at the new one.
+/// Corruption is never masked: a command that fails its checksum at the old location also fails it
+/// at the new one.
 pub fn encode_compaction<'a>(
     moved: impl ExactSizeIterator<Item = MovedMessage<'a>>,
     out: &mut Vec<u8>,

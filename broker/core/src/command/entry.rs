@@ -1,4 +1,7 @@
-//! An entry on its way from a shard to the log.
+//! Builds log entries and prepares them for writing.
+//!
+//! A shard fills an [`Entry`]. [`Entry::seal`] fixes its order in the message log, and
+//! [`SealedEntry::place`] produces the final bytes once the location is known.
 
 use alloc::vec::Vec;
 
@@ -13,23 +16,23 @@ use crate::location::Place;
 pub struct Entry {
     header: EntryHeader,
     parts: Vec<Part>,
-    /// Bytes of the header and the parts.
+    /// Total size of the header and parts in bytes.
     len: usize,
 }
 
-/// Consecutive commands. Either all of them are publishes, or none.
+/// A run of commands that contains either only publishes or none.
 #[derive(Debug, Clone)]
 struct Part {
     commands: Bytes,
-    /// The messages of the links in `commands`, in order.
+    /// The messages that the links in `commands` refer to, in order.
     linked: Vec<SharedMessage>,
 }
 
-/// An entry whose position in the order of the log is fixed.
+/// An entry whose order in the message log has been fixed.
 #[derive(Debug)]
 pub struct SealedEntry {
     entry: Entry,
-    /// Linked messages that no earlier entry contains. They follow the commands.
+    /// Linked messages that no earlier entry stores. They are written after the commands.
     stored: Vec<SharedMessage>,
 }
 
@@ -65,8 +68,8 @@ impl Entry {
         self.len + unclaimed.map(SharedMessage::size).sum::<usize>()
     }
 
-    /// Adds the linked messages that no other entry stores. The log must append all sealed entries, of all shards, in
-    /// the order of these calls.
+    /// Seals the entry, making it responsible for storing any linked messages that no other entry
+    /// stores yet. Entries from all shards must be appended in the order they were sealed.
     pub fn seal(self) -> SealedEntry {
         let stored = self.linked().filter(|message| message.claim());
         SealedEntry {
@@ -92,7 +95,11 @@ impl SealedEntry {
         &self.stored
     }
 
-    /// Returns the payload that the log writes at `at`. Each message gets the time of the entry as its time of arrival.
+    /// Returns the payload to write at `at`. The entry's timestamp becomes the arrival time of each
+    /// message.
+    ///
+    /// # Panics
+    /// If a linked message is stored by an earlier sealed entry that hasn't been placed yet.
     ///
     /// # Panics
     /// An entry that was sealed earlier and stores a linked message has not been placed.
@@ -123,7 +130,7 @@ impl SealedEntry {
 }
 
 impl Part {
-    /// Returns the commands with the location of each linked message.
+    /// Returns the commands with the locations in their links filled in.
     fn with_locations(&self) -> Bytes {
         if self.linked.is_empty() {
             return self.commands.clone();

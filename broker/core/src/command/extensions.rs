@@ -1,13 +1,13 @@
-//! Further parts of a message, each with a tag and a length.
+//! Optional tag-length-value fields attached to a message.
 
 use alloc::vec::Vec;
 
 use crate::encoding::{put_varint, take_varint};
 
-/// A part of a message that queues store without reading it.
+/// Extra data that queues store with a message without interpreting it.
 ///
-/// The broker keeps extensions with unknown tags, also in dead letters. A new tag therefore needs no
-/// new [machine version](super::MACHINE_VERSION).
+/// Unknown tags are preserved, even through dead-lettering, so adding a tag doesn't require a new
+/// [machine version](super::MACHINE_VERSION).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Extension<'a> {
     /// Meaning of the value.
@@ -17,14 +17,14 @@ pub struct Extension<'a> {
 }
 
 impl Extension<'_> {
-    /// Tag of the properties that a client of AMQP 1.0 has published, in the encoding of that protocol.
+    /// Tag for properties published by an AMQP 1.0 client, in their original encoding.
     pub const AMQP_1_0_PROPERTIES: u64 = 1;
-    /// Tag of the properties that a client of MQTT has published.
+    /// Tag for properties published by an MQTT client.
     pub const MQTT_PROPERTIES: u64 = 2;
-    /// Tag of the headers that a client of STOMP has published.
+    /// Tag for headers published by a STOMP client.
     pub const STOMP_HEADERS: u64 = 3;
-    /// Tag of a message that a client may have received before it was moved, restored or dead-lettered to this queue. It has
-    /// no value.
+    /// Tag marking a message that may already have been delivered before it was moved, restored or
+    /// dead-lettered to this queue. Its value is empty.
     pub const REDELIVERED: u64 = 4;
 
     /// Appends the extension to a list for [`Extensions::new`].
@@ -35,7 +35,7 @@ impl Extension<'_> {
     }
 }
 
-/// The encoded extensions of a message. The iterator ends before an incomplete one.
+/// A message's encoded extensions. Iteration stops at the first truncated one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Extensions<'a>(&'a [u8]);
 
@@ -69,7 +69,7 @@ impl<'a> Extensions<'a> {
         self.list().any(|it| it.tag == Extension::REDELIVERED)
     }
 
-    /// Returns the encoding of this list with [`Extension::REDELIVERED`].
+    /// Returns the encoded list, adding [`Extension::REDELIVERED`] if it is missing.
     pub(crate) fn with_redelivered(&self) -> Vec<u8> {
         if self.is_redelivered() {
             self.0.to_vec()
@@ -78,7 +78,7 @@ impl<'a> Extensions<'a> {
         }
     }
 
-    /// Appends the length of the list, and the list.
+    /// Appends the list with a length prefix.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         put_varint(self.0.len() as u64, out);
         out.extend_from_slice(self.0);

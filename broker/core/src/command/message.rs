@@ -1,4 +1,4 @@
-//! A message with the encoded header of its publisher.
+//! The in-memory form of a message, which keeps the content header as the publisher encoded it.
 
 use alloc::borrow::Cow;
 use alloc::string::String;
@@ -10,15 +10,15 @@ use crate::encoding::bit_if;
 use crate::limits::DEAD_LETTER_DOUBLINGS;
 use crate::location::Place;
 
-/// A routed message. One shared buffer contains the extensions if there are any, the exchange name, routing key,
-/// payload of the content header, and body.
+/// A routed message. A single reference-counted buffer holds the extensions (if any), exchange
+/// name, routing key, content header payload and body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
     bytes: Bytes,
     exchange_len: u8,
     routing_key_len: u16,
-    /// [`DEAD_LETTER`], [`EXTENSIONS`], [`SHARED`] and [`DOUBLINGS`] share a byte, because queues keep each transient message in
-    /// this form.
+    /// [`DEAD_LETTER`], [`EXTENSIONS`], [`SHARED`] and [`DOUBLINGS`], packed into one byte because
+    /// queues hold a `Message` for every transient message.
     marks: u8,
     header_len: u32,
 }
@@ -33,21 +33,23 @@ const DOUBLINGS: u8 = SHARED - 1;
 const _: () = assert!(DEAD_LETTER_DOUBLINGS < DOUBLINGS);
 
 impl Message {
-    /// Creates the message of a publish command (see [`crate::command`]) that is not from the log, without copying it.
+    /// Extracts the message from a publish command (see [`crate::command`]) that did not come from
+    /// the message log, without copying.
     ///
     /// # Errors
-    /// `command` does not match its checksum, is not exactly one publish command with a message, or the name of
-    /// its exchange is not UTF-8.
+    /// Fails if the checksum doesn't match, if `command` isn't exactly one publish containing a
+    /// message, or if the exchange name isn't UTF-8.
     pub fn from_publish(command: Bytes) -> Result<Self, EntryError> {
         let publish = Publish::decode(&command)?;
         publish.check_unplaced()?;
         Self::of_whole(&command, &publish)
     }
 
-    /// Creates the message of the publish command that was read from the log at `at`, without copying it.
+    /// Extracts the message from a publish command read from the message log at `at`, without
+    /// copying.
     ///
     /// # Errors
-    /// As [`Self::from_publish`], and if the log wrote `command` at another place.
+    /// Fails like [`Self::from_publish`], and also if `command` was written for a different place.
     pub fn from_log(command: &Bytes, at: impl Into<Place>) -> Result<Self, EntryError> {
         let publish = Publish::decode(command)?;
         publish.check_at(at)?;
@@ -62,8 +64,8 @@ impl Message {
         Ok(Self::within(command, 0, publish))
     }
 
-    /// Creates the message of the publish at offset `from` of `commands`. The name of its exchange
-    /// was checked before.
+    /// Extracts the message from the publish at offset `from` in `commands`. The exchange name must
+    /// already have been validated.
     pub(crate) fn within(commands: &Bytes, from: usize, publish: &Publish<'_>) -> Self {
         let message = publish.message();
         Self {
@@ -77,18 +79,20 @@ impl Message {
         }
     }
 
-    /// Marks the message as one whose buffer several queues share, and no other message.
+    /// Marks the buffer as holding only this message and being shared between queues.
     pub(crate) fn shared(mut self) -> Self {
         self.marks |= SHARED;
         self
     }
 
-    /// Returns true if the message has a buffer of its own that several queues share. A copy would only need more memory.
+    /// Returns true if the message has a dedicated buffer shared between queues, so copying it
+    /// would only waste memory.
     pub fn is_shared(&self) -> bool {
         self.marks & SHARED != 0
     }
 
-    /// Returns the message with its bytes in the front part of `bytes`, and advances `bytes`.
+    /// Returns this message backed by the copy at the front of `bytes`, and advances `bytes` past
+    /// it.
     pub(crate) fn moved_to(&self, bytes: &mut Bytes) -> Self {
         Self {
             bytes: bytes.split_to(self.bytes.len()),
@@ -96,12 +100,13 @@ impl Message {
         }
     }
 
-    /// Returns whether another value refers to the buffer of this message.
+    /// Returns whether anything else references this message's buffer.
     pub fn has_clones(&self) -> bool {
         !self.bytes.is_unique()
     }
 
-    /// Returns all that [`Self::from_layout`] needs besides [`Self::as_bytes`]. The format is valid only in this process.
+    /// Returns the metadata that [`Self::from_layout`] needs to rebuild the message from
+    /// [`Self::as_bytes`]. The format is only valid within this process.
     pub fn layout(&self) -> [u8; 8] {
         let [k0, k1] = self.routing_key_len.to_le_bytes();
         let [h0, h1, h2, h3] = self.header_len.to_le_bytes();
@@ -117,7 +122,8 @@ impl Message {
         ]
     }
 
-    /// Restores a message from its [layout](Self::layout) and its bytes. Returns `None` if they do not fit together.
+    /// Rebuilds a message from its [layout](Self::layout) and bytes. Returns `None` if the two are
+    /// inconsistent.
     pub fn from_layout(layout: [u8; 8], bytes: Bytes) -> Option<Self> {
         let [marks, exchange_len, k0, k1, header_len @ ..] = layout;
         let message = Self {
@@ -138,17 +144,17 @@ impl Message {
 
     /// Exchange to which the message was published.
     pub fn exchange(&self) -> &str {
-        // The session or the log reader has checked the name.
+        // Already validated by the session or the log reader.
         core::str::from_utf8(&self.parts()[..usize::from(self.exchange_len)]).unwrap_or_default()
     }
 
-    /// Routing key of the publish. May be invalid UTF-8, and has up to 65,535 bytes.
+    /// The routing key, which can be up to 65,535 bytes long and need not be valid UTF-8.
     pub fn routing_key(&self) -> &[u8] {
         &self.parts()[usize::from(self.exchange_len)..self.names_len()]
     }
 
-    /// Routing key for a frame of AMQP 0-9-1, which has room for 255 bytes. A longer key is cut there, or before a
-    /// character of UTF-8 that does not fit.
+    /// The routing key truncated to the 255 bytes that AMQP 0-9-1 allows. A UTF-8 key is truncated
+    /// at a character boundary.
     #[inline]
     pub fn short_routing_key(&self) -> &[u8] {
         short_key(self.routing_key())
@@ -165,21 +171,21 @@ impl Message {
         &self.parts()[self.names_len() + self.header_len as usize..]
     }
 
-    /// Returns true for a dead letter, whose header `x-death` the broker wrote.
+    /// Returns true if the broker dead-lettered this message and wrote its `x-death` header.
     pub fn is_dead_letter(&self) -> bool {
         self.marks & DEAD_LETTER != 0
     }
 
-    /// Further parts of the message, such as its properties in another protocol's format.
+    /// Extra data, such as the message's properties in another protocol's format.
     pub fn extensions(&self) -> Extensions<'_> {
         if self.marks & EXTENSIONS == 0 {
             return Extensions::default();
         }
-        // `Publish::decode` has checked their length.
+        // `Publish::decode` has already validated the length.
         Extensions::decode(&mut &self.bytes[..]).unwrap_or_default()
     }
 
-    /// Binary logarithm of the number of copies that dead-lettering has made of the message.
+    /// Base-2 logarithm of the number of copies that dead-lettering has made of the message.
     pub(crate) fn doublings(&self) -> u8 {
         self.marks & DOUBLINGS
     }
@@ -189,7 +195,7 @@ impl Message {
         self.bytes.len()
     }
 
-    /// Returns the bytes behind the extensions.
+    /// Returns the bytes after the extensions.
     #[inline]
     fn parts(&self) -> &[u8] {
         let mut parts = &self.bytes[..];
@@ -211,15 +217,16 @@ pub(crate) fn short_key(key: &[u8]) -> &[u8] {
     if key.len() <= max {
         return key;
     }
-    // Clients decode the key as text, and some fail at an incomplete character.
+    // Clients decode the key as text, and some fail on a truncated character.
     let len = core::str::from_utf8(key).map_or(max, |text| text.floor_char_boundary(max));
     &key[..len]
 }
 
-/// Returns a routing key as the text that bindings, hashes and permissions use.
+/// Converts a routing key to the string used for bindings, hashing and permission checks.
 ///
-/// Each byte of invalid UTF-8 becomes its own character of a private use area, from U+100080 to U+1000FF. Binary keys
-/// therefore have different hashes.
+/// # Errors
+/// ach invalid UTF-8 byte maps to a distinct private-use character (U+100080 to U+1000FF), so
+/// different binary keys still hash differently.
 #[inline]
 pub(crate) fn routing_text(key: &[u8]) -> Cow<'_, str> {
     core::str::from_utf8(key).map_or_else(|_| Cow::Owned(escape_invalid(key)), Cow::Borrowed)

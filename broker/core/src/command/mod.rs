@@ -27,7 +27,7 @@
 //! postpone   15 u8 | queue u32 | milliseconds varint
 //! ```
 //!
-//! Each bit of the byte `attributes` marks an attribute that follows, in this order:
+//! Each bit of the `attributes` byte flags an optional attribute. They follow in this order:
 //!
 //! | Bit | Attribute | Encoding |
 //! | --- | --- | --- |
@@ -46,45 +46,48 @@
 //! | 1 | The [extensions](Extension) are present. |
 //! | 2 | A [link](Link) replaces the message. Of the lengths, only `body_len` is not 0. |
 //!
-//! A varint is LEB128 with at most ten bytes. Bit 0 of an entry's `flags` marks the first entry of an epoch,
-//! the term of one leader.
+//! Varints are LEB128, at most ten bytes long. Bit 0 of an entry's `flags` marks the first entry of
+//! an epoch (one leader's term).
 //!
 //! # Messages
 //!
-//! The session that receives a publish encodes it.
-//! A routing key has up to 65,535 bytes. The content header has the format of AMQP 0-9-1, and properties in
-//! another format are an extension.
+//! A publish is encoded by the session that receives it. Routing keys can be up to 65,535 bytes
+//! long. The content header is always in AMQP 0-9-1 format; properties from other protocols are
+//! stored as extensions.
 //!
-//! The log is the only place of a logged message; queues store its location. A publish without queues and without a
-//! number only stores its message. A link adds a stored message to queues of any shard, which store the
-//! location in the link. A [message for several queues](SharedMessage) takes this form, unless it is
-//! [short](crate::limits::COPIED_MESSAGE_BYTES).
+//! A logged message lives only in the message log, and queues just hold its location. A publish
+//! with no queues and no number stores a message without enqueuing it. A link then adds that
+//! message to queues in any shard. [Messages routed to several queues](SharedMessage) are stored
+//! this way unless they are [short](crate::limits::COPIED_MESSAGE_BYTES).
 //!
 //! # Checksums
 //!
-//! The checksum of a record covers all its messages, so each message has one of its own:
+//! Messages are read individually, but a record's checksum covers the whole record, so each message
+//! also carries its own:
 //!
 //! 1. The session computes the CRC-32 of all bytes of the command before the trailer.
-//! 2. When the log appends the entry, [`SealedEntry::place`] sets the time of arrival. It combines the CRC with that time,
-//!    and with the [place](crate::Place) of the command: its segment, its offset and the log's stamp.
-//! 3. A reader [checks](Publish::check_at) the command with the location that its queue has stored, and the stamp that
-//!    the log knows for it.
+//! 2. When the entry is appended, [`SealedEntry::place`] sets the arrival time and mixes it into
+//!    the CRC, along with the command's [place](crate::Place): its segment, offset and stamp.
+//! 3. A reader [verifies](Publish::check_at) the command against the location stored in the queue
+//!    and the log's stamp for that location.
 //!
-//! So a message is verified from its publisher to its consumer, and an intact message at another place counts as damage.
-//! So does one that a former leader or another cluster has written to the same location.
-//! Followers, backups and restores have the same bytes at the same locations.
+//! This verifies messages end to end, from publisher to consumer. An intact message in the wrong
+//! place counts as corrupt, as does one that a former leader or another cluster wrote to the same
+//! location. Followers, backups and restores all keep the same bytes at the same locations.
 //!
 //! # Compaction
 //!
-//! Compaction copies live messages into a record of their own, to empty their segment or to put them side by side:
+//! Compaction copies live messages into a dedicated record, either to free their segment or to make
+//! them contiguous:
 //!
 //! ```text
 //! compaction messages u32, then the messages
 //! message    references u32 | references × (queue u32 | sequence u64) | publish command
 //! ```
 //!
-//! Only the checksum of a command changes: the new location replaces the old one in it. The record has the tag of
-//! shard 0, which has no queues. All other shards apply it, because its references belong to any of them.
+//! Commands are copied unchanged, except that their checksums are rebound to the new location. The
+//! record is tagged as shard 0, which has no queues, but every other shard applies it because the
+//! references can belong to any of them.
 
 mod compaction;
 mod entry;
@@ -116,7 +119,7 @@ pub use shared::{PendingLinks, SharedMessage};
 /// Version of the entry format and of its semantics. A node refuses entries of other versions.
 pub const MACHINE_VERSION: u16 = 10;
 
-/// Bytes of an entry before its first command.
+/// Size of the entry header in bytes.
 pub(crate) const ENTRY_HEADER_LEN: usize = 24;
 const FLAG_EPOCH_START: u16 = 1;
 const PUBLISH: u8 = 1;
@@ -135,7 +138,8 @@ const CLAIM_WINDOW: u8 = 13;
 const CONTINUE_CLAIMANT: u8 = 14;
 const POSTPONE_EXPIRY: u8 = 15;
 
-/// Names the binary that can read data of version `written` if this binary reads version `read`.
+/// Describes, for error messages, which binary can read version `written`, given that this one
+/// reads version `read`.
 pub(crate) fn binary_for_version<V: Ord>(written: V, read: V) -> &'static str {
     if written > read {
         "a newer warren"
@@ -144,8 +148,8 @@ pub(crate) fn binary_for_version<V: Ord>(written: V, read: V) -> &'static str {
     }
 }
 
-/// A log entry cannot be decoded. Its checksum was correct, so another version wrote the entry, or
-/// the broker has a bug.
+/// Why a log entry could not be decoded. The record's checksum has already passed, so this points
+/// to a version mismatch or a bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum EntryError {
     /// The entry ends within a header or command.
@@ -160,7 +164,8 @@ pub enum EntryError {
     /// The kind of a command is unknown.
     #[error("entry has a command of unknown kind {0}")]
     Kind(u8),
-    /// The bytes of a message are not those that its publisher's session has encoded, or belong to another location.
+    /// The message changed after the publisher's session encoded it, or was written for a different
+    /// location.
     #[error("a message does not match its checksum")]
     Checksum,
     /// A length or flag of a message is invalid, or a name is not UTF-8.
@@ -183,7 +188,7 @@ pub struct EntryHeader {
     pub epoch_start: bool,
     /// Time of the leader, in milliseconds since the Unix epoch.
     pub now_ms: u64,
-    /// Number of the leader's term.
+    /// The leader's term.
     pub epoch: u64,
 }
 
@@ -231,14 +236,14 @@ pub struct SequenceRange {
     pub len: u64,
 }
 
-/// Returned messages with the same number of failed deliveries.
+/// A run of returned messages that share a failed-delivery count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FailedRange {
     /// Sequence numbers of the messages.
     pub range: SequenceRange,
     /// Total number of failed deliveries.
     pub count: u32,
-    /// End of the retry delay in milliseconds since the Unix epoch. 0: the messages are ready at once.
+    /// When the retry delay ends, in milliseconds since the Unix epoch, or 0 for no delay.
     pub ready_at: u64,
 }
 
@@ -254,12 +259,12 @@ pub enum Command<'a> {
         /// Sequence numbers, ascending.
         ranges: Vec<SequenceRange>,
     },
-    /// Creates a queue without features.
+    /// Creates a queue with default settings.
     Create(QueueId),
     /// Deletes a queue and its messages.
     Delete(QueueId),
-    /// Precedes the first delivery of an epoch. A replay flags the messages of the queue as
-    /// redelivered.
+    /// Logged before a queue's first delivery in an epoch, so that replay marks the queue's
+    /// messages as redelivered.
     Attach(QueueId),
     /// Updates delivery counts and retry delays of returned messages.
     Failed {
@@ -280,33 +285,34 @@ pub enum Command<'a> {
         /// Sequence number of the message to remove. `None` if the message stays as a dead letter.
         sequence: Option<u64>,
     },
-    /// Records that a queue has rejected a numbered publish, so that a repeated publish is rejected
-    /// too.
+    /// Records that a queue rejected a numbered publish, so that a retry of it is rejected too.
     Refuse(PublishNumber),
-    /// Records which consumers of a queue can claim messages after a restart.
+    /// Records which of a queue's consumers can resume after a restart.
     Claimant(QueueId, ClaimantChange),
-    /// Moves the expiry of all messages of a queue by this number of milliseconds, after a restore.
+    /// Postpones the expiry of every message in a queue by this many milliseconds. Used after a
+    /// restore.
     PostponeExpiry(QueueId, u64),
 }
 
-/// A change of the claimants of a queue.
+/// A change to a queue's claimants: the consumers that can resume after a reconnect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClaimantChange {
-    /// Precedes the first delivery to a claimant.
+    /// Registers a claimant. Logged before the first delivery to it.
     Begin(ClaimToken, Option<Predecessor>),
-    /// The claimant holds no messages any more.
+    /// The claimant no longer holds any messages.
     End(ClaimToken),
-    /// The claimants of this epoch may get the messages with smaller sequence numbers.
+    /// Claimants in this epoch may receive messages with sequence numbers below this bound.
     Window(u64),
 }
 
-/// The claimant that a new one continues. A client that has not received the answer to its claim names it again.
+/// The claimant that a new one resumes from. It is recorded because a client that never saw the
+/// reply to its resume request will retry with the old token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Predecessor {
-    /// The token in the claim.
+    /// The token that the client presented.
     pub token: ClaimToken,
-    /// The claim gets only smaller sequence numbers. After a restore from a backup, the larger ones belong to other messages than
-    /// those that the client knows.
+    /// Only messages with sequence numbers below this bound can be resumed. After a restore from
+    /// backup, higher numbers refer to different messages than the ones the client saw.
     pub below: u64,
 }
 

@@ -1,7 +1,7 @@
-//! Completes the trailers of a record's messages when the log knows the record's location.
+//! Finalizes the message trailers in a record once the record's location in the log is known.
 //!
-//! The shard keeps its parts of the record for deliveries, so the functions here return other parts with
-//! the same total length.
+//! The shard still needs its buffers for deliveries, so instead of patching them in place, these
+//! functions return new buffers with the same total length.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -13,11 +13,12 @@ use super::{Publish, decode_compaction};
 use crate::limits::ENTRY_BYTES;
 use crate::location::{Location, Place};
 
-/// Maximum number of bytes between two trailers that are copied. Longer messages are shared.
+/// Runs between two trailers are copied up to this many bytes. Longer runs share the original
+/// buffer.
 const COPIED_MAX: usize = 4096;
 
-/// Returns the payload that the log writes at `at` for a compaction record, which is the only one of `parts`. Messages
-/// keep their times of arrival.
+/// Returns the payload to write at `at` for a compaction record, which must be the only element of
+/// `parts`. Messages keep their original arrival times.
 pub fn place_compaction(parts: &[Bytes], at: impl Into<Place>) -> Vec<Bytes> {
     let mut placed = PlacedParts::new(at.into());
     for part in parts {
@@ -35,16 +36,16 @@ pub fn place_compaction(parts: &[Bytes], at: impl Into<Place>) -> Vec<Bytes> {
     placed.finish()
 }
 
-/// The payload of a record with completed trailers.
+/// Builds a record's payload, finalizing trailers along the way.
 pub(super) struct PlacedParts {
     parts: Vec<Bytes>,
-    /// Bytes behind `parts`.
+    /// Copied bytes that follow `parts` in the output.
     copied: BytesMut,
     segment: u32,
     stamp: u32,
     /// Offset of the current part in the segment.
     offset: u32,
-    /// Bytes of the current part that were added.
+    /// How many bytes of the current part have been added so far.
     added: usize,
 }
 
@@ -66,7 +67,7 @@ impl PlacedParts {
         self.offset += header.len() as u32;
     }
 
-    /// Adds commands of an entry. Either all of them are publishes, or none.
+    /// Adds a run of an entry's commands, which must contain either only publishes or none.
     pub(super) fn add_commands(&mut self, part: &Bytes, arrival_ms: u64) {
         let mut from = 0;
         while let Ok(publish) = Publish::decode(&part[from..]) {
@@ -76,7 +77,8 @@ impl PlacedParts {
         self.end_part(part);
     }
 
-    /// Adds `part` up to the end of its publish at offset `from`. `arrival_ms`: `None` keeps the time of arrival.
+    /// Adds `part` up to the end of the publish at offset `from`. If `arrival_ms` is `None`, the
+    /// existing arrival time is kept.
     fn add_publish(
         &mut self,
         part: &Bytes,

@@ -1,4 +1,4 @@
-//! The publish command and the attributes of its message.
+//! Encoding and decoding of the publish command and its message attributes.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -11,25 +11,25 @@ use crate::encoding::{bit_if, put_varint, take_varint};
 use crate::identity::QueueId;
 use crate::location::{Location, Place};
 
-/// Offset of the byte `flags`.
+/// Offset of the `flags` byte.
 const FLAGS_AT: usize = 1;
 
-/// Offset of the byte that marks the attributes.
+/// Offset of the byte that flags which attributes are present.
 const ATTRIBUTES_AT: usize = 2;
 
 const HAS_TRAILER: u8 = 1;
 const HAS_EXTENSIONS: u8 = 1 << 1;
 const IS_LINK: u8 = 1 << 2;
 
-/// Bytes of the location in a link.
+/// Encoded size of a link's location in bytes.
 const LINK_LEN: usize = 12;
 
-/// Number by which a shard recognises a repeated publish.
+/// Identifies a publish so that the shard can detect retries of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PublishNumber {
-    /// Hashes of the publisher's virtual host and of the random id that it has chosen.
+    /// Publisher id, derived from the virtual host and a random id chosen by the client.
     pub publisher: u128,
-    /// Number of the publish, at least 1. Each publish has a higher number than the previous one.
+    /// Sequence number of the publish: at least 1 and strictly increasing.
     pub number: u64,
 }
 
@@ -39,15 +39,15 @@ impl PublishNumber {
     /// Returns the id of a publisher. The upper half is a hash of its virtual host, and the lower half
     /// comes from the random id that the client has chosen.
     pub(crate) fn publisher(vhost: &str, chosen: u128) -> u128 {
-        // 64-bit FNV-1a. The log contains the ids, so the hash must not change.
+        // 64-bit FNV-1a. These ids are persisted in the log, so the hash must never change.
         let vhost = vhost.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
         });
         u128::from(vhost) << 64 | u128::from(chosen as u64 ^ (chosen >> 64) as u64)
     }
 
-    /// Returns the command that makes a shard forget all publishers of the virtual host of `publisher`: a
-    /// numbered publish without queues.
+    /// Returns a command that makes a shard forget every publisher in `publisher`'s virtual host.
+    /// It is encoded as a publish with number 0 and no queues.
     pub(crate) fn forget_vhost(publisher: u128) -> Bytes {
         let number = Self {
             publisher,
@@ -82,7 +82,8 @@ impl PublishNumber {
     }
 }
 
-/// Properties and headers that queues evaluate, so that no queue decodes the content header.
+/// The properties and headers that queues act on, extracted up front so that queues don't have to
+/// decode the content header.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Attributes<'a> {
     /// Property `expiration`, in milliseconds.
@@ -95,16 +96,15 @@ pub struct Attributes<'a> {
     pub delay: Option<u64>,
     /// Header `x-stream-filter-value`, at most 255 bytes.
     pub filter: Option<&'a [u8]>,
-    /// Marks a dead letter, whose header `x-death` the broker wrote. The broker ignores an
-    /// `x-death` header of a client, like RabbitMQ since 4.0.
+    /// Whether the broker dead-lettered the message and wrote its `x-death` header. As in RabbitMQ
+    /// 4.0 and later, an `x-death` header set by a client is ignored.
     pub dead_letter: bool,
-    /// Binary logarithm of the number of copies that dead-lettering has made of the message since a
-    /// client rejected or published it. See [`crate::limits::DEAD_LETTER_DOUBLINGS`].
+    /// Base-2 logarithm of the number of copies that dead-lettering has made since a client last
+    /// published or rejected the message. See [`crate::limits::DEAD_LETTER_DOUBLINGS`].
     pub doublings: u8,
-    /// Number of the publish, if its publisher wants repeated publishes to be ignored. Only the
-    /// shard evaluates it.
+    /// Set if the publisher wants retries to be deduplicated. Used by the shard, not by queues.
     pub number: Option<PublishNumber>,
-    /// Further parts of the message, which queues do not evaluate.
+    /// Extra data that queues store without interpreting.
     pub extensions: Extensions<'a>,
 }
 
@@ -118,7 +118,7 @@ const HAS_DOUBLINGS: u8 = 1 << 6;
 const HAS_NUMBER: u8 = 1 << 7;
 
 impl<'a> Attributes<'a> {
-    /// Bits of the attributes that are present.
+    /// Returns a bitmask of the attributes that are present.
     fn flags(&self) -> u8 {
         bit_if(HAS_EXPIRATION, self.expiration.is_some())
             | bit_if(HAS_PRIORITY, self.priority.is_some())
@@ -155,7 +155,8 @@ impl<'a> Attributes<'a> {
         }
     }
 
-    /// Decodes the attributes that `flags` marks, and advances `bytes` past them. The extensions follow.
+    /// Decodes the attributes selected by `flags` and advances `bytes` past them. Does not decode
+    /// the extensions that follow.
     fn decode(flags: u8, bytes: &mut &'a [u8]) -> Result<Self, EntryError> {
         let has = |bit: u8| flags & bit != 0;
         Ok(Self {
@@ -195,20 +196,20 @@ fn take_filter<'a>(bytes: &mut &'a [u8]) -> Result<&'a [u8], EntryError> {
 /// order.
 #[derive(Debug, Clone, Copy)]
 pub struct PublishHead<'a> {
-    /// Bytes of the exchange name.
+    /// Length of the exchange name in bytes.
     pub exchange_len: u8,
-    /// Bytes of the routing key.
+    /// Length of the routing key in bytes.
     pub routing_key_len: u16,
-    /// Bytes of the content header's payload.
+    /// Length of the content header payload in bytes.
     pub header_len: u32,
-    /// Bytes of the body.
+    /// Length of the body in bytes.
     pub body_len: u32,
     /// The attributes that the target queues need.
     pub attributes: Attributes<'a>,
 }
 
 impl PublishHead<'_> {
-    /// Appends the head of a publish to `queues`.
+    /// Appends the head of a publish addressed to `queues`.
     pub fn encode(&self, queues: impl Iterator<Item = QueueId>, out: &mut Vec<u8>) {
         let extensions = self.attributes.extensions;
         out.extend_from_slice(&[
@@ -246,23 +247,24 @@ fn encode_queues(queues: impl Iterator<Item = QueueId>, out: &mut Vec<u8>) {
     }
 }
 
-/// Adds a trailer to the publish command that begins at offset `start` of `out` and ends it. The
-/// log needs it: a message can be read alone, while the checksum of a record covers all its
-/// messages.
+/// Appends a checksum trailer to the publish command in `out[start..]`. Logged messages need their
+/// own checksum because they are read individually, whereas a record's checksum covers the whole
+/// record.
 pub fn add_checksum(out: &mut Vec<u8>, start: usize) {
     out[start + FLAGS_AT] |= HAS_TRAILER;
     let trailer = Trailer::of(&out[start..]);
     out.extend_from_slice(&trailer.encode());
 }
 
-/// A publish of a message that the log contains already, in an entry of any shard.
+/// A publish that refers to a message stored elsewhere in the message log, possibly by another
+/// shard.
 #[derive(Debug, Clone, Copy)]
 pub struct Link<'a> {
     /// Location of the publish command that contains the message.
     pub stored: Location,
-    /// Bytes of its body.
+    /// Length of the stored message's body in bytes.
     pub body_len: u32,
-    /// The attributes that the target queues need. The extensions are those of the stored message.
+    /// The attributes that the target queues need. Extensions come from the stored message instead.
     pub attributes: Attributes<'a>,
 }
 
@@ -309,7 +311,7 @@ fn take_link(bytes: &mut &[u8], body_len: u32) -> Result<Location, EntryError> {
 /// Decodes a length or a count.
 #[inline]
 fn take_len(bytes: &mut &[u8]) -> Result<u32, EntryError> {
-    // Most of them have one byte.
+    // Fast path: most lengths fit in one byte.
     if let [len @ ..0x80, rest @ ..] = *bytes {
         *bytes = rest;
         return Ok(u32::from(*len));
@@ -326,12 +328,12 @@ fn skip(bytes: &mut &[u8], len: u64) -> Result<(), EntryError> {
     Ok(())
 }
 
-/// A publish command whose lengths have been checked. It borrows the encoded bytes.
+/// A borrowed view of an encoded publish command whose lengths have been validated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Publish<'a> {
     /// The whole command.
     bytes: &'a [u8],
-    /// Offset of the end of the attributes in the command.
+    /// Offset at which the attributes end and the message or link begins.
     message_start: usize,
     queue_count: u32,
     /// Offset of the first queue in the command.
@@ -339,7 +341,7 @@ pub struct Publish<'a> {
     pub(crate) exchange_len: u8,
     pub(crate) routing_key_len: u16,
     pub(crate) header_len: u32,
-    /// Bytes of the body, also of a linked one.
+    /// Length of the body in bytes. For a link, this is the stored message's body.
     pub(crate) body_len: u32,
 }
 
@@ -359,7 +361,7 @@ impl<'a> Publish<'a> {
         let header_len = take_len(&mut rest)?;
         let body_len = take_len(&mut rest)?;
         let queue_count = take_len(&mut rest)?;
-        // Four bytes and four varints have at most 44 bytes.
+        // Fits in a `u8`: four bytes plus four varints take at most 44 bytes.
         let queues_start = (bytes.len() - rest.len()) as u8;
         skip(&mut rest, 4 * u64::from(queue_count))?;
         if attributes != 0 {
@@ -394,8 +396,8 @@ impl<'a> Publish<'a> {
         })
     }
 
-    /// Returns the payload of the content header from the first bytes of a publish command, without a check of the checksum.
-    /// Returns `None` if the header ends behind these bytes.
+    /// Extracts the content header payload from a prefix of a publish command, without verifying
+    /// the checksum. Returns `None` if the prefix doesn't contain the whole header.
     pub(crate) fn header_in(start: &'a [u8]) -> Option<&'a [u8]> {
         let mut rest = start;
         let [kind, flags, attributes, exchange_len] = take(&mut rest).ok()?;
@@ -458,7 +460,7 @@ impl<'a> Publish<'a> {
         self.trailer().map_or(0, |trailer| trailer.arrival_ms)
     }
 
-    /// Checks that the log wrote the command at `at`, and that the command has not changed since its publisher's
+    /// Verifies that the command was written at `at` and hasn't changed since the publisher's
     /// session encoded it.
     ///
     /// # Errors
@@ -468,7 +470,7 @@ impl<'a> Publish<'a> {
         self.check_with(trailer.without_place(at.into()))
     }
 
-    /// Checks a command that the log has not written. It needs no checksum.
+    /// Verifies a command that hasn't been written to the log. The checksum is optional here.
     pub(crate) fn check_unplaced(&self) -> Result<(), EntryError> {
         self.trailer()
             .map_or(Ok(()), |trailer| self.check_with(trailer))
@@ -501,7 +503,7 @@ impl<'a> Publish<'a> {
         .ok()
     }
 
-    /// Appends this link with another location.
+    /// Appends a copy of this link that points to `stored`.
     pub(super) fn encode_link_to(&self, stored: Location, out: &mut Vec<u8>) {
         let start = out.len();
         out.extend_from_slice(&self.bytes[..self.message_start]);
@@ -546,7 +548,7 @@ impl<'a> Publish<'a> {
         self.message_start..self.message_end()
     }
 
-    /// Decodes the attributes. Few messages have any, so the command does not store them.
+    /// Decodes the attributes on demand. Few messages have any, so they aren't cached.
     pub fn attributes(&self) -> Attributes<'a> {
         let mut bytes = &self.bytes[self.queues_end()..];
         // `decode` has checked the attributes and the extensions.
@@ -571,7 +573,8 @@ impl<'a> Publish<'a> {
         self.attributes().doublings
     }
 
-    /// Checks that the name of the exchange is UTF-8. Sessions have checked their own publishes.
+    /// Checks that the exchange name is UTF-8. Not needed for publishes that come straight from a
+    /// session, which has already checked.
     pub(crate) fn check_exchange(&self) -> Result<(), EntryError> {
         let mut message = &self.bytes[self.message()];
         if self.has_extensions() {

@@ -1,12 +1,15 @@
-//! Messages that exist once, in memory and in the log, for any number of queues.
+//! Messages stored only once, both in memory and in the message log, however many queues they are
+//! routed to.
 //!
-//! Each shard with a target queue gets a [link](Link) and a handle of the message. No shard waits for another one:
+//! # Errors
+//! ach target shard receives a [link](Link) and a handle to the message. Shards never wait for each
+//! other:
 //!
-//! 1. The first [entry](super::Entry) with a link that the log accepts also stores the message.
-//! 2. The log writes the message, records its location in the handle, and puts it into the links of this and later entries.
-//! 3. A shard applies its link after the commit, and takes the location from the handle.
+//! 1. The first [entry](super::Entry) with such a link to be sealed also stores the message.
+//! 2. The log records the message's location in the handle, and fills it into every link it writes.
+//! 3. Once its link is committed, each shard applies it using the location from the handle.
 //!
-//! A link is therefore never in a log without its message.
+//! This guarantees that a log never contains a link without its message.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::{Arc, Weak};
@@ -19,10 +22,10 @@ use super::{Attributes, EntryError, Link, Message, Publish, SealedEntry};
 use crate::identity::QueueId;
 use crate::location::Location;
 
-/// The position of a message that the log has not written.
+/// Sentinel position for a message that hasn't been written yet.
 const UNPLACED: u64 = u64::MAX;
 
-/// A handle of a message for several queues. Clones share the message and its location.
+/// A handle to a message routed to several queues. Clones share the message and its location.
 #[derive(Debug, Clone)]
 pub struct SharedMessage(Arc<Shared>);
 
@@ -32,7 +35,7 @@ struct Shared {
     command: Bytes,
     /// The message in `command`.
     message: Message,
-    /// Set when an entry stores the message.
+    /// Set once an entry has taken responsibility for storing the message.
     is_claimed: AtomicBool,
     /// Segment and offset of the command in the log, or [`UNPLACED`].
     position: AtomicU64,
@@ -47,7 +50,8 @@ impl PartialEq for SharedMessage {
 impl Eq for SharedMessage {}
 
 impl SharedMessage {
-    /// Shares the message of a publish `command` that has a checksum, no queues and no number.
+    /// Wraps a publish `command` for sharing. It must have a checksum, and no queues or publish
+    /// number.
     ///
     /// # Errors
     /// `command` is not exactly one publish, lacks a checksum, or has queues, a number or a link.
@@ -66,8 +70,8 @@ impl SharedMessage {
         })))
     }
 
-    /// Appends a link that adds the message to `queues`. Its batch needs a clone of this handle in
-    /// [`linked`](crate::queue::PublishBatch::linked).
+    /// Appends a link that adds the message to `queues`. The caller must also add a clone of this
+    /// handle to the batch's [`linked`](crate::queue::PublishBatch::linked).
     pub fn encode_link(
         &self,
         attributes: Attributes<'_>,
@@ -100,7 +104,7 @@ impl SharedMessage {
         &self.0.message
     }
 
-    /// Returns the location of the message in the log, after the log has written it.
+    /// Returns the message's location in the log, or `None` if it hasn't been written yet.
     pub(crate) fn location(&self) -> Option<Location> {
         self.0.location()
     }
@@ -131,11 +135,11 @@ impl Shared {
     }
 }
 
-/// Stored messages whose links are still on their way to some shards. No snapshot has to contain such a message, so a
-/// checkpoint would delete its segment without this list.
+/// Tracks stored messages whose links some shards haven't applied yet. Such a message may not
+/// appear in any snapshot, so without this list a checkpoint could delete its segment.
 #[derive(Debug, Default)]
 pub struct PendingLinks {
-    /// A message has handles until each shard has applied its link.
+    /// Each message stays alive until every shard has applied its link and dropped its handle.
     messages: Vec<Weak<Shared>>,
 }
 
@@ -145,17 +149,18 @@ impl PendingLinks {
         for message in entry.stored() {
             if self.messages.len() == self.messages.capacity() {
                 self.messages.retain(|message| message.strong_count() > 0);
-                // The next pass is due after at least as many further messages.
+                // Leave room for as many messages again, to amortize the cost of pruning.
                 self.messages.reserve(self.messages.len());
             }
             self.messages.push(Arc::downgrade(&message.0));
         }
     }
 
-    /// Returns the bytes of these messages by segment.
+    /// Returns the total size of the pending messages in each segment.
     ///
-    /// A checkpoint calls this after it has chosen the start of its replay, and before it requests snapshots. Each
-    /// message before that start is then in the result, or the snapshots know all its queues.
+    /// A checkpoint must call this after choosing its replay start and before requesting snapshots.
+    /// That way, every message before the replay start is either counted here or known to the
+    /// snapshots of all its queues.
     pub fn live(&self) -> BTreeMap<u32, u64> {
         let mut live = BTreeMap::new();
         let messages = self.messages.iter().filter_map(Weak::upgrade);

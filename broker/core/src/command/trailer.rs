@@ -1,18 +1,19 @@
-//! The end of a logged publish: its time of arrival, and a checksum that is bound to its place in the log.
+//! The trailer of a logged publish: an arrival time, and a checksum tied to the command's place in
+//! the message log.
 
 use crate::location::Place;
 
-/// Bytes of a trailer.
+/// Size of a trailer in bytes.
 pub(super) const TRAILER_LEN: usize = 10;
 
-/// Bytes of the time of arrival. They last until the year 10889.
+/// Size of the arrival time in bytes. 48 bits of milliseconds last until the year 10889.
 const ARRIVAL_LEN: usize = 6;
 
-/// Time of arrival and checksum of a logged publish.
+/// The arrival time and checksum of a logged publish.
 ///
-/// The checksum is the XOR of three values: the CRC-32 of the command, a key of the time of arrival,
-/// and a key of the place. Only the publisher's session computes the CRC. Later steps add or remove a
-/// key, so none of them can give a valid checksum to bytes that have changed.
+/// The checksum XORs together the command's CRC-32, a key derived from the arrival time and a key
+/// derived from the place. Only the publisher's session computes the CRC. Later steps just XOR keys
+/// in or out, so they can never give corrupt bytes a valid checksum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Trailer {
     /// Milliseconds since the Unix epoch. 0 until the log writes the command.
@@ -21,7 +22,7 @@ pub(super) struct Trailer {
 }
 
 impl Trailer {
-    /// Returns the trailer of a command that has no place yet.
+    /// Computes the trailer for a command that hasn't been placed yet.
     pub(super) fn of(command: &[u8]) -> Self {
         Self {
             arrival_ms: 0,
@@ -46,12 +47,13 @@ impl Trailer {
         }
     }
 
-    /// Reverses [`Self::with_place`]. After that, a command from another place than `at` has a wrong checksum.
+    /// Undoes [`Self::with_place`]. If the command was written anywhere other than `at`, the
+    /// resulting checksum won't match.
     pub(super) fn without_place(self, at: Place) -> Self {
         self.with_place(at)
     }
 
-    /// Returns true if this is the trailer of `command`, without a place.
+    /// Returns true if the checksum matches `command`. The place must have been removed first.
     pub(super) fn matches(self, command: &[u8]) -> bool {
         self == Self::of(command).with_arrival(self.arrival_ms)
     }
@@ -72,13 +74,14 @@ impl Trailer {
     }
 }
 
-/// Returns 0 for the time 0.
+/// Derives the checksum key for an arrival time. Time 0 maps to 0.
 fn time_key(time_ms: u64) -> u32 {
     (time_ms.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32
 }
 
-/// With the same stamp, two places in one segment never have the same key. The factor is odd, so the same holds for the same
-/// offset in two segments, and for any move by whole sectors of 512 bytes within 511 segments.
+/// Derives the checksum key for a place. For a given stamp, two offsets in one segment never share
+/// a key. Because the multiplier is odd, neither does the same offset in two segments, nor do
+/// places a whole number of 512-byte sectors apart within 511 segments.
 fn place_key(Place { at, stamp }: Place) -> u32 {
     at.segment.wrapping_mul(0x9e37_79b1).wrapping_add(at.offset) ^ stamp
 }

@@ -1,8 +1,8 @@
-//! Permission checks. A table contains the requirement for each verb and resource; all other
-//! combinations are denied.
+//! Permission checks for all of the broker's protocols and APIs.
 //!
-//! All protocols and APIs of the broker use these checks. The requirements are those of RabbitMQ
-//! 4.3.6. For example, deleting a binding needs the same permissions as creating it.
+//! A table maps each verb and resource to the permission it requires, and anything not listed is
+//! denied. The requirements match RabbitMQ 4.3.6: for example, deleting a binding needs the same
+//! permissions as creating it.
 
 use alloc::format;
 use alloc::sync::Arc;
@@ -18,16 +18,16 @@ use super::users::{User, UserLimits};
 use super::vhost::Vhost;
 use crate::Exception;
 
-/// The user of a request.
+/// The user on whose behalf a request is made.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Identity {
     /// The built-in user from the configuration, which has all permissions. The broker itself also
     /// uses this identity.
     Node(Arc<str>),
-    /// A user of the topology. The permissions are read for each request.
+    /// A user stored in the topology. Permissions are looked up on every request.
     User(Arc<str>),
-    /// A token user, with the permissions from the token. A user with the same name only provides
-    /// limits.
+    /// A user authenticated by a token, which also carries the permissions. A stored user with the
+    /// same name contributes only its limits.
     Token(Arc<TokenIdentity>),
 }
 
@@ -52,9 +52,9 @@ pub enum Verb {
     Find,
     /// `queue.delete` and `exchange.delete`
     Delete,
-    /// Use as the source of a created or deleted binding.
+    /// Use as the source when binding or unbinding.
     BindFrom,
-    /// Use as the destination of a created or deleted binding.
+    /// Use as the destination when binding or unbinding.
     BindTo,
     /// Declare the resource with a dead-letter or alternate exchange, which receives its messages.
     RerouteFrom,
@@ -91,7 +91,7 @@ impl Verb {
     ];
 }
 
-/// Kind of the object that an access check is about.
+/// The kind of object being accessed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Resource {
     /// A virtual host and its limits.
@@ -126,12 +126,12 @@ impl Resource {
     ];
 }
 
-/// Condition for an access.
+/// What a user needs in order to be granted access.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Requirement {
-    /// A permission with a matching pattern.
+    /// The pattern for this permission must match the resource name.
     Permission(Permission),
-    /// At least one permission with a matching pattern.
+    /// At least one of the configure, write and read patterns must match the resource name.
     OnePermission,
     /// Any permission in the virtual host.
     AnyPermission,
@@ -141,7 +141,7 @@ enum Requirement {
     Policymaker,
 }
 
-/// Returns the condition for an access, or `None` if no user may have it.
+/// Returns what an operation requires, or `None` if it is always denied.
 const fn requirement(verb: Verb, resource: Resource) -> Option<Requirement> {
     use Permission::{Configure, Read, Write};
     Some(match (verb, resource) {
@@ -165,7 +165,7 @@ const fn requirement(verb: Verb, resource: Resource) -> Option<Requirement> {
     })
 }
 
-/// Numbers of open connections, without the new one.
+/// Counts of open connections, excluding the one being opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct OpenConnections {
     /// Connections of the same user.
@@ -175,7 +175,7 @@ pub struct OpenConnections {
 }
 
 impl Topology {
-    /// Returns the virtual host for `connection.open`.
+    /// Authorizes `connection.open` and returns the virtual host.
     ///
     /// # Errors
     /// 530 if the virtual host does not exist, if the user has no permission in it, or if a
@@ -189,7 +189,8 @@ impl Topology {
         let permitted = self.check(identity, Verb::Open, Resource::Vhost, vhost, "");
         let found = match self.require_vhost(vhost) {
             Ok(found) => permitted.map(|()| found)?,
-            // RabbitMQ's reply would let a team guess the names of the others.
+            // Report the permission error first. RabbitMQ's "not found" reply would let a tenant
+            // probe for the names of other tenants.
             Err(missing) if self.has_predeclared_vhost() => return permitted.and(Err(missing)),
             Err(missing) => return Err(missing),
         };
@@ -226,8 +227,8 @@ impl Topology {
         self.check(identity, Verb::Open, Resource::Vhost, vhost, "")
     }
 
-    /// Returns true if the user may consume from the queue. Used for running consumers after a
-    /// change of credentials.
+    /// Returns true if the user may consume from the queue. Used to recheck active consumers after
+    /// credentials change.
     pub fn may_consume(&self, identity: &Identity, queue: &QueueRecord) -> bool {
         self.check(
             identity,
@@ -285,8 +286,9 @@ impl Topology {
         }
     }
 
-    /// Returns true if the user may see the objects of the virtual host, which takes any permission there. In the virtual host
-    /// of a team, it takes one for reading, because other teams can have one for publishing.
+    /// Returns true if the user may see the virtual host's objects. Any permission there is
+    /// normally enough, but a tenant's virtual host requires read permission, because other tenants
+    /// may have been granted write access to it.
     pub fn may_access_vhost(&self, identity: &Identity, vhost: &str) -> bool {
         if matches!(identity, Identity::User(_))
             && self.vhost(vhost).is_some_and(Vhost::belongs_to_team)
@@ -297,7 +299,8 @@ impl Topology {
             .is_ok()
     }
 
-    /// Returns true if a user of the topology has a pattern for reading in the virtual host.
+    /// Returns true if `identity` is a stored user with a non-empty read pattern in the virtual
+    /// host.
     pub(super) fn has_read_permission(&self, identity: &Identity, vhost: &str) -> bool {
         let Some(UserPermissions::User(user)) = self.permissions_of(identity) else {
             return false;
@@ -307,7 +310,7 @@ impl Topology {
             .is_some_and(|permissions| !permissions.pattern(Permission::Read).as_str().is_empty())
     }
 
-    /// Returns true if the user may change everything.
+    /// Returns true if the user is an administrator.
     pub(super) fn is_administrator(&self, identity: &Identity) -> bool {
         self.check(identity, Verb::Administer, Resource::User, "", "")
             .is_ok()
@@ -320,8 +323,8 @@ impl Topology {
             .is_some_and(|permissions| permissions.has_tag("impersonator"))
     }
 
-    /// Checks an access. `name` is ignored for virtual hosts and for resources outside of virtual
-    /// hosts.
+    /// Checks that the user may perform `verb` on a resource. `name` is ignored for virtual hosts
+    /// and for resources that don't belong to one.
     ///
     /// # Errors
     /// 403, or 530 for a virtual host, with RabbitMQ's text.

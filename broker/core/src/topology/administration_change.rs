@@ -1,8 +1,8 @@
 //! Administrative changes and their format in the metadata log.
 //!
-//! The format follows the rules of [`super::Change`], with these kinds. A text has a length of four
-//! bytes and UTF-8. A list has a count of one byte, followed by names. A limit has a flag of one
-//! byte, followed by a u32 if the flag is 1. All these changes are logged.
+//! The encoding follows the rules of [`super::Change`] and adds the kinds below. A text is UTF-8
+//! with a four-byte length prefix. A list is a one-byte count followed by names. A limit is a
+//! one-byte flag, followed by a u32 if the flag is 1. Administrative changes are always logged.
 //!
 //! | kind | change | fields |
 //! |---|---|---|
@@ -93,7 +93,7 @@ pub enum AdministrationChange {
         /// Name of the shovel.
         name: Arc<str>,
     },
-    /// Stores the migration from another broker, or removes it.
+    /// Stores or clears the state of a migration from another broker.
     SetMigration(Option<Arc<MigrationRecord>>),
     /// Creates or changes a global parameter.
     PutGlobalParameter {
@@ -172,7 +172,7 @@ impl AdministrationChange {
         }
     }
 
-    /// Decodes the fields of a change of this `kind`, which is an error unless it is an administrative one.
+    /// Decodes the fields of a change. Fails if `kind` isn't an administrative change.
     pub(super) fn decode(kind: u8, reader: &mut Reader<'_>) -> Result<Self, ChangeError> {
         Ok(match kind {
             kind::PUT_VHOST => Self::PutVhost(Arc::new(decode_vhost(reader)?)),
@@ -235,11 +235,11 @@ impl AdministrationChange {
     }
 }
 
-/// Flag of a virtual host with a default queue type.
+/// Virtual host flag: a default queue type follows.
 const WITH_QUEUE_TYPE: u8 = 1;
-/// Flag of a virtual host with deletion protection.
+/// Virtual host flag: deletion protection is enabled.
 const PROTECTED: u8 = 2;
-/// Flag of a virtual host with a limit of stored or published bytes.
+/// Virtual host flag: limits on stored and published bytes follow.
 const WITH_BYTE_LIMITS: u8 = 4;
 
 fn encode_vhost(record: &VhostRecord, out: &mut Vec<u8>) {

@@ -288,7 +288,7 @@ impl<'a> Output<'a> {
             .and_then(|quota| quota.alarm());
         match self.here.alarms.current().reason().or(of_vhost) {
             Some(reason) if job.to == Side::Here => {
-                bail!("this broker blocks publishers: {reason}")
+                bail!("this broker is blocking publishers: {reason}")
             }
             _ => Ok(()),
         }
@@ -384,7 +384,9 @@ impl<'a> Output<'a> {
             }
             sleep(INPUT_MEMORY_PAUSE).await;
         }
-        bail!("this broker has no memory for a message of {bytes} bytes. Raise its memory limit")
+        bail!(
+            "this broker does not have enough memory for a message of {bytes} bytes. Raise its memory limit"
+        )
     }
 
     /// Publishes the batch, and quarantines the rejected messages.
@@ -396,7 +398,9 @@ impl<'a> Output<'a> {
             return Ok(());
         }
         let written = self.destination.write(batch).await;
-        for (mut message, refusal) in written.context("the destination does not confirm")? {
+        for (mut message, refusal) in
+            written.context("failed to get publisher confirms from the destination")?
+        {
             let Some(reason) = refusal else {
                 self.confirm(&message, job)?;
                 continue;
@@ -413,7 +417,7 @@ impl<'a> Output<'a> {
     fn require_confirms(&mut self, written: Vec<Written>, job: &mut Job) -> Result<()> {
         for (message, refusal) in written {
             if let Some(reason) = refusal {
-                bail!("a message can be neither moved nor quarantined: {reason}");
+                bail!("failed to move or quarantine a message: {reason}");
             }
             self.confirm(&message, job)?;
         }

@@ -27,7 +27,7 @@ const WITHHELD_TIME: Duration = Duration::from_secs(2);
 /// A queue has messages, but has delivered none for [`WITHHELD_TIME`].
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the queue delivers no messages, because it is paused, has another active consumer, or is waiting for a retry delay"
+    "the queue is not delivering messages, because it is paused, has another active consumer, or is waiting for a retry delay"
 )]
 pub(super) struct Withheld;
 
@@ -220,7 +220,7 @@ impl<'a> Round<'a> {
             }
         }
         Err(no_answer()
-            .context("the queue delivers no messages; it may have another active consumer"))
+            .context("the queue is not delivering messages; it may have another active consumer"))
     }
 
     async fn receive_header(&mut self, mut message: Message) -> Result<Message> {

@@ -127,7 +127,8 @@ impl DiskMonitor {
         } else {
             info!(
                 available,
-                reserve, "disk alarm cleared: the volume has free space again; publishers continue"
+                reserve,
+                "disk alarm cleared: the volume has free space again; publishers are unblocked"
             );
         }
     }

@@ -87,8 +87,8 @@ impl MemoryMonitor {
             warn!(
                 configured,
                 limit,
-                "the memory watermark exceeds 0.8 of the memory limit, and is lowered to that; raise the limit, or lower \
-                 memory.high_watermark or vm_memory_high_watermark.absolute"
+                "the memory watermark is above 0.8 of the memory limit and was capped at that value; raise the limit, or \
+                 lower memory.high_watermark or vm_memory_high_watermark.absolute"
             );
         }
         let page_bytes = rustix::param::page_size() as u64;
@@ -217,13 +217,13 @@ impl MemoryMonitor {
                 used,
                 in_use,
                 limit,
-                "memory alarm: memory use is near the limit; the node reads no data from publishers"
+                "memory alarm: memory use is near the limit; the node has stopped reading from publishers"
             );
         }
         if before.low && !now.low {
             info!(
                 used,
-                in_use, watermark, limit, "memory alarm cleared: publishers continue"
+                in_use, watermark, limit, "memory alarm cleared: publishers are unblocked"
             );
         }
     }

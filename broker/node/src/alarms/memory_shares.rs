@@ -192,8 +192,8 @@ impl Alarms {
         let [channels, consumers] =
             [&self.metrics.channels, &self.metrics.consumers].map(|count| count.get());
         Err(format!(
-            "the node has memory for no more than its {channels} channels and {consumers} consumers with their arguments; \
-             close some, or increase its memory limit"
+            "the node has no memory for more than the current {channels} channels and {consumers} consumers (including their \
+             arguments); close some, or increase the memory limit"
         ))
     }
 
@@ -209,8 +209,8 @@ impl Alarms {
         }
         if self.current().is_hard_stop() || own >= SCARCE_USER && self.is_scarce() {
             return Err(format!(
-                "the node is near its memory limit, and this user has {own} connections; \
-                 consume messages, or increase the memory limit"
+                "the node is near its memory limit, and this user already has {own} connections; consume messages, or \
+                 increase the memory limit"
             ));
         }
         let open = self.connection_count();
@@ -219,8 +219,7 @@ impl Alarms {
             return Ok(());
         }
         Err(format!(
-            "the node has memory for no more than its {open} connections; \
-             close some, or increase its memory limit"
+            "the node has no memory for more than the current {open} connections; close some, or increase the memory limit"
         ))
     }
 

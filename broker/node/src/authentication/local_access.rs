@@ -74,7 +74,8 @@ pub(crate) fn refuse_other_clients(router: Router, authentication: Arc<Authentic
             if is_command {
                 return next.run(request).await;
             }
-            let reason = "this port serves only the commands on the broker's host; set listeners.management to open the management API\n";
+            let reason = "this port only serves commands run on the broker's host; set listeners.management to open the \
+                management API\n";
             (StatusCode::FORBIDDEN, reason).into_response()
         }
     }))

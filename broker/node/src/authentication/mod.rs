@@ -136,7 +136,7 @@ pub enum LoginError {
     Credentials,
     /// This user may log in only from the broker's host.
     #[error(
-        "user '{0}' can only log in from this host, because authentication.loopback_users contains the name"
+        "user '{0}' can only log in from this host, because the user is listed in authentication.loopback_users"
     )]
     LoopbackUser(String),
     /// A file with credentials cannot be read.
@@ -149,28 +149,28 @@ pub enum LoginError {
     },
     /// Earlier failures would delay this attempt for too long.
     #[error(
-        "too many logins have failed lately, of this user or from this source; the credentials were not checked"
+        "too many recent failed logins for this user or from this address; the credentials were not checked"
     )]
     TooManyFailures,
     /// The token of an issuer is invalid.
-    #[error("the token is refused: {0}")]
+    #[error("the token was rejected: {0}")]
     Token(#[from] TokenError),
     /// Kubernetes has not accepted the token.
-    #[error("the token of a ServiceAccount is refused: {0}")]
+    #[error("the ServiceAccount token was rejected: {0}")]
     Review(#[from] ReviewError),
     /// The token for metrics is wrong.
     #[error("the token is not the one in metrics.token_file")]
     MetricsToken,
     /// The client has sent a token, but no issuer is configured for it, or several are.
     #[error(
-        "the token is of none of the issuers that are configured, or is for several of their audiences"
+        "the token matches none of the configured issuers, or matches more than one of their audiences"
     )]
     NoIssuer,
     /// The client's certificate names no user.
-    #[error("there is no user of the name in the certificate")]
+    #[error("the user named in the certificate does not exist")]
     UnknownCertificate,
     /// The password was not compared with its hash.
-    #[error("the password could not be compared: its thread panicked, or the node is stopping")]
+    #[error("failed to check the password: the hashing thread panicked, or the node is stopping")]
     NotCompared,
 }
 

@@ -27,9 +27,9 @@ pub struct RevocableToken {
 }
 
 /// The text of `connection.close` for a revoked token.
-const GONE: &str = "the token is not valid any more: its pod or its ServiceAccount is gone";
-const UNTRUSTED: &str = "the token is not valid any more: its issuer is not trusted any more";
-const CHANGED: &str = "the token is not valid any more: the settings for its issuer have changed";
+const GONE: &str = "the token is no longer valid: its pod or ServiceAccount was deleted";
+const UNTRUSTED: &str = "the token is no longer valid: its issuer is no longer trusted";
+const CHANGED: &str = "the token is no longer valid: the settings for its issuer have changed";
 
 impl RevocableToken {
     /// Waits until the token is revoked, and returns the text for the client.

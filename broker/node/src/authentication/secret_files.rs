@@ -76,7 +76,7 @@ impl SecretFiles {
             Ok(Ok(secrets)) => secrets,
             Ok(Err(error)) => Err(self.error(io::Error::other(error))),
             Err(_) => {
-                let reason = "the volume does not respond";
+                let reason = "the volume is not responding";
                 Err(self.error(io::Error::new(io::ErrorKind::TimedOut, reason)))
             }
         }

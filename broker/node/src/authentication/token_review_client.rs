@@ -34,13 +34,13 @@ pub(super) struct TokenReviewClient {
 pub enum ReviewError {
     #[error("the token is not meant for '{0}': mount one with that audience")]
     Audience(String),
-    #[error("the token has expired, or has no time of expiry")]
+    #[error("the token has expired, or has no expiry time")]
     Expired,
-    #[error("Kubernetes does not know the token, or does not any more")]
+    #[error("Kubernetes does not recognize the token, or has revoked it")]
     Unauthenticated,
     #[error("the token does not belong to a ServiceAccount")]
     NotAServiceAccount,
-    #[error("the API server of Kubernetes could not be asked: {0}")]
+    #[error("the request to the Kubernetes API server failed: {0}")]
     Unavailable(String),
 }
 
@@ -101,14 +101,14 @@ impl TokenReviewClient {
             .await
             .unwrap_or_else(|_| {
                 let seconds = REVIEW_TIMEOUT.as_secs();
-                Err(format!("it did not answer within {seconds} s"))
+                Err(format!("no response within {seconds} s"))
             });
         match response {
             Ok(review) => self.account_name(review),
             Err(reason) => {
                 warn!(
                     reason,
-                    "the API server of Kubernetes cannot be asked about a token"
+                    "failed to verify a token with the Kubernetes API server"
                 );
                 Err(ReviewError::Unavailable(reason))
             }
@@ -122,7 +122,8 @@ impl TokenReviewClient {
             .await
             .map_err(|error| error.to_string())?
             .concat();
-        let own_token = String::from_utf8(file_content).map_err(|_| "our own token is not text")?;
+        let own_token = String::from_utf8(file_content)
+            .map_err(|_| "the broker's own ServiceAccount token is not valid text")?;
         // The token was parsed before, so it consists of base64 and dots.
         let token = String::from_utf8_lossy(token);
         let request = json!({
@@ -139,7 +140,7 @@ impl TokenReviewClient {
             .post_json(&url, Some(&own_token), request.to_string().into_bytes())
             .await
             .map_err(|error| error.to_string())?;
-        Ok(serde_json::from_slice(&response).map_err(|_| "its answer is not a TokenReview")?)
+        Ok(serde_json::from_slice(&response).map_err(|_| "the response is not a TokenReview")?)
     }
 
     fn account_name(&self, review: TokenReview) -> Result<Arc<str>, ReviewError> {

@@ -1,10 +1,10 @@
-//! The clock of the consensus.
+//! The monotonic clock used for consensus timers and leases.
 
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Returns the time since the machine started, which includes the time in which it was suspended.
+/// Returns the time since boot, including time spent suspended.
 pub(crate) fn now() -> Duration {
     let time = clock_gettime(ClockId::Boottime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)

@@ -49,7 +49,7 @@ impl Downtime {
     /// Records that clients can reach the node whenever it holds the lease and its disk responds. Never returns.
     pub(crate) async fn track(self, lease: Lease, log: LogHandle) {
         loop {
-            // Shards stop reading acks and claims while their records pile up, except on a full disk.
+            // Shards stop processing acks and resume requests while their records back up, unless the cause is a full disk.
             let disk_stalls = log.unsynced_for() > Some(OVERDUE_AFTER) && !log.waits_for_space();
             if lease.is_valid() && !disk_stalls {
                 let at = Instant::now();

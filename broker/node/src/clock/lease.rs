@@ -1,4 +1,4 @@
-//! The time until which this node may serve clients.
+//! The leader lease, which bounds how long this node may serve clients.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,53 +8,53 @@ use tokio::sync::Notify;
 
 use super::boot_time::now;
 
-/// The end of a node without other voters.
+/// Expiry value for the only voter, whose lease never expires.
 const NO_END: u64 = u64::MAX;
 
-/// The end of a node that does not lead.
+/// Expiry value for a node that is not the leader.
 const REVOKED: u64 = 0;
 
-/// The lease of this node, which is valid while no other node can lead. Clones share their state.
+/// This node's leader lease. While it is valid, no other node can be the leader. Clones share their state.
 ///
-/// Connections check the lease before they send data to clients. The process may have been paused since the
-/// consensus last checked it, or a disk may block the task that would close the connections.
+/// Connections check the lease themselves before sending to clients, because the process may have been paused since consensus
+/// last checked, or the task that would close them may be blocked on disk.
 #[derive(Debug, Clone, Default)]
 pub struct Lease(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// In nanoseconds on the clock of the consensus.
+    /// Expiry time in nanoseconds on the consensus clock.
     end: AtomicU64,
     changed: Notify,
 }
 
 impl Lease {
-    /// Sets the end of a leader's lease, which may have passed. [`Duration::MAX`]: it has none.
+    /// Sets the expiry time, which may be in the past. [`Duration::MAX`] means never.
     pub(crate) fn set_end(&self, end: Duration) {
         let end = u64::try_from(end.as_nanos()).unwrap_or(NO_END);
         self.store(end.max(REVOKED + 1));
     }
 
-    /// Ends the lease and the wait for its renewal, because this node does not lead.
+    /// Revokes the lease because this node is not the leader, and wakes everyone waiting for a renewal.
     pub(crate) fn revoke(&self) {
         self.store(REVOKED);
     }
 
     fn store(&self, end: u64) {
-        // All connections read the number, so a write without a change would slow them down.
+        // Skip redundant writes, which would invalidate a cache line that every connection reads.
         if self.0.end.load(Ordering::Relaxed) != end {
             self.0.end.store(end, Ordering::Release);
             self.0.changed.notify_waiters();
         }
     }
 
-    /// Returns whether this node may serve clients now. A node without other voters does not read the clock.
+    /// Returns whether this node may serve clients right now. Avoids reading the clock if this node is the only voter.
     pub fn is_valid(&self) -> bool {
         let end = self.0.end.load(Ordering::Acquire);
         end == NO_END || now() < Duration::from_nanos(end)
     }
 
-    /// Waits until the lease is valid. Returns false if this node does not lead any more.
+    /// Waits until the lease is valid. Returns false if this node is no longer the leader.
     pub async fn wait(self) -> bool {
         loop {
             let changed = self.0.changed.notified();

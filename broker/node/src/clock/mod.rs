@@ -1,4 +1,4 @@
-//! The clocks of a node: the time that queues use, the time of the consensus, and the lease and downtime of a leader.
+//! A node's clocks: the queue clock, the consensus clock, and the leader's lease and downtime.
 
 pub(crate) mod boot_time;
 pub(crate) mod downtime;
@@ -20,20 +20,20 @@ use crate::limits::{
     CLOCK_INTERVAL, CLOCK_PRECISION, CLOCK_SLEW_PERCENT, CLOCK_SYNC_TIME, CLOCK_TOLERANCE,
 };
 
-/// The file in the data directory with the milliseconds by which the time of the queues is ahead of the wall clock, or
-/// behind it if they are negative. It exists only while they differ by [`CLOCK_PRECISION`] or more.
+/// File in the data directory that stores how many milliseconds the queue clock is ahead of the wall clock (negative if behind).
+/// It only exists while the offset is at least [`CLOCK_PRECISION`].
 const OFFSET_FILE: &str = "clock-offset";
 
-/// The time of the queues, in milliseconds since the Unix epoch. Clones have the same time.
+/// The queue clock, in milliseconds since the Unix epoch. Clones share the same time.
 ///
-/// The log contains deadlines in this time, so a jump would expire messages. The time therefore advances with the
-/// monotonic clock:
+/// Deadlines in the log are expressed in this time, so a jump would expire messages. It therefore advances with the monotonic
+/// clock:
 ///
-/// - A process starts with the wall clock plus the stored offset, so downtime counts.
-/// - A follower adopts the leader's time, and continues it if it becomes the next leader.
-/// - The leader's time approaches its wall clock by running `CLOCK_SLEW_PERCENT` faster or slower.
-/// - A machine may set its wall clock forward within `CLOCK_SYNC_TIME` after its boot. That is downtime which the
-///   process could not measure at its start, so the time follows, unless it is from another node.
+/// - A process starts from the wall clock plus the stored offset, so downtime counts.
+/// - A follower adopts the leader's time, and carries on from it if elected.
+/// - The leader slews towards its wall clock by running `CLOCK_SLEW_PERCENT` faster or slower.
+/// - If the wall clock steps forward within `CLOCK_SYNC_TIME` of boot, the step is downtime that wasn't visible at startup. The
+///   queue clock follows it, unless its time came from another node.
 #[derive(Debug, Clone)]
 pub struct Clock {
     course: Arc<ArcSwap<Course>>,
@@ -44,11 +44,11 @@ pub struct Clock {
     started_ms: u64,
 }
 
-/// The time of the queues in a message to another node.
+/// A queue clock reading, as sent to other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClockReading {
     unix_ms: u64,
-    /// False if the sender has the time from another node.
+    /// False if the sender is relaying a time that it adopted from another node.
     is_of_leader: bool,
 }
 
@@ -65,7 +65,7 @@ impl Clock {
         }
     }
 
-    /// Returns the clock for a node that begins to serve clients. It adopts no other time from now on.
+    /// Returns the clock to use once this node serves clients. From then on, it ignores other nodes' readings.
     pub(crate) fn lead(self) -> Self {
         self.course.rcu(|course| Course {
             leads: true,
@@ -87,12 +87,12 @@ impl Clock {
         millis(self.course.load().time_at(Instant::now()))
     }
 
-    /// Returns the time for other nodes, or `None` if this node has only its own wall clock.
+    /// Returns a reading to send to other nodes, or `None` if this node only has its own wall clock to go by.
     pub(crate) fn reading(&self) -> Option<ClockReading> {
         self.course.load().reading(Instant::now())
     }
 
-    /// Continues with the time of another node, unless this node has a better one.
+    /// Adopts another node's reading, unless this node's time is more authoritative.
     pub(crate) fn adopt(&self, reading: ClockReading) {
         let before_ms = self.unix_millis();
         self.course
@@ -102,7 +102,7 @@ impl Clock {
         }
     }
 
-    /// Compares the time with the wall clock at regular intervals, and stores the offset. Never returns.
+    /// Periodically slews towards the wall clock and persists the offset. Never returns.
     pub(crate) async fn follow_wall_clock(self) {
         let mut stored_ms = read_offset(&self.offset_file);
         let mut is_reported = false;
@@ -117,7 +117,7 @@ impl Clock {
             if deviates && !is_reported {
                 warn!(
                     offset_ms,
-                    "the time of the queues differs from the clock of this machine, so the times in x-death and streams \
+                    "the clock used by the queues differs from this machine's clock, so timestamps in x-death and streams \
                      may be wrong; synchronise the clocks of all nodes"
                 );
             }
@@ -131,20 +131,20 @@ impl Clock {
                 Err(error) => warn!(
                     %error,
                     offset_ms,
-                    "cannot store the offset of the clock; after a restart, messages may expire early or late"
+                    "cannot store the clock offset; after a restart, messages may expire early or late"
                 ),
             }
         }
     }
 }
 
-/// The time of the queues as a function of the monotonic clock.
+/// Maps the monotonic clock to queue time.
 #[derive(Debug, Clone, Copy)]
 struct Course {
     since: Instant,
     /// Time since the Unix epoch at `since`.
     time: Duration,
-    /// Speed of the time in percent of the monotonic clock's.
+    /// Rate relative to the monotonic clock, in percent.
     percent: u32,
     source: Source,
     /// True if this node serves clients.
@@ -190,7 +190,8 @@ impl Course {
         if self.leads {
             return *self;
         }
-        // A node that has just started can win an election before it hears a leader. It gets the time with the votes.
+        // Accept a follower's reading only if there is nothing better. A node that has just started can win an election without
+        // hearing from a leader, and then gets the time from its voters.
         if !reading.is_of_leader && self.source == Source::Leader {
             return *self;
         }
@@ -202,7 +203,7 @@ impl Course {
         }
     }
 
-    /// Returns the course until the next comparison with the wall clock.
+    /// Returns the mapping to use until the next comparison with the wall clock.
     fn compare(&self, now: Instant, wall_ms: u64, has_just_booted: bool) -> Self {
         let mut time = self.time_at(now);
         if let Source::WallClock { offset_ms } = self.source
@@ -213,7 +214,7 @@ impl Course {
                 time = corrected;
             }
         }
-        // A smaller difference would change its sign before the next comparison.
+        // Don't slew for less than one step, which would overshoot before the next comparison.
         let step = CLOCK_INTERVAL * CLOCK_SLEW_PERCENT / 100;
         let wall = Duration::from_millis(wall_ms);
         let percent = if !self.leads || time.abs_diff(wall) < step {
@@ -241,7 +242,8 @@ fn offset(time_ms: u64, wall_ms: u64) -> i64 {
     time_ms.wrapping_sub(wall_ms).cast_signed()
 }
 
-/// Returns 0 if there is no valid file. The file has the offset twice, because a changed digit could expire all messages.
+/// Reads the stored offset, or 0 if the file is missing or invalid. The value is stored twice to detect corruption, because one
+/// wrong digit could expire every message.
 fn read_offset(path: &Path) -> i64 {
     let Ok(bytes) = std::fs::read(path) else {
         return 0;
@@ -255,7 +257,7 @@ fn read_offset(path: &Path) -> i64 {
     }
     warn!(
         file = %path.display(),
-        "the offset of the clock is damaged, so the queues use the time of this machine; delete the file"
+        "the clock offset file is corrupt, so the queues are using this machine's clock; delete the file"
     );
     0
 }
@@ -267,7 +269,7 @@ fn store_offset(path: &Path, offset_ms: i64) -> std::io::Result<()> {
             _ => Ok(()),
         };
     }
-    // A kill or a full volume must not leave an empty file.
+    // Write and rename, so that a crash or a full volume can't leave an empty file.
     let unfinished = path.with_extension("new");
     std::fs::write(&unfinished, format!("{offset_ms} {offset_ms}"))?;
     std::fs::rename(unfinished, path)
@@ -286,7 +288,7 @@ mod tests {
 
     const HOUR: u64 = 3_600_000;
 
-    /// The right time when a test begins.
+    /// The true time at the start of each test.
     const BEGIN_MS: u64 = 1_000 * HOUR;
 
     fn leader(course: Course) -> Course {
@@ -296,8 +298,7 @@ mod tests {
         }
     }
 
-    /// Runs `course` for `duration` beside a wall clock that begins at `wall_ms`. Returns the milliseconds by which the time
-    /// has advanced.
+    /// Runs `course` for `duration` against a wall clock that starts at `wall_ms`. Returns how many milliseconds it advanced.
     fn run(course: &mut Course, wall_ms: u64, has_just_booted: bool, duration: Duration) -> u64 {
         let begin = course.since;
         let before = course.time;

@@ -1,7 +1,7 @@
-//! A Unix socket in the data directory, for commands that have to work without a leader.
+//! The control socket: a Unix socket in the data directory for commands that must work without a leader.
 //!
-//! Each connection has one [`Request`] and one [`NodeAnswer`], in the frames of [`wire`]. Only the user of the node and root get
-//! an answer, and they can change the data directory anyway.
+//! Each connection carries one [`Request`] and one [`NodeAnswer`], framed as in [`wire`]. Only root and the user running the node
+//! are served, since they can modify the data directory anyway.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -28,42 +28,42 @@ use super::wire;
 /// Name of the socket in the data directory.
 const FILE_NAME: &str = "control";
 
-/// Time for a request, which includes a survey.
+/// Timeout for a request, including the survey that it triggers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A request to a running node.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub enum Request {
-    /// Ask all nodes for their data.
+    /// Ask every node what data it holds.
     Survey,
-    /// Make a survey. If it permits a recovery, start again as the only member of the cluster.
+    /// Run a survey and, if the result allows recovery, restart as the cluster's only member.
     Recover {
-        /// True to recover even if the nodes may still elect a leader, or another one has a newer log.
+        /// Recover even if the cluster may still elect a leader, or another node has a newer log.
         force: bool,
     },
 }
 
-/// The answer of a running node.
+/// A running node's response to a [`Request`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct NodeAnswer {
-    /// Random number of the process. It changes when the node starts again.
+    /// Random process id, which lets the caller detect a restart.
     pub process: u128,
-    /// The state of the node. `None`: it still opens its log.
+    /// The node's own state, or `None` while it is still opening its log.
     pub own: Option<NodeState>,
     /// The answers of all nodes.
     pub survey: Survey,
-    /// The reason why the node refuses this request for a recovery.
+    /// Why the node rejected this recovery request, if it did.
     pub refusal: Option<String>,
-    /// The reason why the recovery at the start of this process has failed.
+    /// Why recovery failed when this process started, if it did.
     pub failure: Option<String>,
 }
 
 impl Request {
-    /// Sends the request to the node that runs in `data_dir`. Returns `None` if no node of a cluster runs there. Do not call this
-    /// from async tasks.
+    /// Sends the request to the node running in `data_dir`, or returns `None` if no cluster node is running there. Blocks, so do
+    /// not call it from async tasks.
     ///
     /// # Errors
-    /// The user has no access, or the node does not answer.
+    /// Fails if access is denied or the node does not respond.
     pub fn send(self, data_dir: &Path) -> anyhow::Result<Option<NodeAnswer>> {
         let stream = match with_socket_path(data_dir, BlockingStream::connect) {
             Ok(stream) => stream,
@@ -90,21 +90,21 @@ impl Request {
             .enable_all()
             .build()?;
         let answer = runtime.block_on(exchange);
-        Ok(Some(answer.context("the node does not answer")?))
+        Ok(Some(answer.context("the node is not responding")?))
     }
 }
 
-/// Answers the requests to this node.
+/// The server side of the control socket.
 pub(super) struct Control {
     surveyor: Arc<Surveyor>,
-    /// Notified when the process has to start again for a recovery.
+    /// Notified to restart the process for recovery.
     recovery: Arc<Notify>,
     process: u128,
     failure: Option<String>,
 }
 
 impl Control {
-    /// Answers requests until the process ends. `failure`: see [`NodeAnswer::failure`].
+    /// Serves requests for the life of the process. `failure` is reported as [`NodeAnswer::failure`].
     pub(super) fn start(
         data_dir: &Path,
         surveyor: Arc<Surveyor>,
@@ -129,7 +129,7 @@ impl Control {
     async fn listen(self: Arc<Self>, listener: UnixListener) {
         loop {
             let Ok((stream, _)) = listener.accept().await else {
-                // The process has no free file descriptor.
+                // Probably out of file descriptors.
                 sleep(Duration::from_millis(100)).await;
                 continue;
             };
@@ -149,7 +149,7 @@ impl Control {
         let user = stream.peer_cred()?.uid();
         ensure!(
             user == 0 || user == geteuid().as_raw(),
-            "user {user} has no access"
+            "access denied for user {user}: run the command as root or as the broker's user"
         );
         let request = timeout(REQUEST_TIMEOUT, wire::receive(&mut stream)).await??;
         let mut answer = NodeAnswer {
@@ -171,17 +171,17 @@ impl Control {
     }
 }
 
-/// Replaces the socket of an earlier process.
+/// Binds the socket, replacing a stale one left by an earlier process.
 fn bind(path: PathBuf) -> io::Result<UnixListener> {
     if BlockingStream::connect(&path).is_ok() {
         return Err(ErrorKind::AddrInUse.into());
     }
-    // Without such a file, there is nothing to remove. Other errors occur again below.
+    // A missing file is fine, and any other error will resurface in `bind`.
     let _ = fs::remove_file(&path);
     UnixListener::bind(path)
 }
 
-/// Calls `use_path` with a short path of the socket. The real one can exceed the limit of 107 bytes.
+/// Calls `use_path` with a short alias for the socket path, because the real path can exceed the 107-byte limit.
 fn with_socket_path<T>(
     data_dir: &Path,
     use_path: impl FnOnce(PathBuf) -> io::Result<T>,

@@ -1,4 +1,4 @@
-//! Receives checkpoints and files of the log from another node.
+//! Fetches the leader's checkpoints, and its whole log when replication cannot catch this node up.
 
 use std::io;
 use std::path::Path;
@@ -23,47 +23,46 @@ use super::peers::set_transfer_options;
 use super::wire::{self, LogFrame, Purpose};
 use crate::observability::problems::ProblemKind;
 
-/// Time between two attempts to copy the log.
+/// Initial delay before retrying a log copy.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The same time after several failures.
+/// Upper bound for the retry backoff.
 const RETRY_INTERVAL_MAX: Duration = Duration::from_mins(1);
 
-/// Time between two checks whether the member file is saved.
+/// How often to poll whether the member file has been saved.
 const SAVE_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Time for the records of a checkpoint that has arrived.
+/// How long a received checkpoint waits for the records that it covers.
 pub(super) const RECORDS_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Progress of a copy of the whole log. Clones share it.
+/// Progress of a full log copy, shared between clones.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CopyProgress(Arc<Mutex<Option<CopiedBytes>>>);
 
-/// Size of a copied part of the log in bytes.
+/// How many bytes of the log have been copied.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct CopiedBytes {
     pub(crate) copied: u64,
-    /// Size of the leader's log. `None`: unknown.
+    /// Size of the leader's log, if known.
     pub(crate) total: Option<u64>,
 }
 
 impl CopyProgress {
-    /// Returns `None` if this node does not copy the whole log now.
+    /// Returns `None` if no full copy is in progress.
     pub(crate) fn get(&self) -> Option<CopiedBytes> {
         *self.0.lock()
     }
 
-    /// Begins the copy, unless an earlier attempt has.
+    /// Marks a copy as in progress, keeping the count from earlier attempts.
     fn begin(&self) {
         self.0.lock().get_or_insert_default();
     }
 
-    /// Returns the number of copied bytes.
     fn copied(&self) -> u64 {
         self.get().unwrap_or_default().copied
     }
 
-    /// Reports that the copy has at least `copied` of `total` bytes. Returns whether that is more than ever before.
+    /// Records that `copied` of `total` bytes have arrived. Returns whether this is further than any earlier attempt got.
     fn advance(&self, copied: u64, total: u64) -> bool {
         let before = self.copied();
         *self.0.lock() = Some(CopiedBytes {
@@ -73,15 +72,15 @@ impl CopyProgress {
         copied > before
     }
 
-    /// Ends the copy, when the node has read the copied log.
+    /// Marks the copy as finished. Call this once the copied log has been opened.
     pub(super) fn end(&self) {
         *self.0.lock() = None;
     }
 }
 
 impl LocalNode {
-    /// Installs the last checkpoint of the leader, when the log has the records up to `announced`. The log then deletes the same
-    /// segments.
+    /// Waits until the log has the records up to `announced`, then fetches and installs the leader's latest checkpoint. This
+    /// deletes the same segments as on the leader.
     pub(super) async fn install_checkpoint(
         &self,
         leader: NodeId,
@@ -92,25 +91,25 @@ impl LocalNode {
         progress
             .wait_for(|progress| progress.can_install(announced))
             .await?;
-        // The connection for messages may just be interrupted.
+        // Use the last known address, because the consensus connection may be down only briefly.
         let address = self
             .peers
             .last_address(leader)
             .context("the leader is unknown")?;
         let (mut stream, _) = self.dialer.open(&address, Purpose::Checkpoint).await?;
-        // The leader can have a newer checkpoint by now.
+        // This may be newer than the announced checkpoint.
         let last: RecordId = wire::receive(&mut stream).await?;
         let len = stream.read_u64_le().await?;
         let bytes = SyncIoBridge::new(stream);
         let oldest = blocking::run(move || {
-            // The leader would end a connection that this node does not read, so the checkpoint arrives first. Without the
-            // records, the log refuses it.
+            // Download first and wait afterwards, because the leader closes a connection that isn't being read. If the records
+            // never arrive, the log rejects the checkpoint.
             let wait = async {
-                // The records may need the space of the checkpoint.
+                // On a full volume, the records may need the space that the download occupies.
                 let records =
                     progress.wait_for(|progress| progress.can_install(last) || progress.is_full);
                 let _ = timeout(RECORDS_TIMEOUT, records).await;
-                // The checkpoint can delete the record of a change of the members, which the member file must have then.
+                // The checkpoint may delete a membership change record, so the member file must be saved first.
                 let _ = progress.wait_for(|progress| progress.is_saved).await;
             };
             retention
@@ -122,7 +121,7 @@ impl LocalNode {
         Ok(())
     }
 
-    /// Decides to replace the log by a copy of the leader's. Returns false if that is not possible now.
+    /// Tells the state machine to replace the log with a copy of the leader's. Returns false if that isn't possible yet.
     async fn begin_copy(&self, leader: NodeId) -> bool {
         let status = self.leader_status(leader).await;
         let Some(history) = status.and_then(|status| status.history) else {
@@ -131,10 +130,10 @@ impl LocalNode {
         self.consensus.step(|member| member.begin_copy(&history))
     }
 
-    /// Waits until the log in `directory` may be deleted. Sets it aside if it has records that the leader lacks.
+    /// Waits until it is safe to delete the log in `directory`. Quarantines the log if it has records that the leader lacks.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Fails on a disk error.
     pub(super) async fn prepare_copy(&self, directory: &Path) -> anyhow::Result<()> {
         let consensus = &self.consensus;
         let pending_copy = || consensus.read(|member| member.node().pending_copy());
@@ -145,14 +144,17 @@ impl LocalNode {
                 _ => sleep(RETRY_INTERVAL).await,
             }
         }
-        // After a crash, this node would otherwise vote as if it had never had the records.
+        // Persist the decision first. Otherwise, after a crash, this node would vote as if it had never had the records.
         self.member_file_is_saved().await;
         if pending_copy() == Some(OldRecords::SetAside) {
             *self.offered_log.lock() = OfferedLog::Replaced;
             let directory = directory.to_owned();
             let set_aside = move || anyhow::Ok(set_aside_log(&FileDisk::open(directory)?)?);
             let name = blocking::run(set_aside).await??;
-            warn!(name, "set aside a log whose last records the leader lacks");
+            warn!(
+                name,
+                "quarantined the local message log, because the leader does not have its last records"
+            );
             consensus.step(Member::old_log_is_set_aside);
             self.member_file_is_saved().await;
         }
@@ -165,12 +167,12 @@ impl LocalNode {
         }
     }
 
-    /// Replaces the log in `directory` by a copy of the leader's log. After a failure, the next attempt keeps the files that have
-    /// arrived. Returns the leader's description of the log.
+    /// Replaces the log in `directory` with a copy of the leader's, and returns the leader's description of it. Retries until it
+    /// succeeds, resuming from the data already received.
     pub(super) async fn copy_log(&self, directory: &Path) -> LogFrame {
         let consensus = &self.consensus;
         let problems = &self.dialer.problems;
-        info!("copying the log of the leader");
+        info!("copying the leader's message log");
         let mut retry_after = RETRY_INTERVAL;
         let mut has_failed = false;
         let mut copy = None;
@@ -183,7 +185,7 @@ impl LocalNode {
                 let copied_before = self.copy.copied();
                 let attempt = tokio::select! {
                     attempt = self.copy_files(directory, &address, &mut copy) => attempt,
-                    () = self.other_node_leads(leader) => Err(anyhow!("another node leads now")),
+                    () = self.other_node_leads(leader) => Err(anyhow!("the leader has changed")),
                 };
                 if self.copy.copied() > copied_before {
                     has_failed = false;
@@ -191,7 +193,7 @@ impl LocalNode {
                 }
                 match attempt {
                     Ok((frame, bytes)) => {
-                        info!(bytes, "the log is copied");
+                        info!(bytes, "finished copying the message log");
                         problems.clear(ProblemKind::CopyFailed);
                         return frame;
                     }
@@ -199,29 +201,29 @@ impl LocalNode {
                         problems.set(ProblemKind::CopyFailed, describe_failure(&error));
                     }
                     Err(error) => {
-                        // The leader may just have changed.
+                        // Don't raise a health issue for the first failure: the leader may just have changed.
                         has_failed = true;
-                        warn!(%address, error = format!("{error:#}"), "the copy of the log is interrupted; continuing it");
+                        warn!(%address, error = format!("{error:#}"), "copying the message log was interrupted; resuming");
                     }
                 }
             } else {
-                debug!("waiting for a leader to copy its log");
+                debug!("waiting for a leader to copy the message log from");
                 retry_after = RETRY_INTERVAL;
             }
             sleep(retry_after).await;
-            // The leader reads its whole log for each attempt.
+            // Back off, because every attempt makes the leader read its whole log.
             retry_after = (2 * retry_after).min(RETRY_INTERVAL_MAX);
         }
     }
 
-    /// Waits until this node knows another leader than `last`.
+    /// Waits until a node other than `last` is known to be the leader.
     async fn other_node_leads(&self, last: NodeId) {
         let mut view = self.consensus.view();
         let changed = view.wait_for(|view| view.leader.is_some_and(|leader| leader != last));
         let _ = changed.await;
     }
 
-    /// Begins or continues `copy`. Returns the description of the log, and its size in bytes.
+    /// Starts or resumes `copy`. Returns the log's description and its size in bytes.
     async fn copy_files(
         &self,
         directory: &Path,
@@ -230,7 +232,7 @@ impl LocalNode {
     ) -> anyhow::Result<(LogFrame, u64)> {
         let (mut stream, _) = self.dialer.open(address, Purpose::Files).await?;
         set_transfer_options(&stream.socket().tcp())?;
-        // The leader has repaired its log by now.
+        // The leader sends this only after repairing its log, so the old log is no longer needed.
         let frame = wire::receive(&mut stream).await?;
         let copy = match copy {
             Some(copy) => copy,
@@ -256,16 +258,18 @@ impl LocalNode {
     }
 }
 
-/// Describes a copy that makes no progress, with the remedy.
+/// Builds the health issue message for a copy that is making no progress.
 fn describe_failure(error: &anyhow::Error) -> String {
     let mut causes = error.chain();
     let is_full = causes.any(|cause| cause.downcast_ref::<io::Error>().is_some_and(is_no_space));
     let remedy = if is_full {
-        "Its volume is full. Enlarge it to the size of the leader's volume, plus that of any files log/set-aside-*"
+        "The volume is full. Enlarge it to the size of the leader's volume plus the size of any log/set-aside-* files"
     } else {
         "Check the connection to the leader, and the disks of both nodes"
     };
-    format!("this node cannot copy the log of the leader, and tries again: {error:#}. {remedy}")
+    format!(
+        "this node failed to copy the leader's message log and is retrying: {error:#}. {remedy}"
+    )
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Handles the outputs of the consensus.
+//! Drives the consensus state machine by performing the I/O that it asks for.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use super::LocalNode;
 use super::events::log_event;
 use super::member_file::StoredMemberFile;
 
-/// Time after a change of the member file until the second copy is written. During an election on a slow disk, the second
-/// copy would delay the next vote.
+/// Delay between saving the member file and writing its redundant copy. Writing it immediately would hold up the next vote during
+/// an election on a slow disk.
 const COPY_DELAY: Duration = Duration::from_secs(10);
 
-/// Time between two checks whether the member file still exists.
+/// How often to check that the member file still exists.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Saves the member file, sends messages and waits for timers. Never returns.
@@ -29,7 +29,7 @@ pub(super) async fn drive(node: Arc<LocalNode>, file: StoredMemberFile) {
     let consensus = &node.consensus;
     let file = Arc::new(file);
     let mut saving: Option<BlockingWork<anyhow::Result<()>>> = None;
-    // The last process may have ended before it wrote the second copy.
+    // The previous process may have exited before writing the redundant copy.
     let mut _copying = copy_later(&file);
     let _restoring = AbortOnDropHandle::new(tokio::spawn(keep_file(Arc::clone(&file))));
     loop {
@@ -42,7 +42,7 @@ pub(super) async fn drive(node: Arc<LocalNode>, file: StoredMemberFile) {
                 saving = Some(blocking::run(move || file.save(&content)));
             }
             Some(Output::Send { to, message }) => node.peers.send(to, message),
-            // The events describe both.
+            // Already logged as events.
             Some(Output::Lead | Output::Resign) => {}
             None => tokio::select! {
                 () = wait_for_disk(&mut saving) => {
@@ -79,7 +79,7 @@ fn copy_later(file: &Arc<StoredMemberFile>) -> AbortOnDropHandle<()> {
     }))
 }
 
-/// Waits until the member file is written. Ends the process if that fails. Without a `write`, it never returns.
+/// Waits for a member file write, and aborts the process if it fails. Stays pending if `write` is `None`.
 async fn wait_for_disk(write: &mut Option<BlockingWork<anyhow::Result<()>>>) {
     let Some(write) = write else {
         return pending().await;

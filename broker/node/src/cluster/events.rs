@@ -3,14 +3,11 @@
 use tracing::{error, info, warn};
 use warren_replication::{Ballot, Event, NodeId, Resignation};
 
-/// Writes an event of the consensus to the log.
+/// Emits the log line for a consensus event.
 pub(super) fn log_event(event: &Event) {
     match event {
         Event::AsksForPreVotes { term } => {
-            info!(
-                term,
-                "there is no leader; asking the other nodes whether they would vote for this one"
-            );
+            info!(term, "there is no leader; starting a pre-vote");
         }
         Event::BecameCandidate { term, ballot } => {
             let is_hand_over = *ballot == Ballot::HandOver;
@@ -24,7 +21,7 @@ pub(super) fn log_event(event: &Event) {
             candidate,
             ballot,
             reason,
-        } => info!(term, node = candidate.0, ?ballot, %reason, "rejected a request for a vote"),
+        } => info!(term, node = candidate.0, ?ballot, %reason, "rejected a vote request"),
         Event::BecameLeader {
             term,
             ballot: Ballot::AfterWait,
@@ -32,8 +29,8 @@ pub(super) fn log_event(event: &Event) {
         } => warn!(
             term,
             votes = ?ids(votes),
-            "this node leads the cluster, after waiting for the other nodes in vain. If the volume of one of its voters is an \
-             old copy, it lacks confirmed messages, which the absent nodes will report when they return"
+            "this node leads the cluster, after timing out waiting for the other nodes. If one of its voters runs on an \
+             outdated copy of its volume, confirmed messages are missing; the absent nodes will report this when they return"
         ),
         Event::BecameLeader { term, votes, .. } => {
             info!(term, votes = ?ids(votes), "this node leads the cluster");
@@ -42,17 +39,16 @@ pub(super) fn log_event(event: &Event) {
         Event::SteppedDown { term, reason } => log_end(*term, *reason),
         Event::Stalled { duration } => warn!(
             millis = duration.as_millis() as u64,
-            "this process has stalled; check the CPU limit of the broker and the load of its machine"
+            "this process stalled; check the broker's CPU limit and the load on its machine"
         ),
         Event::LeaseRenewed { after } => warn!(
             millis = after.as_millis() as u64,
-            "clients were paused, because no majority of the nodes answered this leader in time; they continue now"
+            "clients were paused because a majority of the nodes did not respond to this leader in time; they have now resumed"
         ),
         Event::IgnoredTerm { node, term } => warn!(
             node = node.0,
             term,
-            "ignoring a message, because no number of elections explains its term. Its sender is damaged, or no node of this \
-             cluster"
+            "ignoring a message with an implausibly high term; the sender is corrupt or does not belong to this cluster"
         ),
         Event::LostRecords {
             node,
@@ -62,13 +58,14 @@ pub(super) fn log_event(event: &Event) {
             node = node.0,
             end,
             acknowledged,
-            "the volume of a follower is an old copy or damaged, and lacks acknowledged records; the follower copies them again"
+            "a follower has lost records that it had acknowledged, because its volume is corrupt or an outdated copy; \
+             replicating them again"
         ),
         Event::Waits(wait) => warn!("there is no leader yet. {wait}"),
         Event::ShortLog { end, committed } => warn!(
             %end,
             %committed,
-            "the log of this node is damaged: it ends before a committed record that it has had"
+            "this node's message log is corrupt: it ends before a committed record that it used to contain"
         ),
         Event::Recovered => info!("this node has all committed records again"),
         Event::Stopped(reason) => error!("{reason}"),
@@ -80,9 +77,9 @@ fn log_end(term: u64, reason: Resignation) {
         reason,
         Resignation::RecordsDoNotArrive | Resignation::ProofIsMissing
     ) {
-        warn!(term, %reason, "this node does not lead the cluster any more");
+        warn!(term, %reason, "this node is no longer the leader");
     } else {
-        info!(term, %reason, "this node does not lead the cluster any more");
+        info!(term, %reason, "this node is no longer the leader");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Copies the leader's records to the log of this node.
+//! The follower's side of log replication: receives the leader's records and appends them to the local log.
 
 use std::fmt::Display;
 use std::future::pending;
@@ -28,58 +28,55 @@ use crate::consensus::Consensus;
 use crate::network::node_stream::NodeStream;
 use crate::observability::problems::ProblemKind;
 
-/// Bytes of pieces that may wait for the log. A longer piece waits alone.
+/// Budget for received chunks that are waiting to be written. A larger chunk takes the whole budget.
 const WAITING_BYTES: usize = 8 << 20;
 
-/// Estimated memory of a piece besides its records, in bytes.
+/// Estimated memory overhead per chunk, in bytes.
 const PIECE_OVERHEAD: usize = 512;
 
-/// Interval at which the log tries to write when the volume is full.
+/// How often to retry a write while the volume is full.
 pub(super) const SPACE_RETRY: Duration = Duration::from_millis(100);
 
-/// Interval at which a node with a full volume asks the leader for its state.
+/// How often a node with a full volume polls the leader's status.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time between two attempts to copy records.
+/// Delay before reconnecting after replication fails.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The same time after [`FAILURE_TIMEOUT`].
+/// The reconnect delay once replication has been failing for [`FAILURE_TIMEOUT`].
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// Time for which copies have to fail before this node reports it. A new leader refuses followers for a moment.
+/// How long replication must keep failing before it is reported. Brief failures are normal after a leader change.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time without a stored record after which a follower reports its disk.
+/// How long received records may stay unwritten before the disk is reported as stalled.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The message if the disk of a follower does not respond.
-const DISK_STALLED: &str = "the disk of this node does not respond, so it does not store new messages and does not protect them. Check \
-                            the volume, or replace it";
+const DISK_STALLED: &str = "this node's disk is not responding, so the node is not replicating new messages. Check the volume, or replace it";
 
-/// The message if the volume of a follower is full.
-const VOLUME_FULL: &str = "the volume of this node has no room for the leader's log, so it does not store new messages and does not \
-                           protect them. Enlarge the volume to the size of the leader's, or delete other files on it";
+const VOLUME_FULL: &str = "this node's volume has no space for the leader's message log, so the node is not replicating new \
+    messages. Enlarge the volume to the size of the leader's, or delete other files on it";
 
-/// Maximum number of terms in a request. The log can have more after many elections, and a frame has a maximum length.
+/// Maximum number of terms per request. After many elections, the full list would exceed the frame size limit.
 const REQUESTED_TERMS: usize = 1_000;
 
 /// Work for the thread that owns the log.
 enum Work {
-    /// Send the terms of the log.
+    /// Reply with the log's terms.
     Terms(oneshot::Sender<LogTerms>),
-    /// Copy records from a leader. The permit is their part of [`WAITING_BYTES`].
+    /// Append a chunk from the given leader. The permit holds the chunk's share of [`WAITING_BYTES`].
     Copy(NodeId, Box<ReceivedPiece>, OwnedSemaphorePermit),
-    /// End the thread, and send the log.
+    /// Stop the thread and hand back the log.
     End(oneshot::Sender<Log<FileDisk>>),
 }
 
-/// The log of a follower.
+/// Handle to the thread that owns the log while this node is a follower.
 pub(super) struct Follower {
     work: mpsc::Sender<Work>,
 }
 
 impl Follower {
-    /// Starts to copy the records of every leader.
+    /// Starts replicating from whichever node is the leader.
     pub(super) fn start(log: Log<FileDisk>, node: Arc<LocalNode>) -> anyhow::Result<Self> {
         let (link, received) = Link::new(Arc::clone(&node), log.retention());
         let copier = Copier {
@@ -90,7 +87,7 @@ impl Follower {
         thread::Builder::new()
             .name("log-copy".to_owned())
             .spawn(move || {
-                // Without this thread, the node would never store a record again.
+                // Abort on panic: without this thread, the node would keep running but never store another record.
                 if catch_unwind(AssertUnwindSafe(|| copier.run(received))).is_err() {
                     logging::abort();
                 }
@@ -100,11 +97,11 @@ impl Follower {
         Ok(Self { work })
     }
 
-    /// Ends the copies and returns the log.
+    /// Stops replicating and returns the log.
     pub(super) async fn end(self) -> anyhow::Result<Log<FileDisk>> {
         let (sender, log) = oneshot::channel();
         let _ = self.work.send(Work::End(sender)).await;
-        log.await.context("the log thread has ended")
+        log.await.context("the message log thread has stopped")
     }
 }
 
@@ -112,19 +109,19 @@ impl Follower {
 #[derive(Clone)]
 struct Link {
     work: mpsc::Sender<Work>,
-    /// Limits the waiting pieces by their bytes. They share one sync, so a limit of their number would keep a slow disk behind a
-    /// leader with many small pieces.
+    /// Limits queued chunks by size rather than count. They share one fsync, so a count limit would keep a slow disk from
+    /// catching up with a leader that sends many small chunks.
     room: Arc<Semaphore>,
     node: Arc<LocalNode>,
     retention: Retention<FileDisk>,
-    /// Reason why the log does not accept the records of this link.
+    /// Set to the reason when the log rejects records from the current connection.
     refused: watch::Sender<Option<String>>,
-    /// Index of the last received record of this link.
+    /// Index of the last record received on the current connection.
     received: Arc<AtomicU64>,
 }
 
 impl Link {
-    /// Returns the link, and the work for the log.
+    /// Returns the link and the receiving end of the log thread's work queue.
     fn new(node: Arc<LocalNode>, retention: Retention<FileDisk>) -> (Self, mpsc::Receiver<Work>) {
         let (work, receiver) = mpsc::channel(WAITING_BYTES / PIECE_OVERHEAD);
         let link = Self {
@@ -138,7 +135,7 @@ impl Link {
         (link, receiver)
     }
 
-    /// Copies from each leader, until this node leads.
+    /// Replicates from each successive leader until this node is elected.
     async fn run(self) {
         let mut view = self.node.consensus.view();
         let mut failing_since = None;
@@ -151,7 +148,7 @@ impl Link {
                         if error.is::<NeedsFiles>() && self.copy_deleted_records(leader).await {
                             return;
                         }
-                        debug!(node = leader.0, error = format!("{error:#}"), "cannot copy the leader's records");
+                        debug!(node = leader.0, error = format!("{error:#}"), "failed to replicate the leader's records");
                         sleep(self.report_failure(&error, begin, &mut failing_since)).await;
                     }
                     () = self.copy_without_space(leader) => return,
@@ -166,8 +163,8 @@ impl Link {
         }
     }
 
-    /// Reports that copies have failed for some time, and returns the time until the next one. `begin`: the begin of the
-    /// last one. `failing_since`: the time since which each one fails soon.
+    /// Raises a health issue if replication has been failing for a while, and returns the delay before the next attempt. `begin`
+    /// is when the last attempt started, and `failing_since` is when the current run of quick failures started.
     fn report_failure(
         &self,
         error: &anyhow::Error,
@@ -175,7 +172,7 @@ impl Link {
         failing_since: &mut Option<Instant>,
     ) -> Duration {
         if begin.elapsed() >= FAILURE_TIMEOUT {
-            // The last copy worked until now.
+            // The last attempt worked for a while, so this starts a new run of failures.
             *failing_since = None;
         }
         let since = failing_since.get_or_insert_with(Instant::now);
@@ -183,8 +180,8 @@ impl Link {
             return RETRY_INTERVAL;
         }
         let message = format!(
-            "this node cannot copy new messages from the leader, so it does not protect them: {error:#}. If this does not \
-             end by itself, start all stopped nodes, and then restart the leader"
+            "this node cannot replicate new messages from the leader: {error:#}. If this persists, start all stopped nodes, \
+             and then restart the leader"
         );
         self.node
             .dialer
@@ -193,14 +190,14 @@ impl Link {
         RETRY_INTERVAL_MAX
     }
 
-    /// Ends the report of a failure when a copy works. Never returns.
+    /// Clears the health issue once an attempt has lasted long enough. Never returns.
     async fn end_failure(&self) -> ! {
         sleep(FAILURE_TIMEOUT).await;
         self.node.dialer.problems.clear(ProblemKind::CopyFailed);
         pending().await
     }
 
-    /// Reports a disk that does not store the received records. Never returns.
+    /// Raises a health issue while received records are not being written to disk. Never returns.
     async fn watch_disk(&self) -> ! {
         let progress = self.node.consensus.progress();
         loop {
@@ -217,8 +214,8 @@ impl Link {
         }
     }
 
-    /// Decides to copy the leader's log, because the leader has deleted the next records. Returns false if that is not
-    /// possible now.
+    /// Falls back to a full log copy because the leader has deleted the records that this node needs next. Returns false if that
+    /// isn't possible yet.
     async fn copy_deleted_records(&self, leader: NodeId) -> bool {
         let status = self.node.leader_status(leader).await;
         let Some(history) = status.and_then(|status| status.history) else {
@@ -227,8 +224,8 @@ impl Link {
         self.decide_to_copy(NeedsFiles, |member| member.begin_copy(&history))
     }
 
-    /// Returns the result of `decide`, and logs the reason if it is true. The process can start again as soon as the step
-    /// has ended, so a later line could be lost.
+    /// Runs `decide` and logs `reason` if it returns true. Logs inside the step, because the process may restart as soon as the
+    /// step ends.
     fn decide_to_copy(
         &self,
         reason: impl Display,
@@ -243,8 +240,7 @@ impl Link {
         })
     }
 
-    /// Waits until this node has to copy the leader's log, because its volume is full. See
-    /// [`Member::copy_without_space`].
+    /// Waits until a full volume forces this node to replace its log with the leader's. See [`Member::copy_without_space`].
     async fn copy_without_space(&self, leader: NodeId) {
         let mut progress = self.node.consensus.progress();
         while progress.wait_for(|progress| progress.is_full).await.is_ok() {
@@ -252,8 +248,7 @@ impl Link {
                 && let Some(history) = status.history
             {
                 let own_bytes = self.retention.segment_bytes();
-                let reason =
-                    "the volume is full, and the leader's log needs no more space; copying it";
+                let reason = "the volume is full; replacing the local message log with a copy of the leader's, which is no larger";
                 let decide =
                     |it: &mut Member| it.copy_without_space(&history, status.log_bytes, own_bytes);
                 if self.decide_to_copy(reason, decide) {
@@ -269,17 +264,17 @@ impl Link {
         let (sender, terms) = oneshot::channel();
         self.work.send(Work::Terms(sender)).await?;
         let terms = terms.await?;
-        // The log has refused all remaining records of the last link by now.
+        // The work queue is ordered, so any rejection from the previous connection has already been reported.
         self.refused.send_replace(None);
         self.received.store(0, Ordering::Relaxed);
         let mut stream = self.request_records(leader, &terms).await?;
         if !is_retry {
-            info!(node = leader.0, "copying the records of the leader");
+            info!(node = leader.0, "replicating the leader's records");
         }
         self.receive(&mut stream, leader).await
     }
 
-    /// Requests the records behind the last common one. `terms`: the terms of this node's log.
+    /// Requests the records after the last one that both logs share. `terms` describes the local log.
     async fn request_records(
         &self,
         leader: NodeId,
@@ -293,7 +288,7 @@ impl Link {
                 Purpose::Records(part)
             };
             match self.node.open(leader, purpose).await {
-                // The common record may be in an earlier part.
+                // The logs may match at an older term.
                 Err(error) if error.is::<NeedsFiles>() => skipped += REQUESTED_TERMS,
                 opened => return opened,
             }
@@ -301,7 +296,7 @@ impl Link {
         Err(NeedsFiles.into())
     }
 
-    /// Receives records and checkpoints until the link ends.
+    /// Receives records and checkpoint announcements until the connection closes.
     async fn receive(
         &self,
         stream: &mut (impl AsyncRead + Unpin),
@@ -310,7 +305,7 @@ impl Link {
         let mut installation: Option<AbortOnDropHandle<()>> = None;
         let mut refused = self.refused.subscribe();
         loop {
-            // If another branch is first, the received part of a piece is lost. So each other branch must end the link.
+            // `receive_from_leader` is not cancel-safe, so every other branch must end the connection.
             let received = tokio::select! {
                 received = wire::receive_from_leader(stream) => received?,
                 error = refusal(&mut refused) => return Err(error),
@@ -326,7 +321,7 @@ impl Link {
                     self.work.send(Work::Copy(leader, piece, room)).await?;
                 }
                 FromLeader::Checkpoint(last) => {
-                    // The next checkpoint contains one that arrives during an installation.
+                    // Skip a checkpoint announced during an installation. The next one supersedes it.
                     if installation.as_ref().is_none_or(|task| task.is_finished()) {
                         let install = self.clone().install(leader, last);
                         installation = Some(AbortOnDropHandle::new(tokio::spawn(install)));
@@ -339,16 +334,16 @@ impl Link {
     async fn install(self, leader: NodeId, last: RecordId) {
         let installed = self.node.install_checkpoint(leader, self.retention, last);
         match installed.await {
-            Ok(()) => debug!("installed a checkpoint of the leader"),
+            Ok(()) => debug!("installed a checkpoint from the leader"),
             Err(error) => warn!(
                 error = format!("{error:#}"),
-                "cannot install the leader's checkpoint; the log grows until the next one"
+                "cannot install the leader's checkpoint; the message log will grow until the next checkpoint"
             ),
         }
     }
 }
 
-/// Waits until the log refuses records, and returns the reason.
+/// Waits until the log rejects records, and returns the reason.
 async fn refusal(refused: &mut watch::Receiver<Option<String>>) -> anyhow::Error {
     match refused.wait_for(Option::is_some).await {
         Ok(reason) => anyhow!(reason.clone().unwrap_or_default()),
@@ -365,7 +360,7 @@ struct Copier {
 
 impl Copier {
     fn run(mut self, mut received: mpsc::Receiver<Work>) {
-        // The work that had arrived at the last sync shares the next one.
+        // Group commit: everything that was queued at the last sync shares the next one.
         let mut arrived: usize = 0;
         while let Some(work) = received.blocking_recv() {
             match work {
@@ -399,17 +394,17 @@ impl Copier {
             self.wait_for_space();
         }
         if let Some(name) = self.log.take_set_aside() {
-            warn!(name, "set aside records that the leader lacks");
+            warn!(name, "quarantined records that the leader does not have");
         }
         if let Some(reason) = self.log.take_refusal() {
-            debug!(reason, "refused a piece of the leader's log");
+            debug!(reason, "rejected a chunk of the leader's message log");
             self.refused.send_replace(Some(reason));
         }
     }
 
     fn wait_for_space(&mut self) {
-        warn!("the volume is full: this node waits for disk space");
-        // The leader may need the earlier records for the checkpoint that frees space.
+        warn!("the volume is full: this node is waiting for disk space");
+        // Sync first: the leader may need these records acknowledged before it can write the checkpoint that frees space.
         self.sync();
         let problems = &self.node.dialer.problems;
         while self.log.waits_for_space() {
@@ -424,9 +419,9 @@ impl Copier {
     }
 }
 
-/// Ends the process after an error of the disk, because the content of the log is unknown.
+/// Aborts after a disk error, which leaves the log's contents unknown.
 fn end_process(error: &LogError) -> ! {
-    error!(%error, "cannot write the log; ending the process");
+    error!(%error, "cannot write the message log; ending the process");
     logging::abort()
 }
 
@@ -439,7 +434,7 @@ mod tests {
 
     use super::*;
 
-    /// The link of a node with an empty log in `directory`, and the work for its log.
+    /// Returns a link for a node with an empty log in `directory`, and its work queue.
     fn link(directory: &Path) -> (Link, mpsc::Receiver<Work>) {
         let (node, log) = LocalNode::alone(directory);
         Link::new(node, log.retention())
@@ -468,7 +463,7 @@ mod tests {
         assert!(!is_reported().await);
     }
 
-    /// Returns a piece with `length` bytes of records, and its bytes on a link.
+    /// Returns a chunk with `length` bytes of records, and its wire encoding.
     async fn encoded_piece(length: usize) -> (Piece, Vec<u8>) {
         let piece = Piece {
             start: LogPoint::default(),
@@ -514,7 +509,7 @@ mod tests {
             let checkpoint = FromLeader::Checkpoint(RecordId::default());
             wire::send_from_leader(&mut leader, &checkpoint, false).await?;
             leader.write_all(begin).await?;
-            // The clock advances when all tasks wait, so the installation has ended then.
+            // The paused clock only advances once all tasks are idle, so the installation is over after this sleep.
             sleep(Duration::from_secs(1)).await;
             leader.write_all(rest).await?;
             anyhow::Ok(work.recv().await)

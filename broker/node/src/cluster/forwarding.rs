@@ -1,10 +1,10 @@
-//! Forwards the clients of a follower to the leader.
+//! Forwards a follower's client connections to the leader.
 //!
-//! The follower copies bytes in both directions. The leader serves the connection as if the client had connected to the
-//! same port there, so it also ends the client's TLS session.
+//! The follower only relays bytes. The leader serves the connection as if the client had connected to the same port directly,
+//! which includes terminating TLS.
 //!
-//! If the machine of a follower fails, TCP detects the failure after minutes. The leader therefore
-//! [ends](end_abandoned) the forwarded connections of followers that do not answer heartbeats.
+//! TCP takes minutes to notice that a follower's machine has failed, so the leader [closes](end_abandoned) the connections
+//! forwarded by followers that stop answering heartbeats.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -29,20 +29,20 @@ use crate::network::relay::relay;
 use crate::network::stalled_clients::StalledClients;
 use crate::observability::metrics::Metrics;
 
-/// Time for a client to receive the last bytes of a leader that has resigned, mainly `connection.close`.
+/// Grace period for relaying the final bytes from a leader that has stepped down, mainly `connection.close`.
 const RESIGNED_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Time after the election timeout in which a follower has a new leader, or has closed its connections to the silent one.
+/// Time beyond the election timeout by which a follower has either found a new leader or closed its connections to the old one.
 const FAILOVER_MARGIN: Duration = Duration::from_secs(2);
 
-/// Time between two checks of the followers.
+/// How often to check for unresponsive followers.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Ends the connections that a follower forwards if it does not answer or is no member any more. Never returns.
+/// Closes the connections forwarded by followers that are unresponsive or have been removed. Never returns.
 pub(super) async fn end_abandoned(consensus: Consensus, connections: Arc<Connections>) {
     loop {
         sleep(CHECK_INTERVAL).await;
-        // With the margin, no client is connected any more when another one gets its messages.
+        // The margin ensures that a client has been disconnected before its messages are redelivered to another.
         let answering = consensus.read(|member| {
             member.answering_members(member.node().election_timeout() + FAILOVER_MARGIN)
         });
@@ -54,7 +54,7 @@ pub(super) async fn end_abandoned(consensus: Consensus, connections: Arc<Connect
 #[derive(Clone)]
 pub(crate) struct Forwarder {
     pub(super) node: watch::Receiver<Option<Arc<LocalNode>>>,
-    /// The servers of this node's ports.
+    /// Hands connections to this node's own protocol servers.
     pub(super) clients: ClientSenders,
     pub(super) metrics: Metrics,
     /// The memory limit of the process in bytes.
@@ -111,13 +111,14 @@ impl Forwarder {
         tokio::select! {
             ended = relay(client.stream, client.peer.ip(), &mut stream, &self.stalled, max_bytes) => {
                 if ended.as_ref().is_err_and(|error| error.kind() == ErrorKind::QuotaExceeded) {
-                    warn!(peer = %client.peer, "closing a forwarded connection: too many clients do not read");
+                    warn!(peer = %client.peer, "closing a forwarded connection: too many clients are not reading");
                 }
                 ended?;
             }
             () = resigned => {
                 debug!(peer = %client.peer, "closing a forwarded connection: the leader has changed");
-                // The last leader may lead again. It must not receive the client's old data after its new data.
+                // Reset the connection to discard unsent data. If the old leader is re-elected, it must not receive the client's
+                // old data after newer data.
                 stream.socket().tcp().set_zero_linger()?;
             }
         }
@@ -125,8 +126,8 @@ impl Forwarder {
     }
 }
 
-/// Returns the size of one read while a node forwards this number of `connections`. Each of them keeps its last read if the
-/// leader blocks the client, or if the client does not read.
+/// Returns the read size to use with this many forwarded `connections`. Each one holds on to its last read while the leader
+/// blocks the client or the client isn't reading.
 fn read_bytes(memory_limit: u64, connections: u64) -> usize {
     let bytes = memory_limit / FORWARDING_SHARE / connections.max(1);
     usize::try_from(bytes)

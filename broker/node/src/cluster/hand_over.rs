@@ -22,10 +22,10 @@ use crate::alarms::{Alarms, DiskLevel};
 use crate::consensus::Consensus;
 use crate::statistics::resources::NodeResources;
 
-/// Time for the next leader to take over when this node stops.
+/// How long a node that is shutting down waits for its successor to take over.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time between two checks of the disk.
+/// How often to check the disk.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long a record waits for the leader's disk before the leader probes the disks of its followers.
@@ -38,7 +38,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const ALARM_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Cluster {
-    /// Lets a follower lead, if possible one with disk space, and waits for it. Call this when the log accepts no more records.
+    /// Transfers leadership to a follower, preferably one with free disk space, and waits for it to take over. Call this after
+    /// the log has stopped accepting records.
     pub(crate) async fn hand_over(&self) {
         let consensus = &self.node.consensus;
         let preferred: Vec<_> = self
@@ -55,10 +56,13 @@ impl Cluster {
         let mut view = consensus.view();
         let leads = view.wait_for(|view| view.leader == Some(successor));
         match timeout(TAKE_OVER_TIMEOUT, leads).await {
-            Ok(_) => info!(node = successor.0, "another node leads the cluster now"),
+            Ok(_) => info!(
+                node = successor.0,
+                "leadership was transferred to another node"
+            ),
             Err(_) => warn!(
                 node = successor.0,
-                "the next leader does not answer; the other nodes will elect one"
+                "the target of the leadership transfer is not responding; the other nodes will elect a leader"
             ),
         }
     }
@@ -144,7 +148,7 @@ pub(super) async fn leave_full_volume(node: Arc<LocalNode>, alarms: Arc<Alarms>)
         }
     }
     warn!(
-        "the leader's volume is almost full, so a follower with free space takes over; enlarge this volume"
+        "the leader's volume is almost full; transferring leadership to a follower with free space. Enlarge this volume"
     );
     node.hand_over_request.notify_one();
 }
@@ -170,16 +174,16 @@ pub(super) async fn leave_slow_disk(node: Arc<LocalNode>, log: LogHandle) {
                 ?unsynced_for,
                 is_full,
                 node = successor.0,
-                "the disk is full, or much slower than that of another node; that node takes over"
+                "the disk is full, or much slower than another node's; transferring leadership to that node"
             );
         }
     }
 }
 
-/// Hands over the leadership if the disk of this node does not answer a read. Never returns.
+/// Transfers leadership if a read from this node's disk hangs. Never returns.
 pub(super) async fn leave_stalled_read(consensus: Consensus, log: LogReader<FileDisk>) {
     loop {
-        // If the whole process has stalled, the read returns before the second check.
+        // Check twice: if it was the whole process that stalled, the read completes before the second check.
         let was_stalled = log.has_stalled_read();
         sleep(CHECK_INTERVAL).await;
         if was_stalled
@@ -188,7 +192,7 @@ pub(super) async fn leave_stalled_read(consensus: Consensus, log: LogReader<File
         {
             warn!(
                 node = successor.0,
-                "the disk does not answer a read, so another node takes over; replace the volume of this node"
+                "a disk read has stalled; transferring leadership to another node. Replace this node's volume"
             );
         }
     }

@@ -1,4 +1,4 @@
-//! Makes a node a member of the cluster.
+//! Joins this node to a cluster, and rejoins if it has been removed.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,19 +20,19 @@ use super::wire::{Purpose, Welcome};
 use crate::network::port::cannot_listen;
 use crate::observability::problems::{ProblemKind, Problems};
 
-/// Time between two attempts.
+/// Delay between join attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Time without a leader after which a node asks whether it is still a member.
+/// How long a node goes without a leader before it checks that it is still a member.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
 
-/// Time without a leader after which a node reports it as a problem.
+/// How long a node goes without a leader before it raises a health issue.
 const REPORT_AFTER: Duration = Duration::from_secs(30);
 
-/// Asks all nodes for membership until the leader has added this node. `state`: its answer to surveys meanwhile.
+/// Asks the configured nodes for membership until the leader adds this node. Meanwhile, answers surveys with `state`.
 ///
 /// # Errors
-/// The port for other nodes cannot be opened.
+/// Fails if the cluster port cannot be opened.
 pub(super) async fn join(
     dialer: &Arc<Dialer>,
     state: &NodeState,
@@ -47,7 +47,7 @@ pub(super) async fn join(
     let log = block_in_place(|| offer_old_log(log_dir)).unwrap_or_else(|error| {
         warn!(
             error = format!("{error:#}"),
-            "cannot read the old log, so it cannot repair other nodes"
+            "cannot read the old message log, so it cannot be used to repair other nodes"
         );
         OfferedLog::Replaced
     });
@@ -56,12 +56,13 @@ pub(super) async fn join(
         content = wait_for_membership(dialer, ports, content) => content,
         never = answer_as_empty(&listener, dialer, state, &log) => never,
     };
-    // This unlocks the directory, also if a connection is still open.
+    // Release the directory lock, even if a connection still holds a reference to the log.
     block_in_place(|| *log.lock() = OfferedLog::Replaced);
     Ok(content)
 }
 
-/// Opens the log of a node that has lost its id. A damaged leader can need its records before it can add the node again.
+/// Opens the log of a node that has lost its id. A leader with a corrupt log may need these records before it can add the node
+/// back.
 fn offer_old_log(log_dir: &Path) -> anyhow::Result<OfferedLog<FileDisk>> {
     // Opening would create the directory.
     if !log_dir.exists() {
@@ -98,8 +99,7 @@ async fn wait_for_membership(
     }
 }
 
-/// Asks one node after the other for membership, until the leader adds this node. Logs the refusals, unless they are
-/// those of the last call.
+/// Asks each configured node in turn to add this one. Logs the rejections if they differ from `last_refusals`.
 async fn ask_for_membership(dialer: &Dialer, last_refusals: &mut String) -> Option<Welcome> {
     let nodes = dialer.settings.borrow().nodes.clone();
     let mut refusals = Vec::new();
@@ -111,40 +111,40 @@ async fn ask_for_membership(dialer: &Dialer, last_refusals: &mut String) -> Opti
     }
     let refusals = refusals.join("; ");
     if refusals != *last_refusals {
-        info!(refusals, "no leader accepts this node as a member yet");
+        info!(refusals, "no leader has accepted this node as a member yet");
         *last_refusals = refusals;
     }
     None
 }
 
-/// Reports that this node has had no leader for `duration`.
+/// Raises a health issue if `duration`, the time without a leader, is too long.
 fn report_silence(problems: &Problems, duration: Duration, refusals: &str) {
     if duration >= REPORT_AFTER {
         let message = format!(
-            "this node has no leader, so it neither copies messages nor serves clients. Start the other nodes, and check \
-             cluster.nodes and the certificates or the secret. Answers of the other nodes: {refusals}"
+            "this node has no leader, so it cannot replicate messages or serve clients. Start the other nodes, and check \
+             cluster.nodes and the certificates or the secret. Responses from the other nodes: {refusals}"
         );
         report_no_leader(problems, message);
     }
 }
 
-/// Reports a missing leader, unless a survey has found that waiting for other nodes does not help.
+/// Reports that there is no leader, unless a survey has already shown that waiting for other nodes won't help.
 fn report_no_leader(problems: &Problems, message: String) {
     if problems.message(&ProblemKind::WITHOUT_MAJORITY).is_none() {
         problems.set(ProblemKind::NoLeader, message);
     }
 }
 
-/// Asks for membership again whenever no leader sends heartbeats, until this node has stopped.
+/// Requests membership again whenever heartbeats stop, until this node stops participating in the cluster.
 ///
-/// The cluster may have removed this node while it was stopped. A new leader may also lack the record that added it.
-/// The node's log is still useful, because the leader sends only the records behind the last common one.
+/// The node may have been removed while it was down, or a new leader may lack the record that added it. Its log is still useful,
+/// because the leader only sends the records after the last one they share.
 pub(super) async fn join_again(node: Arc<LocalNode>) {
     let dialer = &node.dialer;
     let mut refusals = String::new();
     loop {
         if node.consensus.view().borrow().stopped.is_some() {
-            // Another problem names the reason.
+            // A more specific health issue explains why.
             return dialer.problems.clear(ProblemKind::NoLeader);
         }
         let silence = node.consensus.read(Member::silence);
@@ -157,7 +157,9 @@ pub(super) async fn join_again(node: Arc<LocalNode>) {
         let accepted = ask_for_membership(dialer, &mut refusals).await;
         if accepted.is_some() {
             info!("this node is a member of the cluster");
-            refusals = "the leader accepts this node, but its heartbeats do not arrive".to_owned();
+            refusals =
+                "the leader accepted this node, but no heartbeats are arriving from the leader"
+                    .to_owned();
         }
         // A leader may have appeared during the requests.
         let silence = node.consensus.read(Member::silence);

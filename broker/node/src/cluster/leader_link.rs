@@ -10,7 +10,7 @@ use super::LocalNode;
 use super::wire::{self, LeaderStatus, Purpose};
 use crate::network::node_stream::NodeStream;
 
-/// Time between two attempts to reach the leader.
+/// Delay between attempts to reach the leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A connection to the leader.
@@ -21,7 +21,7 @@ pub(super) struct LeaderConnection {
 }
 
 impl LocalNode {
-    /// Opens a connection to the leader, and waits until there is one. `None`: this node leads.
+    /// Connects to the leader, waiting for an election if necessary. Returns `None` if this node is the leader.
     pub(super) async fn open_to_leader(&self, purpose: &Purpose) -> Option<LeaderConnection> {
         let mut changes = self.consensus.view();
         loop {
@@ -42,25 +42,25 @@ impl LocalNode {
         }
     }
 
-    /// Asks the leader for its state, once.
+    /// Asks the leader for its status, without retrying.
     pub(super) async fn leader_status(&self, leader: NodeId) -> Option<LeaderStatus> {
         let mut stream = self.open(leader, Purpose::Status).await.ok()?;
         wire::receive(&mut stream).await.ok()
     }
 
-    /// Waits until this node takes no part in its cluster any more.
+    /// Waits until this node stops participating in the cluster.
     pub(super) async fn stopped(&self) {
         let mut view = self.consensus.view();
         let _ = view.wait_for(|view| view.stopped.is_some()).await;
     }
 
-    /// Waits until the process has to start again.
+    /// Waits until the process must restart.
     pub(super) async fn must_restart(&self) {
         let mut view = self.consensus.view();
         let _ = view.wait_for(|view| view.must_restart).await;
     }
 
-    /// Waits until there is another leader or term than in `last`.
+    /// Waits until the leader or term differs from `last`.
     pub(crate) async fn leader_changed(&self, last: View) {
         let mut view = self.consensus.view();
         let changed = view.wait_for(|view| (view.leader, view.term) != (last.leader, last.term));

@@ -1,4 +1,4 @@
-//! Accepts the connections of other nodes.
+//! Accepts and serves connections from other nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,13 +26,13 @@ use crate::network::node_handshakes::{NodeHandshake, NodeHandshakes};
 use crate::network::node_stream::NodeStream;
 use crate::node_log::repair::LogRepair;
 
-/// Time for a node to send its [`Hello`].
+/// How long a connecting node has to send its [`Hello`].
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Time after a failure to accept a connection, for example without a free file descriptor.
+/// Delay after a failed `accept`, for example when out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Accepts connections. `clients`: the servers of this node's ports. Never returns.
+/// Runs the accept loop, passing forwarded client connections to `clients`. Never returns.
 pub(super) async fn listen(
     listener: Arc<TcpListener>,
     node: Arc<LocalNode>,
@@ -48,20 +48,21 @@ pub(super) async fn listen(
                 let handshake = handshakes.add(peer.ip());
                 tokio::spawn(async move {
                     if let Err(error) = node.serve(stream, handshake, &clients).await {
-                        debug!(%peer, error = format!("{error:#}"), "the connection of a node has ended");
+                        debug!(%peer, error = format!("{error:#}"), "a connection from another node has ended");
                     }
                 });
             }
             Err(error) => {
-                warn!(%error, "cannot accept the connection of a node");
+                warn!(%error, "cannot accept a connection from another node");
                 sleep(ACCEPT_PAUSE).await;
             }
         }
     }
 }
 
-/// Answers other nodes that this one has no data yet. They can then elect a leader without waiting for it. Never returns.
-/// `state`: the answer to a survey. `log`: the log of a node that has lost its id, which can repair the others.
+/// Tells other nodes that this one has no data yet, so that they can elect a leader without waiting for it. Never returns.
+///
+/// Surveys are answered with `state`. If this node has lost its id but still has a log, `log` serves repair requests.
 pub(super) async fn answer_as_empty(
     listener: &TcpListener,
     dialer: &Arc<Dialer>,
@@ -89,7 +90,7 @@ pub(super) async fn answer_as_empty(
                 wire::send(&mut stream, &answer).await?;
                 anyhow::Ok((stream, hello.purpose))
             };
-            // The other node asks again after a failure.
+            // Failures are harmless, because the other node retries.
             let (stream, purpose) = tokio::select! {
                 () = handshake.ended() => return Ok(()),
                 answered = timeout(HELLO_TIMEOUT, answer) => answered??,
@@ -122,7 +123,7 @@ impl LocalNode {
         set_options(&stream)?;
         let (mut stream, hello) = tokio::select! {
             biased;
-            () = handshake.ended() => bail!("too many connections without a Hello"),
+            () = handshake.ended() => bail!("too many connections have not sent a Hello yet"),
             received = timeout(HELLO_TIMEOUT, self.dialer.receive_hello(stream)) => received??,
         };
         drop(handshake);
@@ -204,9 +205,9 @@ impl LocalNode {
             peer,
             local,
         } = client;
-        // A follower repeats refused connections for some seconds, and by then another node may lead.
+        // Reject rather than queue: the follower retries for a few seconds, and another node may be the leader by then.
         if !self.consensus.view().borrow().leads || !clients.has_server(service) {
-            let reason = format!("this node serves no clients of {service:?} now");
+            let reason = format!("this node is not serving {service:?} clients at the moment");
             return Ok(wire::send(&mut stream, &Answer::Refused(reason)).await?);
         }
         self.welcome(&mut stream).await?;
@@ -247,7 +248,7 @@ impl LocalNode {
         Ok(wire::send(&mut stream, &answer).await?)
     }
 
-    /// Reads this node's log for a node that has damage. Waits for the disk.
+    /// Reads the local log on behalf of a node that is repairing corruption. Blocks on disk I/O.
     fn read_offered_log<T>(&self, read: impl FnOnce(&OfferedLog<FileDisk>) -> T) -> T {
         block_in_place(|| match self.log.get() {
             Some((log, _)) => read(&OfferedLog::Readable(log.reader().clone())),
@@ -256,10 +257,10 @@ impl LocalNode {
     }
 
     fn log(&self) -> anyhow::Result<&(LogRepair, Retention<FileDisk>)> {
-        self.log.get().context("this node has no log yet")
+        self.log.get().context("this node has no message log yet")
     }
 
-    /// Returns the answer to a node that must not use the connection.
+    /// Returns the rejection to send if the connection must not be accepted.
     fn refusal(&self, hello: &Hello) -> Option<Answer> {
         let own = self.dialer.identity;
         let is_same_cluster = hello.cluster == own.cluster;
@@ -277,12 +278,12 @@ impl LocalNode {
         if latest > own.generation {
             return Some(Answer::Empty);
         }
-        // A new node does not know its cluster.
+        // A joining node doesn't know the cluster id yet.
         let joins = matches!(hello.purpose, Purpose::Join(_)) && hello.cluster == 0;
         if !is_same_cluster && !joins {
             return Some(Answer::OtherCluster);
         }
-        // A twin has to see the rank of this node.
+        // Let a process with this node's own id through, because it needs this node's rank to settle who keeps the id.
         if hello.node != own.node && self.peers.is_twin(hello.process) {
             let reason = "another running node has the same id".to_owned();
             return Some(Answer::Refused(reason));
@@ -290,18 +291,19 @@ impl LocalNode {
         self.objection(hello).map(Answer::Refused)
     }
 
-    /// Returns the reason why a connection cannot be used.
+    /// Returns why the peer is incompatible, if its protocol version or cluster generation doesn't match.
     fn objection(&self, hello: &Hello) -> Option<String> {
         let own = self.dialer.identity;
         if hello.version.abs_diff(VERSION) > 1 {
             return Some(format!(
-                "this node has version {VERSION} of the protocol, and you have version {}: upgrade one release at a time",
+                "the remote node uses protocol version {VERSION}, but the connecting node uses version {}: upgrade one \
+                 release at a time",
                 hello.version
             ));
         }
         if hello.cluster == own.cluster && hello.generation != own.generation {
             return Some(format!(
-                "this node belongs to generation {} of the cluster, and you to generation {}",
+                "the remote node belongs to cluster generation {}, but the connecting node belongs to generation {}",
                 own.generation, hello.generation
             ));
         }

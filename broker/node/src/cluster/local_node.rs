@@ -1,4 +1,4 @@
-//! The state that all tasks of a cluster's node share.
+//! State shared by all of this node's cluster tasks.
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -14,32 +14,32 @@ use crate::clock::Clock;
 use crate::consensus::Consensus;
 use crate::node_log::repair::LogRepair;
 
-/// This node as a member of its cluster. It exists only if the configuration has a section `[cluster]`.
+/// This node as a cluster member. Exists only if the configuration has a `[cluster]` section.
 pub struct LocalNode {
     pub(crate) consensus: Consensus,
     pub(super) dialer: Dialer,
     pub(super) peers: Peers,
-    /// The time of the queues, which each message between nodes contains.
+    /// The queue clock. Its reading is attached to consensus messages.
     pub(super) clock: Clock,
-    /// `backup.destination`, or an empty text.
+    /// `backup.destination`, or empty if backups are not configured.
     pub(super) backup_destination: String,
     pub(super) data_dir: PathBuf,
-    /// Admits one probe of the disk at a time.
+    /// Allows one disk probe at a time.
     pub(super) disk_probes: Arc<Semaphore>,
-    /// Progress of a copy of the whole log.
+    /// Progress of a full log copy.
     pub(crate) copy: CopyProgress,
-    /// The records for nodes with a damaged log. Used until [`log`](Self::log) is set.
+    /// Serves repair requests from other nodes until [`log`](Self::log) is set.
     pub(super) offered_log: Mutex<OfferedLog<FileDisk>>,
-    /// The open log. Not set while the node repairs it or copies another one.
+    /// The open log. Unset while it is being repaired or replaced.
     pub(super) log: OnceLock<(LogRepair, Retention<FileDisk>)>,
     /// Appends records. Set when the node serves clients.
     pub(super) writer: OnceLock<LogHandle>,
-    /// Locked during a change of the members.
+    /// Serializes membership changes.
     pub(super) changes: Arc<tokio::sync::Mutex<()>>,
-    /// Notified to shut down gracefully and let another node lead.
+    /// Notify this to transfer leadership and shut down gracefully.
     pub hand_over_request: Notify,
-    /// The token of [`LocalAccess`](warren_contract::local_access::LocalAccess), for commands on the hosts of followers. Set when the node
-    /// serves clients.
+    /// The [`LocalAccess`](warren_contract::local_access::LocalAccess) token, shared with followers so that commands work on
+    /// their hosts too. Set once this node serves clients.
     pub(crate) local_token: OnceLock<String>,
 }
 
@@ -69,7 +69,7 @@ impl LocalNode {
         }
     }
 
-    /// Returns the leader of a cluster without other nodes, and its empty log in `directory`.
+    /// Returns the leader of a single-node cluster, and its empty log in `directory`.
     #[cfg(test)]
     pub(super) fn alone(directory: &std::path::Path) -> (Arc<Self>, warren_storage::Log<FileDisk>) {
         let disk = FileDisk::open(directory.join("log")).expect("created");

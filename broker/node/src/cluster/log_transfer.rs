@@ -1,11 +1,11 @@
-//! Transfers all files of the log to another node, and continues after a broken connection.
+//! Resumable transfer of all log files to another node.
 //!
-//! 1. The sender lists its files: a [`FileFrame`] for each, and then `None`.
-//! 2. The receiver deletes the files of earlier attempts that are not listed.
-//! 3. For each file, the receiver sends the [`Prefix`] that it has. The sender answers with the offset from which it sends the
-//!    file, as a little-endian `u64`, and then sends the bytes. The offset is 0 if its file begins with other bytes.
+//! 1. The sender lists its files: one [`FileFrame`] each, followed by `None`.
+//! 2. The receiver deletes unlisted files left by earlier attempts.
+//! 3. For each file, the receiver sends the [`Prefix`] that it already has. The sender replies with the offset to resume from, as
+//!    a little-endian `u64`, followed by the data. The offset is 0 if the prefix doesn't match.
 //!
-//! The comparison of the bytes makes it safe to continue with another leader.
+//! Because prefixes are compared by content, it is safe to resume from a different leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
@@ -20,15 +20,15 @@ use warren_storage::{Disk, Files, LogFile, begin_file, continue_file};
 use super::sender::send_bytes;
 use super::wire::{self, FileFrame};
 
-/// Number of bytes that are read at once, and written between two syncs.
+/// Bytes per read, and between syncs.
 const STEP: u64 = 1 << 20;
 
-/// The beginning of a file that the receiver has.
+/// Identifies the leading bytes of a file that the receiver already has.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Prefix {
     /// Number of bytes.
     len: u64,
-    /// SHA-256 of these bytes. A CRC would not do, because it is the same for all blocks that end with their own CRC.
+    /// SHA-256 of the prefix. A CRC won't do: all blocks that end in their own CRC have the same CRC.
     digest: Vec<u8>,
 }
 
@@ -86,7 +86,7 @@ pub(super) async fn send<D: Disk>(
     Ok(())
 }
 
-/// Reads the first `len` bytes of a file, or all of a shorter one.
+/// Hashes the first `len` bytes of a file, or the whole file if it is shorter.
 fn read_prefix(file: &mut impl Read, len: u64) -> io::Result<Prefix> {
     let mut hasher = PrefixHasher::new();
     let mut buffer = vec![0; len.min(STEP) as usize];
@@ -100,22 +100,22 @@ fn read_prefix(file: &mut impl Read, len: u64) -> io::Result<Prefix> {
     }
 }
 
-/// A copy of another node's log, which can take several connections.
+/// The receiving side of a log transfer, which may span several connections.
 pub(super) struct LogCopy<D> {
     disk: D,
     files: BTreeMap<String, CopiedFile>,
 }
 
-/// A file that the copy has created.
+/// A file that this transfer has created.
 struct CopiedFile {
-    /// Length of the file. `None`: a write has failed, so its content is unknown.
+    /// File length, or `None` if a failed write has left the contents unknown.
     len: Option<u64>,
-    /// The synced part. The rest of the file has only zeros.
+    /// Hash of the synced prefix. The rest of the file is zeros.
     written: PrefixHasher,
 }
 
 impl<D: Disk> LogCopy<D> {
-    /// Begins a copy in a directory without a log.
+    /// Starts a transfer into a directory that contains no log.
     pub(super) fn new(disk: D) -> Self {
         Self {
             disk,
@@ -123,9 +123,10 @@ impl<D: Disk> LogCopy<D> {
         }
     }
 
-    /// Receives the rest of the log, and returns its size in bytes. `report` gets the number of stored bytes and that size.
+    /// Receives the rest of the log and returns its total size in bytes. Calls `report` with the bytes stored so far and the
+    /// total.
     ///
-    /// After an error, and after the future is dropped, the next call continues the copy.
+    /// After an error or cancellation, call it again to resume.
     pub(super) async fn receive(
         &mut self,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
@@ -160,7 +161,7 @@ impl<D: Disk> LogCopy<D> {
         Ok(())
     }
 
-    /// Receives the rest of a file. `report` gets the number of its stored bytes.
+    /// Receives the rest of a file, calling `report` with the bytes stored so far.
     async fn receive_file(
         &mut self,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
@@ -175,7 +176,7 @@ impl<D: Disk> LogCopy<D> {
         let offset = stream.read_u64_le().await?;
         ensure!(
             offset == 0 || offset == kept.len,
-            "the sender continues at byte {offset}, but this node has {} bytes",
+            "the sender resumed at byte {offset}, but this node has {} bytes",
             kept.len
         );
         let disk = &self.disk;
@@ -219,7 +220,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns a log whose records are filled with `byte`. Every log has other segment headers.
+    /// Returns a log whose records are filled with `byte`. Segment headers differ for each `byte`.
     fn log(byte: u8, records: usize) -> Log<FaultyDisk> {
         let options = Options {
             segment_len: 16_384,
@@ -244,7 +245,7 @@ mod tests {
         log.sync().unwrap();
     }
 
-    /// Copies a log, and checks that the copy has its files and no others.
+    /// Copies a log and checks that the copy contains exactly the same files.
     async fn copy_and_compare(copy: &mut LogCopy<FaultyDisk>, log: &Log<FaultyDisk>) {
         let (mut sender, mut receiver) = duplex(1_000);
         let files = || log.retention().files().unwrap();
@@ -270,7 +271,7 @@ mod tests {
         copy_and_compare(&mut copy, &first).await;
         append(&mut first, 1, 10);
         copy_and_compare(&mut copy, &first).await;
-        // The files have the same names and lengths, but other records. The last ones do not exist.
+        // Same file names and lengths but different records, and the last files are missing.
         copy_and_compare(&mut copy, &log(2, 7)).await;
     }
 }

@@ -1,4 +1,4 @@
-//! The member file in the data directory. [`MemberFile`] describes its format.
+//! Reads and writes the member file, which persists this node's id, vote and membership. See [`MemberFile`] for the format.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -17,7 +17,7 @@ const FILE_NAME: &str = "members";
 /// The open member file of this node.
 pub(super) struct StoredMemberFile {
     path: PathBuf,
-    /// Locked during a write. `None`: a write has failed, so the next one could replace the only complete slot.
+    /// Locked while writing. `None` after a failed write, because another write could overwrite the only intact slot.
     open: Mutex<Option<OpenFile>>,
 }
 
@@ -32,8 +32,8 @@ impl StoredMemberFile {
         data_dir.join(FILE_NAME).exists()
     }
 
-    /// Opens the member file, and returns it with its content. A new node gets a random id. `founds`: whether
-    /// it creates a cluster, too.
+    /// Opens the member file and returns it with its contents. If it is missing, creates one with a random node id, and also a
+    /// new cluster if `founds` is set.
     pub(super) fn open(data_dir: &Path, founds: bool) -> anyhow::Result<(Self, MemberFile)> {
         let path = data_dir.join(FILE_NAME);
         let cannot = |action| format!("cannot {action} {}", path.display());
@@ -54,7 +54,7 @@ impl StoredMemberFile {
         Ok((Self { path, open }, content))
     }
 
-    /// Replaces the file by that of a new node. `cluster`: the cluster whose only member it is.
+    /// Replaces the file with one for a new node. If `cluster` is given, the node is that cluster's only member.
     pub(super) fn replace(
         data_dir: &Path,
         cluster: Option<u128>,
@@ -77,8 +77,7 @@ impl StoredMemberFile {
         })
     }
 
-    /// Creates the file again if another program has deleted or replaced it. The next process would otherwise lack the id
-    /// or the vote of this node.
+    /// Recreates the file if another program has deleted or replaced it. Otherwise the node would lose its id or vote on restart.
     pub(super) fn restore(&self) -> anyhow::Result<()> {
         let mut locked = self.open.lock();
         let open = locked.as_mut().context("an earlier write has failed")?;
@@ -88,13 +87,9 @@ impl StoredMemberFile {
         }
         let mut bytes = vec![0; usize::try_from(metadata.len())?];
         open.file.read_exact_at(&mut bytes, 0)?;
-        open.file = create_with(&self.path, &bytes).with_context(|| {
-            format!(
-                "cannot create the deleted file {} again",
-                self.path.display()
-            )
-        })?;
-        warn!(file = %self.path.display(), "another program has deleted or replaced the member file; it is restored");
+        open.file = create_with(&self.path, &bytes)
+            .with_context(|| format!("cannot recreate the deleted file {}", self.path.display()))?;
+        warn!(file = %self.path.display(), "another program deleted or replaced the member file; restored it");
         Ok(())
     }
 
@@ -122,7 +117,7 @@ pub(super) fn random_id() -> NodeId {
     NodeId((random() as u64).max(1))
 }
 
-/// Creates the file of a new node. `cluster`: the cluster whose only voter it is.
+/// Creates the member file for a new node. If `cluster` is given, the node is that cluster's only voter.
 fn create(path: &Path, cluster: Option<u128>) -> io::Result<()> {
     let mut content = MemberFile::new(random_id());
     if let Some(cluster) = cluster {
@@ -196,6 +191,6 @@ mod tests {
         let error = StoredMemberFile::open(directory.path(), true)
             .err()
             .expect("damaged");
-        assert!(format!("{error:#}").contains("damaged"), "{error:#}");
+        assert!(format!("{error:#}").contains("corrupt"), "{error:#}");
     }
 }

@@ -1,4 +1,4 @@
-//! Appends the records that add nodes to the cluster and remove them. [`Member::prepare_change`] has the rules.
+//! Adds and removes nodes by appending membership records. See [`Member::prepare_change`] for the rules.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,22 +10,22 @@ use warren_replication::{Change, Member, NodeId, SharedMember};
 use super::LocalNode;
 use super::events::ids;
 
-/// Time between two checks of learners.
+/// How often to check whether a learner can be promoted.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Time after which a request to change the members fails. The requester can repeat it.
+/// Timeout for a membership change request. The caller can retry.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Requests fail with the reason for their rejection.
+/// Membership changes. Errors explain why the request was rejected.
 impl LocalNode {
-    /// Adds a node as a learner. `nodes`: the number of nodes in its configuration.
+    /// Adds a node as a learner. `nodes` is the number of nodes in the joining node's configuration.
     pub(super) async fn add_member(
         self: &Arc<Self>,
         node: NodeId,
         nodes: usize,
     ) -> Result<(), String> {
-        // A cluster that grows starts the new node before this one has read its own configuration again. The new node
-        // must not take the place of a member that restarts at this moment.
+        // When a cluster grows, the new node can start before this one has reloaded its configuration. Use the larger count, so
+        // that the new node doesn't replace a member that happens to be restarting.
         let nodes_max = self.dialer.settings.borrow().nodes.len().max(nodes);
         self.request(Change::Add(node, nodes_max)).await.map(drop)
     }
@@ -42,31 +42,32 @@ impl LocalNode {
         Ok(())
     }
 
-    /// Sets the maximum number of members, which replaces the number of configured nodes. 0: no limit.
+    /// Sets the maximum number of members, overriding the number of configured nodes. 0 removes the limit.
     pub async fn limit_members(self: &Arc<Self>, limit: u64) -> Result<(), String> {
         self.request(Change::Limit(limit)).await.map(drop)
     }
 
-    /// Makes learners voters when they have nearly all records.
+    /// Promotes learners to voters once they have nearly caught up.
     pub(super) async fn promote_learners(self: Arc<Self>) {
         while !self.consensus.view().borrow().must_restart {
             let turn = self.changes.lock().await;
             if let Err(reason) = self.change(&Change::Promote).await
                 && self.consensus.view().borrow().leads
             {
-                warn!(reason, "a learner cannot vote yet");
+                warn!(reason, "cannot promote a learner to voter yet");
             }
             drop(turn);
             sleep(CHECK_INTERVAL).await;
         }
     }
 
-    /// Performs a change after the earlier ones, which can wait for a majority. Returns false if it was not necessary.
+    /// Applies a change once earlier ones, which may be waiting for a majority, are done. Returns false if it was a no-op.
     async fn request(self: &Arc<Self>, change: Change) -> Result<bool, String> {
         let node = Arc::clone(self);
         let changed = timeout(CHANGE_TIMEOUT, async {
             let turn = Arc::clone(&node.changes).lock_owned().await;
-            // A change continues after the timeout. Another node could otherwise get the place of a replaced member.
+            // Spawn the change so that the timeout can't cancel it halfway. Otherwise another node could take the slot of the
+            // member being replaced.
             let change = async move {
                 let _turn = turn;
                 node.change(&change).await
@@ -75,17 +76,21 @@ impl LocalNode {
         });
         match changed.await {
             Ok(Ok(result)) => result,
-            _ => Err("the members cannot change now; repeat the request".to_owned()),
+            _ => Err("the cluster membership cannot be changed right now; try again".to_owned()),
         }
     }
 
-    /// Appends the records of a change, and waits until they are committed. Returns false if it needs none.
+    /// Appends the records for a change and waits for them to commit. Returns false if none were needed.
     async fn change(&self, change: &Change) -> Result<bool, String> {
         let leads = self.consensus.view().borrow().leads;
-        // The writer stays set after the leadership has ended.
+        // `writer` stays set after leadership is lost, so check both.
         let log = match self.writer.get() {
             Some(log) if leads => log,
-            _ => return Err("this node does not lead the cluster; ask another one".to_owned()),
+            _ => {
+                return Err(
+                    "this node is not the leader; send the request to another node".to_owned(),
+                );
+            }
         };
         self.wait_for_last_change().await?;
         let mut has_changed = false;
@@ -95,29 +100,27 @@ impl LocalNode {
         {
             if log.try_append(record).is_err() {
                 self.consensus.step(Member::withdraw_change);
-                return Err("the log accepts no records now; repeat the request".to_owned());
+                return Err(
+                    "the message log is not accepting records right now; try again".to_owned(),
+                );
             }
             self.wait_for_last_change().await?;
             let members = self.consensus.members();
             let [voters, learners] = [members.voters, members.learners].map(|nodes| ids(&nodes));
-            info!(
-                ?voters,
-                ?learners,
-                "the members of the cluster have changed"
-            );
+            info!(?voters, ?learners, "the cluster membership has changed");
             has_changed = true;
         }
         Ok(has_changed)
     }
 
-    /// Waits until the last change of the members is committed.
+    /// Waits until the latest membership change is committed.
     async fn wait_for_last_change(&self) -> Result<(), String> {
         let mut view = self.consensus.view();
         let changed = view.wait_for(|view| view.can_change_members || view.must_restart);
         if changed.await.is_ok_and(|view| !view.must_restart) {
             Ok(())
         } else {
-            Err("this node does not lead the cluster any more".to_owned())
+            Err("this node is no longer the leader".to_owned())
         }
     }
 }
@@ -145,16 +148,16 @@ mod tests {
         let writer = LogWriter::spawn(log, NoCompletion).expect("it starts");
         node.writer.get_or_init(|| writer.handle());
         writer.close();
-        // Another change waits for a majority.
+        // Simulate an earlier change that is waiting for a majority.
         let turn = node.changes.lock().await;
         let answer = timeout(2 * CHANGE_TIMEOUT, node.limit_members(3)).await;
         assert!(answer.expect("an answer in time").is_err());
         drop(turn);
         for _ in 0..2 {
-            // Only the new node knows that the cluster grows.
+            // Only the new node knows that the cluster is growing.
             let refused = node.add_member(NodeId(7), 3).await;
             let reason = refused.expect_err("the log is closed");
-            assert!(reason.contains("the log accepts no records"), "{reason}");
+            assert!(reason.contains("is not accepting records"), "{reason}");
         }
         assert!(node.consensus.view().borrow().can_change_members);
     }

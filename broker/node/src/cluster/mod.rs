@@ -1,52 +1,56 @@
-//! The node as a member of its cluster.
+//! Runs this node as a member of a cluster.
 //!
-//! All nodes of a cluster have the same log. One node leads: it serves clients and appends records. The others
-//! copy the records. If the leader ends, another node with all committed records replays its log and serves the
-//! clients. [`warren_replication::Member`] makes the decisions, and the modules here perform them with sockets, threads and
-//! files. A node without others leads at once, and its own disk is the majority.
+//! All nodes replicate the same log. The leader serves clients and appends records, and the followers replicate them. If the
+//! leader fails, a node that has all committed records replays its log and takes over. [`warren_replication::Member`] is the
+//! state machine that makes the decisions; the modules here carry them out with sockets, threads and files. A standalone node
+//! becomes leader immediately, with its own disk as the majority.
 //!
 //! # Failover
 //!
-//! A new leader replays its log like a node after a restart, and accepts clients. Its lease ends 900 ms after the last heartbeat
-//! that a majority has answered. Its connections then pause, until a majority answers again or the election timeout ends.
+//! A new leader replays its log, as it would after a restart, and then accepts clients. Its lease expires 900 ms after the last
+//! heartbeat that a majority acknowledged. Client connections then pause until a majority responds again or the election timeout
+//! elapses.
 //!
-//! A node that loses its leadership closes its connections and re-executes its binary to start as a
-//! follower. A leader also resigns if its disk stays slow, or its records do not arrive.
+//! A node that loses leadership closes its connections and re-executes its binary to restart as a follower. A leader also steps
+//! down if its disk stays slow or its records don't reach the followers.
 //!
 //! # Followers
 //!
-//! A follower forwards clients to the leader, which serves them as if they had connected there. The follower answers probes and
-//! metrics itself. The leader ends the connections of a follower that does not answer.
+//! A follower forwards client connections to the leader, which serves them as if they had connected directly. The follower
+//! answers probes and metrics requests itself. If a follower becomes unresponsive, the leader closes the connections it
+//! forwarded.
 //!
-//! A follower deletes the same segments as the leader, when it has all records before the leader's checkpoint. A new link announces a
-//! checkpoint that the follower has missed. If the follower's volume is full before that, it copies the leader's log again.
+//! Once a follower has all records before the leader's checkpoint, it deletes the same segments as the leader. If it missed a
+//! checkpoint, the leader announces it on the next replication connection. If the follower's volume fills up before then, it
+//! copies the leader's whole log again.
 //!
 //! # New nodes
 //!
-//! A new node is a *learner*. It copies all files of the leader's log, and then new records. When it is proven and has nearly all
-//! records, it counts for majorities. One node can serve clients alone, but two need each other, so a cluster of one node adds two
-//! voters in one record.
+//! A new node starts as a *learner*: it copies the leader's log files and then replicates new records. It is promoted to voter
+//! once it has nearly caught up and is *proven*, meaning that it has stored a record newer than its own process and so cannot be
+//! running on a stale copy of its volume. A cluster of two voters needs both to be up, so a single-node cluster promotes two
+//! learners in one record.
 //!
 //! # Modules, in reading order
 //!
-//! - `member_file` and `stored_member`: the node's vote and the members, in the data directory.
-//! - `joining`: makes a new node a member.
-//! - `second_cluster`: prevents and reports a second cluster among the listed nodes.
-//! - `take_over`: copies the leader's log until this node leads.
-//! - `local_node`: the state that the tasks of these modules share.
-//! - `driver` and `events`: save the member file, send messages, wait for timers and log elections.
-//! - `wire`, `tls` and `secret`: the protocol between nodes, and their authentication.
-//! - `peers` and `listener`: connections to and from other nodes.
-//! - `sender` and `follower`: copy the leader's records.
-//! - `other_logs`: asks other nodes for damaged records, also at the start.
-//! - `copies` and `log_transfer`: copy checkpoints and, for new nodes, all files of the log.
+//! - `member_file` and `stored_member`: persist the node's vote and the membership.
+//! - `joining`: joins a new node to the cluster.
+//! - `second_cluster`: prevents and reports a second cluster among the configured nodes.
+//! - `take_over`: runs the node as a follower until it is elected.
+//! - `local_node`: state shared by the tasks in these modules.
+//! - `driver` and `events`: save the member file, send messages, run timers and log elections.
+//! - `wire`, `tls` and `secret`: the inter-node protocol and its authentication.
+//! - `peers` and `listener`: outgoing and incoming connections.
+//! - `sender` and `follower`: the two ends of log replication.
+//! - `other_logs`: repairs corrupt records from other nodes, including at startup.
+//! - `copies` and `log_transfer`: transfer checkpoints and, for new nodes, the whole log.
 //! - `membership`: adds and removes nodes.
-//! - `hand_over`: lets another node lead.
-//! - `ports`, `leader_link` and `forwarding`: serve the ports of a follower.
-//! - `status`: describes the cluster for probes, metrics and the management API.
-//! - `problems`: reports lost records and missing commits.
-//! - `surveyor`: finds out whether nodes without a leader can still elect one.
-//! - `recover`: continues after most nodes are lost. `control` lets a command request that of a running node.
+//! - `hand_over`: transfers leadership.
+//! - `ports`, `leader_link` and `forwarding`: serve a follower's ports.
+//! - `status`: reports cluster state to probes, metrics and the management API.
+//! - `problems`: reports health issues such as lost records and stalled commits.
+//! - `surveyor`: works out whether a leaderless cluster can still elect a leader.
+//! - `recover`: recovers from quorum loss. `control` lets the CLI request this from a running node.
 
 mod control;
 mod copies;
@@ -100,15 +104,15 @@ pub use self::stored_member::HasOtherNodes;
 pub(crate) use self::stored_member::{StoredMember, permit_leading_alone};
 pub(crate) use secret::check_secret;
 
-/// Time after which a leader tries again to append the record for a follower's proof.
+/// How long the leader waits before it retries appending the record that a follower needs to become proven.
 const PROOF_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Access of metrics and the management API to the cluster, on its leader.
+/// The leader's view of the cluster, for metrics and the management API.
 #[derive(Clone)]
 pub struct ClusterHandle {
-    /// The role of this node, and its committed records.
+    /// This node's role and commit progress.
     pub consensus: Consensus,
-    /// `None`: the node has no section `[cluster]`.
+    /// `None` if the configuration has no `[cluster]` section.
     pub node: Option<Arc<LocalNode>>,
 }
 
@@ -128,20 +132,20 @@ impl Cluster {
         ));
         tokio::spawn(hand_over::leave_full_volume(Arc::clone(&self.node), alarms));
         tokio::spawn(append_proofs(consensus.clone(), log.clone()));
-        // A process serves clients once.
+        // Only set once per process.
         let _ = self.node.writer.set(log);
         tokio::spawn(Arc::clone(&self.node).promote_learners());
     }
 
-    /// Waits until this node does not lead any more. The process then has to start again.
+    /// Waits until this node loses leadership, after which the process must restart.
     pub(crate) async fn resigned(&self) {
         self.node.must_restart().await;
     }
 
-    /// Waits for work whose records have to be committed.
+    /// Awaits `work`, which depends on records being committed.
     ///
     /// # Errors
-    /// The leadership has ended, so the work would never be complete.
+    /// Fails if this node loses leadership first, because the work would then never finish.
     pub(crate) async fn while_leading<T>(
         &self,
         work: impl Future<Output = T>,
@@ -152,7 +156,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until this node is the only member.
+    /// Waits until this node is the cluster's only member.
     pub(crate) async fn is_alone(&self) {
         let mut view = self.node.consensus.view();
         loop {
@@ -169,13 +173,13 @@ impl Cluster {
 async fn append_proofs(consensus: Consensus, log: LogHandle) {
     let mut view = consensus.view();
     while view.wait_for(|view| view.needs_record).await.is_ok() {
-        // If the log refuses the record, it has others that serve as well.
+        // If the append is rejected, the log has other records pending, which serve just as well.
         let _ = log.try_append(Record::first_of_term());
         let _ = timeout(PROOF_INTERVAL, view.wait_for(|view| !view.needs_record)).await;
     }
 }
 
-/// The error if the process has to start again, because this node has lost its leadership or has to copy another log.
+/// Error that asks for a process restart, because this node lost leadership or must replace its log with the leader's.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 #[error("this node has to restart")]
 pub struct MustRestart;

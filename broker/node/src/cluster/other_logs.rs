@@ -1,4 +1,4 @@
-//! Asks other nodes for records and checkpoints that are damaged on this one.
+//! Repairs corrupt records and checkpoints by fetching them from other nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,18 +28,18 @@ use crate::node_log::log_check::{LogCheck, report_missing_files};
 use crate::node_log::repair::{OtherCopies, PlacedCommand, StoredCommand};
 use crate::observability::problems::ProblemKind;
 
-/// Time between two attempts to repair the log.
+/// Delay between repair attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Time between two attempts to replace the checkpoint of a follower. Each one transfers the whole checkpoint.
+/// Delay between attempts to replace a follower's checkpoint. It is long because each attempt transfers the whole file.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 
-const CHECKPOINT_DAMAGED: &str = "the checkpoint of this node is damaged, so the node cannot take over from the leader. It \
-                                  requests the leader's checkpoint. Replace the volume, because it has changed stored data";
+const CHECKPOINT_DAMAGED: &str = "this node's checkpoint is corrupt, so the node cannot become the leader until it has \
+    fetched the leader's checkpoint. Replace the volume, because it has corrupted stored data";
 
-const REPAIR_FAILED: &str = "this node cannot read messages from its disk, even after a repair. Replace its volume. If it leads, \
-                             first run `warren cluster hand-over`: it fetches each of these messages from another node, and \
-                             new nodes cannot copy its log";
+const REPAIR_FAILED: &str = "this node cannot read messages from its disk, even after a repair. Replace its volume. If the \
+    node is the leader, first run `warren cluster hand-over`, because it has to fetch each affected message from another \
+    node, and new nodes cannot copy its message log";
 
 /// The logs of the other members.
 #[derive(Clone)]
@@ -71,7 +71,7 @@ impl OtherCopies for PeerLogs {
         let own = self.0.dialer.identity.node;
         let mut found = StoredCommand::Lost;
         for node in consensus.members().all().filter(|node| *node != own) {
-            // A silent node would delay each message by a timeout.
+            // Skip unresponsive nodes, or every message would wait for a timeout.
             if !consensus.read(|member| member.answers(node)) {
                 found = StoredCommand::Awaited;
                 continue;
@@ -95,7 +95,7 @@ impl OtherCopies for PeerLogs {
 }
 
 impl PeerLogs {
-    /// Requests `len` bytes from a node, and waits for them.
+    /// Requests `len` bytes from a node, blocking until it responds or times out.
     fn ask(&self, source: Source<'_>, purpose: Purpose, len: u32) -> MemberAnswer {
         let answer =
             async { timeout(RECORDS_TIMEOUT, self.0.ask_for_bytes(source, purpose, len)).await? };
@@ -103,7 +103,10 @@ impl PeerLogs {
             Ok(answer) => Some(answer),
             Err(error) => {
                 let error = format!("{error:#}");
-                debug!(?source, error, "cannot ask for records");
+                debug!(
+                    ?source,
+                    error, "failed to request records from another node"
+                );
                 None
             }
         }
@@ -130,11 +133,11 @@ impl LocalNode {
         Ok(Ok(wire::receive_bytes(&mut stream, len).await?))
     }
 
-    /// Repairs a log that is damaged at the start, and returns the parts that no node has any more. Returns `None` if the node
-    /// has to copy the whole log of the leader instead. `last`: the last readable record.
+    /// Repairs a log found to be corrupt at startup, whose last readable record is `last`. Returns the ranges that no node could
+    /// supply, or `None` if this node must copy the leader's whole log instead.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Fails on a disk error.
     pub(super) async fn repair_log(
         self: &Arc<Self>,
         config: &Config,
@@ -148,7 +151,7 @@ impl LocalNode {
             anyhow::Ok(DamagedLog::open(disk, options, last)?)
         });
         let Some(damaged) = opened?.map(Arc::new) else {
-            // Only the checkpoint may have been damaged. Otherwise the log does not open, and the node copies another one.
+            // Perhaps only the checkpoint was corrupt. If not, opening the log will fail and the node falls back to a full copy.
             return Ok(Some(Vec::new()));
         };
         *self.offered_log.lock() = OfferedLog::Readable(damaged.reader());
@@ -160,21 +163,22 @@ impl LocalNode {
                 NextStep::Repeat => sleep(RETRY_INTERVAL).await,
                 NextStep::Copy => return Ok(None),
                 NextStep::Open => {
-                    info!("the other nodes have repaired the damaged records");
+                    info!("repaired the corrupt records from other nodes");
                     break Vec::new();
                 }
                 NextStep::OpenWithout(parts) => break parts,
             }
         };
         for part in &lost_parts {
-            error!(%part, "records are damaged, and all nodes have answered that they lack them; continuing without them");
+            error!(%part, "records are corrupt, and no other node has a copy; continuing without them");
         }
         *self.offered_log.lock() = OfferedLog::Closed;
         Ok(Some(lost_parts))
     }
 
-    /// Replaces a damaged checkpoint by that of any other node, because none of them may be able to lead without this one.
-    /// Returns false if no checkpoint fits this log and there is a leader, whose log this node can copy.
+    /// Replaces a corrupt checkpoint with one from any other node, not just the leader, because the cluster may be unable to
+    /// elect one without this node. Returns false if no checkpoint fits this log and there is a leader to copy the whole log
+    /// from.
     async fn repair_checkpoint(&self, config: &Config, last: RecordId) -> anyhow::Result<bool> {
         let cluster = self.dialer.identity.cluster;
         let (reader, installer) = block_in_place(|| {
@@ -199,7 +203,7 @@ impl LocalNode {
                 }
                 info!(
                     node = node.0,
-                    "replaced the damaged checkpoint by that of another node"
+                    "replaced the corrupt checkpoint with one from another node"
                 );
                 *self.offered_log.lock() = OfferedLog::Closed;
                 return Ok(true);
@@ -211,18 +215,21 @@ impl LocalNode {
         }
     }
 
-    /// Installs the checkpoint of `node` in a log that is not open.
+    /// Fetches the checkpoint of `node` and installs it in the local log, which must not be open.
     async fn copy_checkpoint(
         &self,
         node: NodeId,
         installer: Retention<FileDisk>,
     ) -> anyhow::Result<()> {
-        let address = self.peers.address(node).context("it is not connected")?;
+        let address = self
+            .peers
+            .address(node)
+            .context("the other node is not connected")?;
         let (mut stream, welcome) = self.dialer.open(&address, Purpose::Checkpoint).await?;
-        // Recovery does not read the records before the checkpoint.
+        // Recovery skips the records before the checkpoint, so it would miss a membership change among them.
         ensure!(
             welcome.membership.changed_by <= self.consensus.membership().changed_by,
-            "it may contain a change of the members that this node has not stored"
+            "the other node's checkpoint may contain a membership change that this node has not stored"
         );
         let last: RecordId = wire::receive(&mut stream).await?;
         let len = stream.read_u64_le().await?;
@@ -231,12 +238,12 @@ impl LocalNode {
         Ok(())
     }
 
-    /// Checks the log of a follower in the background, and replaces its checkpoint if that is damaged. Never returns.
+    /// Scrubs a follower's log in the background, and replaces the checkpoint if it is corrupt. Never returns.
     pub(super) async fn check_log_of_follower(self: Arc<Self>, check: LogCheck) {
         let retention = check.retention.clone();
         let damaged_checkpoint = Notify::new();
         let checks = check.run(|segment| {
-            // The leader removes damaged messages that no node has.
+            // `None` is the checkpoint. Unrepairable messages in a segment are left for the leader to remove.
             if segment.is_none() {
                 damaged_checkpoint.notify_one();
             }
@@ -248,7 +255,7 @@ impl LocalNode {
                 problems.set(ProblemKind::CheckpointDamaged, CHECKPOINT_DAMAGED);
                 while let Err(error) = self.install_leaders_checkpoint(&retention).await {
                     let error = format!("{error:#}");
-                    debug!(error, "cannot replace the damaged checkpoint");
+                    debug!(error, "cannot replace the corrupt checkpoint");
                     sleep(CHECKPOINT_INTERVAL).await;
                 }
                 problems.clear(ProblemKind::CheckpointDamaged);

@@ -1,4 +1,4 @@
-//! Connections to the other nodes.
+//! Outgoing connections to other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -29,55 +29,57 @@ use crate::network::node_stream::NodeStream;
 use crate::observability::problems::{Problem, Problems};
 use crate::statistics::resources::NodeResources;
 
-/// Time to open a connection to another node.
+/// Timeout for connecting to another node, including the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Time after which the kernel closes a connection whose data is not acknowledged, in milliseconds.
+/// `TCP_USER_TIMEOUT` between nodes: how long sent data may stay unacknowledged before the kernel closes the connection.
 const USER_TIMEOUT_MILLIS: u32 = 3_000;
 
-/// The same time for a connection that transfers files. It also limits how long the receiver may stop reading.
+/// `TCP_USER_TIMEOUT` for file transfers. It also limits how long the receiver may stop reading.
 const TRANSFER_TIMEOUT_MILLIS: u32 = 60_000;
 
-/// Time without data until the first keepalive probe of a connection between nodes, and between two probes.
+/// TCP keepalive idle time and probe interval between nodes.
 const NODE_KEEPALIVE: Duration = Duration::from_secs(1);
 
-/// The same times for a connection that forwards a client.
+/// TCP keepalive idle time and probe interval for forwarded client connections.
 const CLIENT_KEEPALIVE: Duration = Duration::from_secs(10);
 
-/// Connections for clients that a node opens at the same time. The leader ends the oldest if it has too many without a
+/// Maximum concurrent handshakes for forwarded clients. The leader drops the oldest connection when too many have yet to send a
 /// [`Hello`].
 const CLIENTS_AT_ONCE: usize = 64;
 
-/// Time between two attempts to connect to a node.
+/// Delay between connection attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Time between two checks of an address that led to this node itself.
+/// How often to recheck an address that resolved to this node itself.
 const OWN_ADDRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Messages that may wait for a connection. Further ones get lost, which consensus tolerates.
+/// Capacity of the send queue for each peer. Further messages are dropped, which the consensus protocol tolerates.
 const WAITING_MESSAGES: usize = 1_024;
 
-/// The error if the leader has deleted records that this node lacks.
+/// Error: the leader has deleted records that this node still needs.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
-#[error("the leader has deleted the next records, so this node has to copy the whole log")]
+#[error(
+    "the leader has already deleted the records that this node needs next, so this node has to copy the whole message log"
+)]
 pub(super) struct NeedsFiles;
 
-/// The error if a node has no data of this node's cluster.
+/// Error: the node at this address has no data for this cluster.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("{0} has no data of this cluster")]
+#[error("{0} has no data for this cluster")]
 pub(super) struct EmptyNode(String);
 
-/// The error if the node at this address belongs to another cluster.
+/// Error: the node at this address belongs to another cluster.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{0} belongs to another cluster")]
 struct OtherCluster(String);
 
-/// The error if the cluster has continued without this node, in this generation.
+/// Error: the cluster has moved on to the given generation without this node.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 #[error("the cluster has continued without this node, as generation {0}")]
 struct LaterGeneration(u64);
 
-/// This node as others see it.
+/// How this node identifies itself to others.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Identity {
     pub(super) node: NodeId,
@@ -89,9 +91,9 @@ pub(super) struct Identity {
 pub(super) struct Dialer {
     pub(super) tls: NodeTls,
     pub(super) identity: Identity,
-    /// The problems of this node, which the other nodes receive.
+    /// This node's health issues, which are sent to its peers.
     pub(super) problems: Problems,
-    /// The last resources that this node has measured as a follower.
+    /// This node's latest resource usage, measured while it is a follower.
     pub(super) resources: watch::Sender<Option<NodeResources>>,
     pub(super) settings: watch::Receiver<ClusterConfig>,
     client_turns: Semaphore,
@@ -120,7 +122,7 @@ impl Dialer {
     /// Opens a connection to the node at `address`.
     ///
     /// # Errors
-    /// The node does not answer, or refuses the connection.
+    /// Fails if the node does not respond or rejects the connection.
     pub(super) async fn open(
         &self,
         address: &str,
@@ -132,7 +134,7 @@ impl Dialer {
         };
         timeout(CONNECT_TIMEOUT, self.open_without_limit(address, purpose))
             .await
-            .with_context(|| format!("{address} does not answer"))?
+            .with_context(|| format!("{address} is not responding"))?
     }
 
     async fn open_without_limit(
@@ -147,12 +149,14 @@ impl Dialer {
             Answer::Empty => Err(EmptyNode(address.to_owned()).into()),
             Answer::OtherCluster => Err(OtherCluster(address.to_owned()).into()),
             Answer::LaterGeneration(generation) => Err(LaterGeneration(generation).into()),
-            Answer::Refused(reason) => bail!("{address} refuses the connection: {reason}"),
-            Answer::State(_) => bail!("{address} answers a survey that this node has not begun"),
+            Answer::Refused(reason) => bail!("{address} refused the connection: {reason}"),
+            Answer::State(_) => {
+                bail!("{address} sent a survey response that this node did not request")
+            }
         }
     }
 
-    /// Asks the node at `address` for its state. `None`: it does not answer.
+    /// Asks the node at `address` for its state. Returns `None` if it doesn't respond.
     pub(super) async fn ask_state(&self, address: &str) -> Option<NodeState> {
         match timeout(CONNECT_TIMEOUT, self.greet(address, Purpose::Survey)).await {
             Ok(Ok((_, Answer::State(state)))) => Some(state),
@@ -185,8 +189,8 @@ impl Dialer {
     }
 }
 
-/// Returns whether the other machine, or a proxy before it, has refused a connection. After other errors, such as a timeout,
-/// its process may only stall.
+/// Returns whether the remote host, or a proxy in front of it, actively refused the connection. Other errors, such as a timeout,
+/// may only mean that the process is stalled.
 fn is_refusal(error: &anyhow::Error) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|error| {
         matches!(
@@ -196,19 +200,19 @@ fn is_refusal(error: &anyhow::Error) -> bool {
     })
 }
 
-/// Sets the options of a connection between nodes.
+/// Sets the socket options for a connection between nodes.
 ///
-/// The user timeout ends only the side that sends, and does not notify the other one. A node that only receives
-/// needs probes to notice it.
+/// The user timeout only closes the sending side, without telling the peer. A node that only receives needs keepalive probes to
+/// notice.
 pub(super) fn set_options(stream: &TcpStream) -> anyhow::Result<()> {
     stream.set_nodelay(true)?;
     sockopt::set_tcp_user_timeout(stream, USER_TIMEOUT_MILLIS)?;
     set_keepalive(stream, NODE_KEEPALIVE)
 }
 
-/// Sets the options of a connection that transfers files.
+/// Sets the socket options for a file transfer.
 ///
-/// The receiver does not read while it waits for its disk, which [`set_options`] would soon treat as a failure.
+/// The receiver stops reading while it waits for its disk, which would soon trip the timeout from [`set_options`].
 pub(super) fn set_transfer_options(stream: &TcpStream) -> anyhow::Result<()> {
     Ok(sockopt::set_tcp_user_timeout(
         stream,
@@ -216,10 +220,10 @@ pub(super) fn set_transfer_options(stream: &TcpStream) -> anyhow::Result<()> {
     )?)
 }
 
-/// Sets the options of a connection that forwards a client.
+/// Sets the socket options for a forwarded client connection.
 ///
-/// A client may stop reading for hours, which [`set_options`] would treat as a failure. Keepalive probes detect a
-/// node that does not respond any more.
+/// A client may stop reading for hours, so this disables the timeout from [`set_options`] and relies on keepalive probes to
+/// detect a dead node.
 pub(super) fn set_client_options(stream: &mut NodeStream, client: IpAddr) -> anyhow::Result<()> {
     stream.limit_buffers(client)?;
     let socket = stream.socket().tcp();
@@ -227,7 +231,7 @@ pub(super) fn set_client_options(stream: &mut NodeStream, client: IpAddr) -> any
     set_keepalive(&socket, CLIENT_KEEPALIVE)
 }
 
-/// Ends a connection if the other node does not answer two probes.
+/// Enables TCP keepalive, closing the connection after two unanswered probes.
 fn set_keepalive(stream: &TcpStream, interval: Duration) -> anyhow::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, interval)?;
@@ -236,17 +240,17 @@ fn set_keepalive(stream: &TcpStream, interval: Duration) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The nodes that have been connected since this process started, and this node.
+/// Every node that this process has connected to, including itself.
 #[derive(Default)]
 pub(super) struct Peers {
     nodes: Mutex<BTreeMap<NodeId, Peer>>,
-    /// By address, the last process that had the id of another connected node.
+    /// For each address, the last process seen there with the same id as another connected node.
     twins: Mutex<BTreeMap<Arc<str>, ProcessId>>,
-    /// The listed addresses at which a node of another cluster answers.
+    /// Configured addresses at which a node of a different cluster responds.
     pub(super) in_other_clusters: Mutex<BTreeSet<String>>,
-    /// The last problems that each node has reported.
+    /// The health issues last reported by each node.
     pub(super) problems: Mutex<BTreeMap<NodeId, Vec<Problem>>>,
-    /// The last resources that each follower has reported.
+    /// The resource usage last reported by each follower.
     pub(super) resources: Mutex<BTreeMap<NodeId, NodeResources>>,
 }
 
@@ -256,12 +260,12 @@ struct Peer {
     release: Option<Arc<str>>,
     backup_destination: Option<String>,
     connected_at: Instant,
-    /// `None`: the node is not connected.
+    /// `None` while the node is disconnected.
     messages: Option<mpsc::Sender<Message>>,
 }
 
 impl Peers {
-    /// Sends a message. It gets lost if the node is not connected.
+    /// Sends a message, or drops it if the node is disconnected or its queue is full.
     pub(super) fn send(&self, to: NodeId, message: Message) {
         if let Some(Some(messages)) = self.nodes.lock().get(&to).map(|peer| &peer.messages) {
             let _ = messages.try_send(message);
@@ -277,18 +281,18 @@ impl Peers {
             .map(|peer| Arc::clone(&peer.address))
     }
 
-    /// Returns the last address of a node, even if it is not connected any more.
+    /// Returns a node's last known address, even if it is now disconnected.
     pub(super) fn last_address(&self, node: NodeId) -> Option<Arc<str>> {
         let peers = self.nodes.lock();
         peers.get(&node).map(|peer| Arc::clone(&peer.address))
     }
 
-    /// Returns the release of a node that has been connected, if the node reports it.
+    /// Returns the release that a node reported when it last connected.
     pub(super) fn release(&self, node: NodeId) -> Option<Arc<str>> {
         self.nodes.lock().get(&node)?.release.clone()
     }
 
-    /// Returns the address and the backup destination of a connected node whose destination is not `own`.
+    /// Returns the address and backup destination of a connected node whose destination differs from `own`.
     pub(super) fn other_backup_destination(&self, own: &str) -> Option<(Arc<str>, String)> {
         for peer in self.nodes.lock().values() {
             if peer.is_connected()
@@ -301,7 +305,7 @@ impl Peers {
         None
     }
 
-    /// Returns whether the connection to another node is younger than `age`.
+    /// Returns whether any current peer connection was established within the last `age`.
     pub(super) fn has_new_connection(&self, age: Duration) -> bool {
         let nodes = self.nodes.lock();
         nodes
@@ -309,7 +313,7 @@ impl Peers {
             .any(|peer| peer.is_connected() && peer.connected_at.elapsed() < age)
     }
 
-    /// Returns whether this process has the id of another one, which is connected.
+    /// Returns whether `process` uses the same node id as another connected process.
     pub(super) fn is_twin(&self, process: ProcessId) -> bool {
         self.twins.lock().values().any(|twin| *twin == process)
     }
@@ -342,7 +346,7 @@ impl Peers {
 
 impl Peer {
     fn is_connected(&self) -> bool {
-        // The receiver is dropped when `cluster.nodes` does not contain the node any more.
+        // The receiver is dropped when the node is removed from `cluster.nodes`.
         self.messages
             .as_ref()
             .is_some_and(|messages| !messages.is_closed())
@@ -359,7 +363,7 @@ impl LocalNode {
         Ok(self.dialer.open(&address, purpose).await?.0)
     }
 
-    /// Keeps a connection for messages to each node in `cluster.nodes`, and passes changed settings to the consensus.
+    /// Maintains a consensus connection to each node in `cluster.nodes`, and applies configuration changes to the state machine.
     /// Never returns.
     pub(super) async fn keep_all_connected(self: Arc<Self>) {
         let mut settings = self.dialer.settings.clone();
@@ -380,13 +384,13 @@ impl LocalNode {
                 });
             }
             if settings.changed().await.is_err() {
-                // The task that reads the configuration file has ended.
+                // The configuration reload task has exited. Keep the existing connections.
                 pending::<()>().await;
             }
         }
     }
 
-    /// Keeps a connection for messages to the node at `address`.
+    /// Maintains the consensus connection to the node at `address`, reconnecting as needed.
     async fn keep_connected(self: Arc<Self>, address: Arc<str>) {
         let consensus = &self.consensus;
         let report = |answer| consensus.step(|member| member.found(&address, answer));
@@ -408,7 +412,7 @@ impl LocalNode {
                 Ok((_, welcome)) if welcome.process == proof::process() => {
                     report(Listed::Node(welcome.node));
                     self.peers.add(&welcome, &address, None);
-                    // The name of another node can have the address of this one for a moment.
+                    // Recheck later: another node's name can briefly resolve to this node's address.
                     sleep(OWN_ADDRESS_INTERVAL).await;
                 }
                 Ok((_, welcome)) if self.is_duplicate(&welcome, &address) => report(Listed::Silent),
@@ -422,12 +426,12 @@ impl LocalNode {
                     report(Listed::Silent);
                     info!(node = node.0, %address, "disconnected from a node");
                     lost_leader = LostLeader::new(node, welcome.process, consensus);
-                    // The address of a container can vanish with its process, so that nobody refuses the next attempt.
-                    // A reset means less, because it also follows a stall of the machine.
+                    // Treat a clean close as a process exit: a container's address can vanish with it, leaving nothing to refuse
+                    // the next attempt. A reset is weaker evidence, because it also follows a stall of the machine.
                     if ended.is_err_and(|error| error.kind() == ErrorKind::UnexpectedEof) {
                         lost_leader = lost_leader.and_then(|leader| leader.check(None, consensus));
                     }
-                    // The next attempt shows at once whether the process has ended.
+                    // Reconnect immediately to find out whether the process has exited.
                     continue;
                 }
                 Err(error) if error.is::<EmptyNode>() => report(Listed::Empty),
@@ -443,9 +447,10 @@ impl LocalNode {
         }
     }
 
-    /// Returns whether the node at `address` has the id of this node, or of one that is connected at another address.
+    /// Returns whether the node at `address` has the same id as this node, or as a node connected at another address.
     ///
-    /// Of two such processes, one gives up the id when they meet. Until then the other nodes use the first that they reached.
+    /// When two such processes connect to each other, one gives up the id. Until then, other nodes use whichever they reached
+    /// first.
     fn is_duplicate(&self, welcome: &Welcome, address: &Arc<str>) -> bool {
         let first = if welcome.node == self.dialer.identity.node {
             self.consensus
@@ -459,20 +464,20 @@ impl LocalNode {
             twins.remove(address);
             return false;
         };
-        // Otherwise two names lead to the same node.
+        // If the process is the same, these are just two names for one node.
         if first_process != welcome.process
             && twins.insert(Arc::clone(address), welcome.process) != Some(welcome.process)
         {
             warn!(
                 node = welcome.node.0,
-                "{address} has the same node id as {first_address}: one volume is a copy of the other. One of them \
-                 joins again with a new id"
+                "{address} has the same node id as {first_address}: one volume is a copy of the other. One of the nodes will \
+                 rejoin with a new id"
             );
         }
         true
     }
 
-    /// Sends messages until the connection ends, and the problems of this node when they have changed.
+    /// Sends consensus messages until the connection closes, piggybacking this node's health issues whenever they change.
     async fn send_messages(
         &self,
         mut stream: NodeStream,
@@ -484,7 +489,8 @@ impl LocalNode {
         self.peers.add(welcome, address, Some(messages));
         let mut changes = problems.subscribe();
         changes.mark_changed();
-        // A new leader needs the size of this volume for its disk alarm, and gets it with the vote.
+        // Attach the resource usage to the first message, which may be a vote: a new leader needs this volume's size for its disk
+        // alarm.
         let mut measured = self.dialer.resources.subscribe();
         measured.mark_changed();
         loop {
@@ -495,7 +501,7 @@ impl LocalNode {
                     };
                     let has_changed = changes.has_changed().is_ok_and(|changed| changed);
                     if has_changed {
-                        // The next frame contains later changes.
+                        // Mark before reading the list, so that a concurrent change goes out with the next frame.
                         changes.mark_unchanged();
                     }
                     let problems = has_changed.then(|| problems.list());
@@ -507,7 +513,7 @@ impl LocalNode {
                     let frame = MessageFrame { message, problems, resources, time };
                     wire::send(&mut stream, &frame).await?;
                 }
-                // The other node never sends a message here, so a result means that the connection has ended.
+                // The peer never sends on this connection, so this only completes when it closes.
                 received = wire::receive::<Message>(&mut stream) => return received.map(drop),
             }
         }

@@ -1,4 +1,4 @@
-//! The ports of a node that does not lead yet, and its port for other nodes.
+//! The cluster port, and the state behind the client ports of a node that is not yet the leader.
 
 use std::io;
 use std::net::SocketAddr;
@@ -26,19 +26,19 @@ use crate::statistics::node::NodeProbe;
 
 /// Connects a node's ports with the cluster.
 pub(crate) struct ClusterPorts {
-    /// The port for other nodes. It refuses connections while the log is opened, because an open port would look like a
-    /// running process.
+    /// The cluster port, bound but not yet listening. It refuses connections while the log is being opened, so that peers don't
+    /// mistake this node for a running one.
     socket: Mutex<Option<TcpSocket>>,
     listener: OnceLock<Arc<TcpListener>>,
-    /// The servers of this node's ports.
+    /// Hands connections to this node's own protocol servers.
     pub(super) clients: ClientSenders,
-    /// `None`: this node is not a member yet.
+    /// `None` until this node is a member.
     pub(crate) node: watch::Sender<Option<Arc<LocalNode>>>,
-    /// Reasons why no node has added this one to the cluster yet.
+    /// Why this node's join requests have been rejected so far.
     pub(crate) refusals: Arc<Mutex<String>>,
-    /// The last survey of the nodes. `None`: one of them has a leader, or no survey has ended yet.
+    /// The latest survey. `None` if some node has a leader, or before the first survey completes.
     pub(crate) survey: Arc<Mutex<Option<Survey>>>,
-    /// Notified when the process has to start again for a recovery.
+    /// Notified to restart the process for recovery.
     pub(crate) recovery: Arc<Notify>,
     pub(super) problems: Problems,
     /// Set when the log is open.
@@ -48,7 +48,7 @@ pub(crate) struct ClusterPorts {
 }
 
 impl ClusterPorts {
-    /// Binds `listen`, the port for other nodes. `started`: the time at which the process began.
+    /// Binds the cluster port to `listen`. `started` is the process start time.
     ///
     /// # Errors
     /// The address cannot be bound.
@@ -75,7 +75,7 @@ impl ClusterPorts {
         })
     }
 
-    /// Opens the port for other nodes, unless it is open.
+    /// Starts listening on the cluster port, or returns the existing listener.
     pub(super) fn listen(&self) -> io::Result<Arc<TcpListener>> {
         if let Some(listener) = self.listener.get() {
             return Ok(Arc::clone(listener));
@@ -85,12 +85,12 @@ impl ClusterPorts {
         Ok(Arc::clone(self.listener.get_or_init(|| listener)))
     }
 
-    /// Reports the volume of the log from now on.
+    /// Starts reporting usage of the log's volume.
     pub(super) fn set_log(&self, opened: &OpenedLog) {
         let retention = opened.log.retention();
         let reserve = opened.bounds.reserve_bytes;
         let probe = NodeProbe::new(retention, reserve, self.started);
-        // A node opens its log once.
+        // Only set once per process.
         let _ = self.probe.set(probe);
     }
 

@@ -1,4 +1,4 @@
-//! Reports the [problems](crate::observability::problems) of a node that no other task notices.
+//! Background checks for [health issues](crate::observability::problems) that no other task would notice.
 
 use std::mem;
 use std::path::PathBuf;
@@ -14,25 +14,25 @@ use warren_storage::{ReadOnlyDirectory, set_aside_names};
 use super::LocalNode;
 use crate::observability::problems::{ProblemKind, Problems};
 
-/// Time between two searches for records that were set aside. A person can delete them at any time.
+/// How often to look for quarantined records, which an administrator may delete at any time.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Time without a commit after which a leader with waiting records reports it.
+/// How long a leader with pending records may go without a commit before it raises a health issue.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-const COMMITS_STALLED: &str = "the leader confirms no messages, because no majority of the nodes stores its records. \
-                               Start all stopped nodes. /readyz of each follower names its problem, such as a full volume";
+const COMMITS_STALLED: &str = "the leader cannot confirm messages, because a majority of the nodes is not storing its \
+    records. Start all stopped nodes, and check /readyz on each follower for the cause, such as a full volume";
 
-/// Seconds after a commit in which a follower has to store the record.
+/// How many seconds a follower may take to store a committed record before it counts as lagging.
 const LAG_SECONDS: usize = 10;
 
-const FOLLOWER_LAGS: &str = "this node lacks messages that the cluster confirmed more than 10 s ago, so it does not protect \
-                             them. Check its disk and its network, and stop no other node until it has caught up";
+const FOLLOWER_LAGS: &str = "this node has not replicated messages that the cluster confirmed more than 10 s ago. Check its \
+    disk and network, and do not stop another node until this one has caught up";
 
-/// Time after the start of a node in which a rolling restart may still change the settings of the others.
+/// Grace period after a peer connects, during which a rolling restart may still be updating the other nodes' settings.
 const ROLLOUT_STEP: Duration = Duration::from_secs(30);
 
-/// Reports that this node has stopped taking part in its cluster, which lasts as long as the process.
+/// Raises a health issue when this node stops participating in the cluster. It stays raised until the process exits.
 pub(super) async fn report_stop(node: Arc<LocalNode>) {
     let mut view = node.consensus.view();
     view.mark_changed();
@@ -45,7 +45,7 @@ pub(super) async fn report_stop(node: Arc<LocalNode>) {
     }
 }
 
-/// Reports the records that this node has set aside in `log_dir`, until a person deletes them. Never returns.
+/// Raises a health issue while `log_dir` contains quarantined records. Never returns.
 pub(super) async fn report_set_aside(problems: Problems, log_dir: PathBuf) {
     loop {
         let directory = log_dir.clone();
@@ -55,22 +55,25 @@ pub(super) async fn report_set_aside(problems: Problems, log_dir: PathBuf) {
             Ok(Ok(names)) => {
                 let message = format!(
                     "confirmed messages may be lost: the other nodes elected a leader while this node was away, and that \
-                     leader lacks records of this node. They are kept in {} as {}. Read them with `warren log \
-                     export <name>`, and delete these files to end this report",
+                     leader is missing records that this node had. The records are quarantined in {} as {}. Read them with \
+                     `warren log export <name>`, then delete these files to clear this health issue",
                     log_dir.display(),
                     names.join(", ")
                 );
                 problems.set(ProblemKind::RecordsSetAside, message);
             }
             // A new node has no log yet.
-            Ok(Err(error)) => debug!(error = format!("{error:#}"), "cannot list the log's files"),
+            Ok(Err(error)) => debug!(
+                error = format!("{error:#}"),
+                "cannot list the message log files"
+            ),
             Err(_) => return,
         }
         sleep(SEARCH_INTERVAL).await;
     }
 }
 
-/// Reports that this leader has synced records, which no majority stores. Never returns.
+/// Raises a health issue while records that this leader has synced are not reaching a majority. Never returns.
 pub(super) async fn report_missing_commits(node: Arc<LocalNode>) {
     let problems = &node.dialer.problems;
     let indexes = |member: &Member| (member.node().committed(), member.node().last_synced());
@@ -88,7 +91,7 @@ pub(super) async fn report_missing_commits(node: Arc<LocalNode>) {
     }
 }
 
-/// Reports that another node would not continue the backup of this leader. Never returns.
+/// Raises a health issue while another node's backup destination differs from this leader's. Never returns.
 pub(super) async fn report_other_backup(node: Arc<LocalNode>) {
     let problems = &node.dialer.problems;
     let own = &node.backup_destination;
@@ -99,8 +102,9 @@ pub(super) async fn report_other_backup(node: Arc<LocalNode>) {
             Some((address, other)) => problems.set(
                 ProblemKind::BackupDiffers,
                 format!(
-                    "backup.destination is {own:?} on the leader, but {other:?} on {address}. Only the leader writes its \
-                     backup, so the other one lacks new messages. Give all nodes the same section [backup], and restart them"
+                    "backup.destination is {own:?} on the leader, but {other:?} on {address}. Only the leader writes \
+                     backups, so the other destination is missing new messages. Give all nodes the same [backup] section, \
+                     and restart them"
                 ),
             ),
         }
@@ -108,17 +112,17 @@ pub(super) async fn report_other_backup(node: Arc<LocalNode>) {
     }
 }
 
-/// Reports that this follower stays behind the commits of the cluster. Never returns.
+/// Raises a health issue while this follower lags behind the cluster's commit index. Never returns.
 pub(super) async fn report_lag(node: Arc<LocalNode>) {
     let problems = &node.dialer.problems;
-    // The committed index in each of the last seconds. A stall of this process counts as one second.
+    // Ring buffer of the commit index, sampled once a second. A stall of this process counts as a single sample.
     let mut commits = [0; LAG_SECONDS];
     for second in (0..LAG_SECONDS).cycle() {
         sleep(Duration::from_secs(1)).await;
         let lags = node.consensus.read(|member| {
             let node = member.node();
             let due = mem::replace(&mut commits[second], node.known_commit().index);
-            // After its start, a node is expected to be behind. It is not ready until it is proven.
+            // Lag is expected after a restart, and the node doesn't report ready until it is proven anyway.
             node.is_proven() && node.last_synced() < due
         });
         if lags {

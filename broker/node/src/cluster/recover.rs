@@ -1,4 +1,4 @@
-//! Continues a cluster after most of its nodes are lost, or begins one with a restored log.
+//! Recovers a cluster from quorum loss, or creates a new cluster from a restored log.
 
 use std::env;
 use std::path::Path;
@@ -13,25 +13,24 @@ use warren_storage::{FileDisk, Log, Options, owner_of_log};
 use super::member_file::StoredMemberFile;
 use super::{StoredMember, permit_leading_alone};
 
-const INCOMPLETE: &str = "this node has no log, or only a part of it; choose another one";
+const INCOMPLETE: &str = "this node's message log is missing or incomplete; recover another node";
 
-/// The environment variable with which a node starts again after [`MustRecover`].
+/// Environment variable set on the process that is re-executed after [`MustRecover`].
 ///
-/// Unlike a file, the variable ends with the process. So a node cannot recover long after the request, when the cluster may have
-/// a leader again.
+/// Unlike a file, it disappears with the process. This prevents a node from recovering long after the request, when the cluster
+/// may have a leader again.
 pub const RECOVER_VARIABLE: &str = "_WARREN_RECOVER";
 
-/// The error if the process has to start again with [`RECOVER_VARIABLE`]. The restart ends all tasks that use the log and the
-/// member file.
+/// Error that asks for a restart with [`RECOVER_VARIABLE`] set. Restarting stops every task that uses the log or the member file.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 #[error("this node has to restart to recover its cluster")]
 pub struct MustRecover;
 
-/// Returns the reason why the running node with the state `own` must not recover. `force`: see
+/// Returns why the running node, whose state is `own`, must not recover. For `force`, see
 /// [`Request::Recover`](super::NodeRequest::Recover).
 pub(super) fn objection(survey: &Survey, own: Option<&NodeState>, force: bool) -> Option<String> {
     let Some(own) = own else {
-        return Some("this node still opens its log; try again".to_owned());
+        return Some("this node is still opening its message log; try again".to_owned());
     };
     let diagnosis = survey.diagnosis();
     if own.has_leader || diagnosis == Diagnosis::HasLeader {
@@ -39,20 +38,21 @@ pub(super) fn objection(survey: &Survey, own: Option<&NodeState>, force: bool) -
     }
     let Some(rank) = survey.rank(own) else {
         return Some(
-            "this node has no whole log of the current cluster; choose another one".to_owned(),
+            "this node has no complete message log for the current cluster; recover another node"
+                .to_owned(),
         );
     };
     if force {
         return None;
     }
     if diagnosis == Diagnosis::MayElect {
-        let reason = "the cluster may still elect a leader and keep all messages. Start the nodes that do not answer. If they are \
-                      lost for good, add --force";
+        let reason = "the cluster may still elect a leader and keep all messages. Start the nodes that are not responding. \
+            If they are lost for good, add --force";
         return Some(reason.to_owned());
     }
     if let Some(silent) = survey.silent_node() {
         return Some(format!(
-            "{} does not answer, and may have a newer log. Start it. If it is lost for good, add --force",
+            "{} is not responding, and may have a newer message log. Start that node or, if it is lost for good, add --force",
             silent.address
         ));
     }
@@ -64,13 +64,13 @@ pub(super) fn objection(survey: &Survey, own: Option<&NodeState>, force: bool) -
     if survey.states().any(|other| survey.rank(other) > Some(rank)) {
         let best = &survey.best_survivor()?.address;
         return Some(format!(
-            "{best} has a better log. Recover that node, or add --force"
+            "{best} has a newer or more complete message log. Recover that node, or add --force"
         ));
     }
     None
 }
 
-/// Recovers if this process has started with [`RECOVER_VARIABLE`]. The error is the reason of a failure.
+/// Recovers the cluster if [`RECOVER_VARIABLE`] is set. On failure, returns the reason.
 pub(super) fn recover_if_requested(data_dir: &Path) -> Result<(), String> {
     if env::var_os(RECOVER_VARIABLE).is_none() {
         return Ok(());
@@ -82,60 +82,64 @@ pub(super) fn recover_if_requested(data_dir: &Path) -> Result<(), String> {
         return Err(error);
     }
     warn!(
-        "an administrator has recovered the cluster, so this node is its only member. Recent messages can be missing"
+        "an administrator has recovered the cluster, so this node is its only member. Recent messages may be missing"
     );
     Ok(())
 }
 
-/// Makes the stopped node with this data directory the only member of its cluster, which begins a new generation. Nodes of
-/// the old generation cannot connect any more. The member file may be damaged or missing.
+/// Makes the stopped node in `data_dir` the only member of its cluster. This starts a new generation, so nodes from the old one
+/// can no longer connect. Works even if the member file is corrupt or missing.
 ///
-/// The node still waits for all listed nodes before it leads. A permission to omit them would be part of each snapshot of
-/// the stopped node.
+/// The node still waits for all configured nodes before it becomes leader. Permission to skip them isn't stored here, because
+/// every snapshot of the stopped node's volume would inherit it.
 ///
 /// # Errors
-/// The node runs, has no log or an incomplete one, or the directory does not accept changes.
+/// Fails if the node is running, its log is missing or incomplete, or the directory is not writable.
 pub fn recover_cluster(data_dir: &Path) -> anyhow::Result<()> {
     let directory = data_dir.join("log");
-    ensure!(directory.exists(), "{} contains no log", data_dir.display());
-    // This fails while the node runs.
+    ensure!(
+        directory.exists(),
+        "{} contains no message log",
+        data_dir.display()
+    );
+    // Takes the directory lock, so this fails if the node is running.
     let disk = FileDisk::open(directory)?;
     let StoredMember {
         stored,
         mut content,
     } = StoredMember::open(data_dir, false, true)?;
     if content.cluster == 0 {
-        // A twin that has given up its id keeps its log until it has joined again.
+        // A node that gave up a duplicate id keeps its log until it rejoins, so the log is still complete.
         content.pending_copy = None;
     }
-    // A new member file has no cluster, or one that the node has bootstrapped in error.
+    // Trust the log's cluster id: a recreated member file has none, or one that was bootstrapped by mistake.
     if let Some(owner) = owner_of_log(&disk)?.filter(|owner| *owner != 0) {
         content.cluster = owner;
     }
     ensure!(content.cluster != 0, INCOMPLETE);
-    // The open log keeps the node from starting until the member file is written.
+    // Holding the log open keeps the node from starting until the member file is written.
     let log = open_whole_log(disk, &content)?;
     let last = log.last();
     content.term = content.term.max(last.term);
     let latest = content
         .generation
         .max(content.later_generation.unwrap_or_default());
-    // A new member file does not know the earlier generations, but they were earlier times of day.
+    // Use the wall clock, because a recreated member file doesn't know the earlier generations. They were timestamps too, so this
+    // one is higher.
     content.recover(wall_clock_ms().max(latest + 1), last);
     stored
         .save(&content)
         .and_then(|()| stored.write_second_copy())
-        .context("the members are unknown now; run this command again")
+        .context("failed to save the new cluster membership; run this command again")
 }
 
-/// Makes the node with this data directory the only member of a new cluster. Its log comes from another cluster, and ends
-/// with the record `last`.
+/// Makes the node in `data_dir` the only member of a new cluster, using a log from another cluster that ends at `last`.
 pub fn found_with_log(data_dir: &Path, cluster: u128, last: RecordId) -> anyhow::Result<()> {
     let (stored, mut content) = StoredMemberFile::replace(data_dir, Some(cluster))?;
     content.revision += 1;
-    // The node may stay stopped, and a snapshot would contain the permission.
+    // The node may not start right away, and a volume snapshot would inherit the permission.
     content.may_lead_alone = false;
-    // Records up to this one have the members of the other cluster.
+    // Ignore membership records up to `last`, which describe the old cluster.
     content.membership.changed_by = last;
     content.membership.previous = content.membership.current.clone();
     content.membership.previous_changed_by = last;
@@ -143,12 +147,12 @@ pub fn found_with_log(data_dir: &Path, cluster: u128, last: RecordId) -> anyhow:
     stored.write_second_copy()
 }
 
-/// Opens the log without its damaged records, unless it is an unfinished copy.
+/// Opens the log, skipping corrupt records. Fails if it is an unfinished copy.
 fn open_whole_log(disk: FileDisk, content: &MemberFile) -> anyhow::Result<Log<FileDisk>> {
     ensure!(content.pending_copy.is_none(), INCOMPLETE);
     let options = Options {
         cluster_id: content.cluster,
-        // The other copies are lost.
+        // There are no replicas left to repair from.
         accepts_loss: true,
         ..Options::default()
     };
@@ -190,8 +194,11 @@ mod tests {
         content.revision += 1;
         stored.save(&content).expect("written");
         let error = recover_cluster(directory.path()).expect_err("the end is missing");
-        assert!(format!("{error:#}").contains("only a part"), "{error:#}");
-        // The node has found damage, but has not begun to copy the log of another one.
+        assert!(
+            format!("{error:#}").contains("missing or incomplete"),
+            "{error:#}"
+        );
+        // The node has detected corruption, but hasn't started to copy another node's log.
         content.pending_copy = None;
         content.damage = Some(Damage { last: Some(last) });
         content.revision += 1;
@@ -204,7 +211,7 @@ mod tests {
         assert_eq!(recovered.damage, None);
         assert!(!recovered.may_lead_alone, "a snapshot could contain it");
 
-        // The node has given up its id, and its twin is lost before the node has joined again.
+        // The node has given up a duplicate id, and the other holder is lost before this one rejoins.
         let (stored, mut twin) = StoredMemberFile::open(directory.path(), false).expect("read");
         twin.needs_new_id = true;
         twin.pending_copy = Some(OldRecords::Delete);

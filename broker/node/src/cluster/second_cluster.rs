@@ -1,7 +1,7 @@
-//! Prevents a second cluster among the listed nodes, and reports one that exists.
+//! Prevents a second cluster from forming among the configured nodes, and reports one if it does.
 //!
-//! A node with `cluster.bootstrap` and a lost volume would create one. Clients behind a load balancer would then reach
-//! different queues with the same names.
+//! Without this check, a node with `cluster.bootstrap` would create a new cluster after losing its volume. Clients behind a load
+//! balancer would then reach different queues with the same names.
 
 use futures::future::join_all;
 use tokio::sync::watch;
@@ -15,7 +15,7 @@ use super::member_file::random_id;
 use super::peers::Dialer;
 use crate::observability::problems::{ProblemKind, Problems};
 
-/// Returns whether a new node may create a cluster, because no listed node answers with data of an existing one.
+/// Returns whether a new node may create a cluster, which requires that no configured node reports existing data.
 pub(super) async fn may_bootstrap(
     settings: &watch::Receiver<ClusterConfig>,
     problems: &Problems,
@@ -36,7 +36,7 @@ pub(super) async fn may_bootstrap(
 }
 
 impl LocalNode {
-    /// Notes whether the node at a listed address belongs to another cluster, and reports all nodes that do.
+    /// Records whether the node at `address` belongs to a different cluster, and updates the health issue that lists such nodes.
     pub(super) fn note_cluster_of(&self, address: &str, is_other: bool) {
         let mut foreign = self.peers.in_other_clusters.lock();
         if is_other {
@@ -52,8 +52,8 @@ impl LocalNode {
         let addresses: Vec<&str> = foreign.iter().map(String::as_str).collect();
         let message = format!(
             "cluster.nodes lists nodes of another cluster, so clients can reach different queues with the same names: {}. \
-             Choose the cluster to keep, and move the messages of the other one to it with `warren move`. Then start \
-             the nodes of the other one with empty data directories",
+             Choose the cluster to keep, and move the other cluster's messages to it with `warren move`. Then restart the \
+             other cluster's nodes with empty data directories",
             addresses.join(", ")
         );
         problems.set(ProblemKind::SecondCluster, message);

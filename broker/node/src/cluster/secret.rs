@@ -28,7 +28,7 @@ use warren_platform::random::random;
 /// The default of `cluster.secret_file`, relative to the home directory.
 const DEFAULT_FILE: &str = ".warren/cluster-secret";
 
-/// Minimum length of a secret in bytes. Any client receives a proof, and can test guesses against it.
+/// Minimum secret length in bytes. Any client can obtain a proof and brute-force it offline.
 const MIN_SECRET_BYTES: usize = 32;
 
 /// Maximum length of a secret in bytes.
@@ -37,7 +37,8 @@ const MAX_SECRET_BYTES: usize = 4_096;
 /// Length of a proof in bytes.
 const PROOF_BYTES: usize = 32;
 
-/// Loads the secret if this node will need it, so that an unusable file stops the start and not each connection. Blocks the thread.
+/// Loads the secret if this node will need it, so that an unusable file fails startup rather than every connection. Blocks the
+/// thread.
 ///
 /// # Errors
 /// As for [`ClusterSecret::load`].
@@ -55,7 +56,7 @@ pub(super) struct ClusterSecret {
     path: PathBuf,
 }
 
-/// The values that make a proof valid for only one connection.
+/// The values that bind a proof to a single connection.
 struct Handshake {
     client: SocketAddr,
     server: SocketAddr,
@@ -79,7 +80,7 @@ impl ClusterSecret {
         let path = match configured {
             Some(path) => path.to_owned(),
             None => std::env::home_dir()
-                .context("this user has no home directory for the secret of the nodes; set cluster.secret_file")?
+                .context("cannot store the cluster secret: this user has no home directory; set cluster.secret_file")?
                 .join(DEFAULT_FILE),
         };
         let secret = read_or_create(&path)
@@ -90,15 +91,15 @@ impl ClusterSecret {
         })
     }
 
-    /// Authenticates a connection that this node has opened.
+    /// Authenticates an outgoing connection.
     ///
     /// # Errors
-    /// The connection fails, or the other end has another secret.
+    /// Fails on an I/O error, or if the peer has a different secret.
     pub(super) async fn connect(&self, stream: &mut TcpStream) -> anyhow::Result<()> {
         let client_nonce = random();
         stream.write_u128(client_nonce).await?;
         let server_nonce = stream.read_u128().await.context(
-            "the other node has closed the connection; check that all nodes or none have cluster.certificate",
+            "the other node closed the connection; check that cluster.certificate is set on all nodes or on none",
         )?;
         let handshake = Handshake {
             client: stream.local_addr()?,
@@ -111,7 +112,7 @@ impl ClusterSecret {
         Ok(stream.write_all(proof.as_ref()).await?)
     }
 
-    /// Authenticates a connection that this node has accepted.
+    /// Authenticates an incoming connection.
     ///
     /// # Errors
     /// As for [`Self::connect`].
@@ -128,7 +129,7 @@ impl ClusterSecret {
         self.verify(stream, &handshake, Role::Client).await
     }
 
-    /// Reads and verifies the proof of the other end, which has the role `sender`.
+    /// Reads and verifies the peer's proof. `sender` is the peer's role.
     async fn verify(
         &self,
         stream: &mut TcpStream,
@@ -151,7 +152,7 @@ impl ClusterSecret {
 impl Handshake {
     /// Returns the bytes that `sender` signs.
     fn statement(&self, sender: Role) -> Vec<u8> {
-        // An IPv6 socket shows the address of an IPv4 peer in another form than the peer does.
+        // An IPv6 socket reports an IPv4 peer as a mapped address, so normalize it for both ends to agree.
         let canonical =
             |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
         format!(
@@ -173,7 +174,7 @@ fn read_or_create(path: &Path) -> anyhow::Result<Vec<u8>> {
     let mode = file.metadata()?.permissions().mode() & 0o777;
     ensure!(
         mode & 0o007 == 0,
-        "its mode {mode:o} gives all users access; run `chmod 600` on it"
+        "the file's mode {mode:o} gives all users access; run `chmod 600` on it"
     );
     let mut content = Vec::new();
     file.take(MAX_SECRET_BYTES as u64 + 1)
@@ -181,7 +182,8 @@ fn read_or_create(path: &Path) -> anyhow::Result<Vec<u8>> {
     let secret = content.trim_ascii();
     ensure!(
         secret.len() >= MIN_SECRET_BYTES && content.len() <= MAX_SECRET_BYTES,
-        "the secret must have {MIN_SECRET_BYTES} to {MAX_SECRET_BYTES} bytes; delete the file, and the node creates a random one"
+        "the secret must be {MIN_SECRET_BYTES} to {MAX_SECRET_BYTES} bytes long; delete the file to have the node generate a \
+         random secret"
     );
     Ok(secret.to_vec())
 }

@@ -1,4 +1,4 @@
-//! Sends the log to another node: records, the last checkpoint, or all files.
+//! The sending side of replication: streams records, the latest checkpoint or all log files to another node.
 
 use std::io::Read;
 
@@ -18,10 +18,10 @@ use crate::consensus::Consensus;
 use crate::network::node_stream::NodeStream;
 use crate::node_log::repair::LogRepair;
 
-/// Maximum bytes of records that are read at once. A longer record is sent alone, in parts of this size.
+/// Maximum bytes of records per read. A larger record is sent on its own, in parts of this size.
 const PIECE_BYTES: u32 = 1 << 20;
 
-/// Sends all `records` until the connection ends. `compresses`: whether to compress them.
+/// Streams `records` until the connection closes, compressing them if `compresses` is set.
 pub(super) async fn send_records(
     mut stream: NodeStream,
     consensus: &Consensus,
@@ -34,7 +34,7 @@ pub(super) async fn send_records(
         changes.mark_unchanged();
         let next = match records.next_now(PIECE_BYTES) {
             Ok(Some(next)) => Ok(next),
-            // This starts another thread for the tasks of this one.
+            // Block only as a fallback, because `block_in_place` moves this worker's tasks to another thread.
             Ok(None) => block_in_place(|| records.next(PIECE_BYTES)),
             Err(error) => Err(error),
         };
@@ -57,7 +57,8 @@ pub(super) async fn send_records(
     }
 }
 
-/// Sends the rest of a long record. If the log has changed since the record's header was read, the follower refuses its checksum.
+/// Sends the remainder of a large record. If the log has changed since the header was read, the follower detects a checksum
+/// mismatch.
 async fn send_rest(
     stream: &mut NodeStream,
     log: &LogReader<FileDisk>,
@@ -78,7 +79,7 @@ async fn send_rest(
     Ok(stream.flush().await?)
 }
 
-/// Sends the last checkpoint, after the last record that its snapshots can contain.
+/// Sends the id of the last record that the latest checkpoint may cover, followed by the checkpoint.
 pub(super) async fn send_checkpoint(
     mut stream: NodeStream,
     consensus: &Consensus,
@@ -88,7 +89,9 @@ pub(super) async fn send_checkpoint(
     set_transfer_options(&stream.socket().tcp())?;
     let file = block_in_place(|| retention.checkpoint_file())?;
     let last = block_in_place(|| last_for_checkpoint(consensus, log.reader()));
-    let (file, last) = file.zip(last).context("the log has no checkpoint")?;
+    let (file, last) = file
+        .zip(last)
+        .context("the message log has no checkpoint")?;
     wire::send(&mut stream, &last).await?;
     stream.write_u64_le(file.used_len()).await?;
     send_bytes(&mut stream, file).await
@@ -104,11 +107,11 @@ pub(super) async fn send_files(
     set_transfer_options(&stream.socket().tcp())?;
     let mut damaged_segments = Vec::new();
     for segment in retention.segments() {
-        // The receiver would otherwise replace its own, intact copy by a damaged one.
+        // Repair first, or the receiver could replace its intact copy with a corrupt one.
         let repaired = block_in_place(|| repair.repair(segment))?;
         ensure!(
             repaired != Repaired::NotYet,
-            "{} is damaged, and a node that could repair it does not answer",
+            "{} is corrupt, and a node that could repair it is not responding",
             file_name(segment)
         );
         if repaired == Repaired::Partly {
@@ -120,15 +123,14 @@ pub(super) async fn send_files(
     })?;
     if !can_be_opened {
         warn!(
-            "another node cannot copy the log until the next checkpoint, because the last one or a later record is damaged"
+            "another node cannot copy the message log until the next checkpoint, because the last checkpoint or a later \
+             record is corrupt"
         );
         repair.request_checkpoint();
-        bail!(
-            "the checkpoint or a later record is damaged, and the next checkpoint will replace them"
-        );
+        bail!("the checkpoint or a later record is corrupt; the next checkpoint will replace it");
     }
     let files = block_in_place(|| retention.files())?;
-    // The files contain no later change of the members.
+    // Read the membership after listing the files, so that they can't contain a newer change.
     let frame = wire::LogFrame {
         membership: consensus.membership(),
         damaged_segments,
@@ -137,12 +139,12 @@ pub(super) async fn send_files(
     log_transfer::send(&mut stream, files).await
 }
 
-/// Answers a request for records that are damaged on the other node. Without an answer, that node asks again.
+/// Responds to another node's request for records that are corrupt on its disk. If there is no response, that node retries.
 pub(super) async fn send_intact_records(
     mut stream: NodeStream,
     answer: MemberAnswer,
 ) -> anyhow::Result<()> {
-    let answer = answer.context("this node has not opened its log yet")?;
+    let answer = answer.context("this node has not opened its message log yet")?;
     wire::send(&mut stream, &answer.as_ref().err()).await?;
     stream.write_all(&answer.unwrap_or_default()).await?;
     Ok(stream.flush().await?)

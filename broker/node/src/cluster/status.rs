@@ -18,7 +18,7 @@ use crate::consensus::Consensus;
 use crate::observability::problems::{Problem, ProblemKind};
 use crate::statistics::resources::NodeResources;
 
-/// Time between two questions to the leader.
+/// Delay before asking the leader again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The state of the cluster, as one node sees it.
@@ -29,7 +29,7 @@ pub(crate) struct ClusterReport {
     pub(crate) leads: bool,
     /// Index of the last record in the log of this node.
     pub(crate) last_record: u64,
-    /// Number of the leader's records that this node lacks. `None`: the leader is not connected.
+    /// How many records this node is behind the leader. `None` if the leader is not connected.
     pub(crate) lag: Option<u64>,
     pub(crate) stalls: Stalls,
     /// All members. Only the leader knows their state.
@@ -41,25 +41,25 @@ pub(crate) struct ClusterReport {
 pub struct MemberReport {
     /// Id of the member.
     pub node: NodeId,
-    /// The last known address in `cluster.nodes`. `None`: the node has not been connected to this process.
+    /// Last known address from `cluster.nodes`. `None` if this process has never connected to the node.
     pub address: Option<Arc<str>>,
-    /// Release of the node's program, if it is known.
+    /// The release that the node is running, if known.
     pub release: Option<Arc<str>>,
-    /// Its part in the cluster.
+    /// The node's role in the cluster.
     pub role: MemberRole,
-    /// Number of records that the node lacks.
+    /// How many records the node is behind the leader.
     pub lag: u64,
     /// True if the node answers heartbeats.
     pub answers: bool,
-    /// True if the node has stored a new record since its start, so that it counts for majorities.
+    /// Whether the node has stored a new record since it started, which it must do to count towards a majority.
     pub is_proven: bool,
-    /// Problems that the node has reported. Empty for the leader, which is this node.
+    /// Health issues reported by the node. Empty for the leader, which is this node.
     pub problems: Vec<Problem>,
-    /// Resources that the node has reported. `None` for the leader.
+    /// Resource usage reported by the node. `None` for the leader.
     pub resources: Option<NodeResources>,
 }
 
-/// The log of a follower, compared with that of its leader.
+/// A follower's replication progress relative to the leader.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FollowerState {
     pub(crate) term: u64,
@@ -67,7 +67,7 @@ pub(crate) struct FollowerState {
     pub(crate) leader_last: u64,
     /// Index of the last record that this node shares with the leader.
     pub(crate) last_shared: u64,
-    /// True if this node counts for majorities.
+    /// Whether this node is a voter.
     pub(crate) votes: bool,
     /// True if this node has stored a committed record that is newer than its process.
     pub(crate) is_proven: bool,
@@ -76,22 +76,22 @@ pub(crate) struct FollowerState {
 /// The role of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemberRole {
-    /// It serves clients.
+    /// Serves clients.
     Leader,
-    /// Copies the log, and counts for majorities.
+    /// Replicates the log and votes.
     Follower,
-    /// Copies the log, and does not count for majorities yet.
+    /// Replicates the log but doesn't vote yet.
     Learner,
 }
 
 impl MemberReport {
-    /// Returns whether the node stores new messages, as far as the leader knows.
+    /// Returns whether the node is replicating new messages, as far as the leader knows.
     pub fn stores_messages(&self) -> bool {
         let is_stuck = self.problems.iter().any(|problem| problem.lacks_messages);
         self.answers && self.is_proven && !is_stuck
     }
 
-    /// Returns whether the node is a follower that can get all records, which it needs to take over.
+    /// Returns whether the node is a follower that is able to catch up, and so could take over as leader.
     pub fn can_lead(&self) -> bool {
         let is_stuck = ProblemKind::OF_FOLLOWERS
             .iter()
@@ -99,8 +99,8 @@ impl MemberReport {
         self.role == MemberRole::Follower && self.answers && self.is_proven && !is_stuck
     }
 
-    /// Returns the name of another node in RabbitMQ's format `program@host`. Without a host name in
-    /// `cluster.nodes`, it contains the IP address and the port.
+    /// Returns the node's name in RabbitMQ's `program@host` format. Uses the IP address and port if `cluster.nodes` gives no host
+    /// name.
     pub fn name(&self) -> String {
         let Some(address) = &self.address else {
             return format!("warren@{}", self.node.0);
@@ -108,14 +108,14 @@ impl MemberReport {
         if address.parse::<SocketAddr>().is_ok() {
             return format!("warren@{address}");
         }
-        // The node itself uses its host name, which has no domain.
+        // Strip the domain to match the name that the node uses for itself.
         let host = address.split(['.', ':']).next().unwrap_or_default();
         format!("warren@{host}")
     }
 }
 
 impl ClusterReport {
-    /// Returns the state that this node knows without asking another one.
+    /// Builds a report from local state only.
     pub(crate) fn of(consensus: &Consensus) -> Self {
         let view = *consensus.view().borrow();
         Self {
@@ -130,7 +130,7 @@ impl ClusterReport {
 }
 
 impl ClusterHandle {
-    /// Returns the state of the cluster, whose leader this node is.
+    /// Returns the state of the cluster as seen by this node, the leader.
     pub(crate) fn report(&self) -> ClusterReport {
         ClusterReport {
             members: self.members(),
@@ -138,17 +138,17 @@ impl ClusterHandle {
         }
     }
 
-    /// Describes all members. Empty without a section `[cluster]`.
+    /// Describes all members. Empty if there is no `[cluster]` section.
     pub fn members(&self) -> Vec<MemberReport> {
         self.node
             .as_deref()
             .map_or_else(Vec::new, LocalNode::members)
     }
 
-    /// Returns the smallest volume of a follower that commits need. A smaller one may fill up without stopping the cluster.
-    /// `None`: this node is the majority, or too few followers have reported their volumes.
+    /// Returns the smallest follower volume that is needed for a majority. Smaller ones can fill up without blocking commits.
+    /// Returns `None` if this node is a majority on its own, or too few followers have reported their volumes.
     pub(crate) fn needed_volume(&self) -> Option<FollowerVolume> {
-        // A short stall of a follower must not end its disk alarm.
+        // Allow a full election timeout, so that a follower's brief stall doesn't clear the disk alarm.
         let answering = self
             .consensus
             .read(|member| member.answering_members(member.node().election_timeout()));
@@ -166,7 +166,7 @@ impl ClusterHandle {
             }
         }
         volumes.sort_by_key(|volume| Reverse(volume.capacity.saturating_sub(volume.reserve)));
-        // The leader and half of the voters, rounded down, are a majority.
+        // A majority is the leader plus half the voters, rounded down.
         let needed = self.consensus.members().voters.len() / 2;
         volumes.into_iter().nth(needed.checked_sub(1)?)
     }
@@ -188,12 +188,12 @@ impl ClusterHandle {
 }
 
 impl LocalNode {
-    /// Adds the resources of this follower to its next message for each node.
+    /// Attaches this follower's resource usage to the next message sent to each peer.
     pub(crate) fn report_resources(&self, resources: NodeResources) {
         self.dialer.resources.send_replace(Some(resources));
     }
 
-    /// Describes all members. This node leads. A removed member is absent when its removal is committed.
+    /// Describes all members. Call this on the leader. A removed member stays listed until its removal is committed.
     pub fn members(&self) -> Vec<MemberReport> {
         let own = self.dialer.identity.node;
         let members = self.consensus.members();
@@ -219,7 +219,7 @@ impl LocalNode {
             } else {
                 MemberRole::Learner
             };
-            // The answers of a process that has ended count for the lease a little longer.
+            // Check the process too: responses from one that has exited still count towards the lease for a short time.
             let process = self
                 .peers
                 .connected(replica.node)
@@ -241,7 +241,7 @@ impl LocalNode {
         iter::once(leader).chain(others).chain(removed).collect()
     }
 
-    /// Returns the nodes whose removal is not committed. The next leader could still have them as members.
+    /// Returns the nodes whose removal is not yet committed. The next leader might still consider them members.
     fn uncommitted_removals(&self, members: &Members) -> Vec<NodeId> {
         if self.consensus.view().borrow().can_change_members {
             return Vec::new();
@@ -261,7 +261,8 @@ impl LocalNode {
         }
     }
 
-    /// Compares the log of this node with the leader's. Waits until there is a leader. `None`: this node leads.
+    /// Compares this node's log with the leader's, waiting for an election if necessary. Returns `None` if this node is the
+    /// leader.
     pub(crate) async fn follower_state(&self) -> Option<FollowerState> {
         let (status, view) = self.ask().await?;
         Some(FollowerState {
@@ -273,7 +274,7 @@ impl LocalNode {
         })
     }
 
-    /// Waits for a leader that serves clients, and returns its token for local commands. `None`: this node leads.
+    /// Waits for a leader that is serving clients, and returns its local access token. Returns `None` if this node is the leader.
     pub(crate) async fn leader_token(&self) -> Option<(String, View)> {
         loop {
             let (status, view) = self.ask().await?;
@@ -284,14 +285,14 @@ impl LocalNode {
         }
     }
 
-    /// Asks the leader for its state. `None`: this node leads.
+    /// Asks the leader for its status, retrying until it responds. Returns `None` if this node is the leader.
     async fn ask(&self) -> Option<(LeaderStatus, View)> {
         loop {
             let LeaderConnection { mut stream, view } =
                 self.open_to_leader(&Purpose::Status).await?;
             match wire::receive(&mut stream).await {
                 Ok(status) => return Some((status, view)),
-                Err(error) => debug!(%error, "the leader does not report its state"),
+                Err(error) => debug!(%error, "the leader did not report its state"),
             }
             sleep(RETRY_INTERVAL).await;
         }

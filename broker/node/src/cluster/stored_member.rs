@@ -1,4 +1,4 @@
-//! A node before it takes part in the consensus.
+//! The first stage of startup: loads the member file and joins a cluster, before consensus starts.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -23,23 +23,23 @@ use super::second_cluster::may_bootstrap;
 use super::surveyor::Surveyor;
 use crate::consensus::Consensus;
 
-/// The error if a node without a section `[cluster]` starts with the data directory of a cluster's member.
+/// Error: the data directory belongs to a multi-node cluster, but the configuration has no `[cluster]` section.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 #[error("this node belongs to a cluster with other nodes")]
 pub struct HasOtherNodes;
 
-/// The member file of a node that does not take part in the consensus yet.
+/// The member file of a node that has not started consensus yet.
 pub(crate) struct StoredMember {
     pub(super) stored: StoredMemberFile,
     pub(super) content: MemberFile,
 }
 
 impl StoredMember {
-    /// Reads the member file. `founds`: whether a node with an empty data directory creates a cluster. `has_others`: whether
-    /// the configuration lists other nodes.
+    /// Reads the member file. If `founds` is set, a node with an empty data directory creates a cluster. `has_others` says
+    /// whether the configuration lists other nodes.
     ///
     /// # Errors
-    /// The volume does not accept changes.
+    /// Fails if the volume is not writable.
     pub(crate) fn open(data_dir: &Path, founds: bool, has_others: bool) -> anyhow::Result<Self> {
         let (stored, content) = match StoredMemberFile::open(data_dir, founds) {
             Err(error) if error.downcast_ref() == Some(&MemberFileError::Damaged) => {
@@ -57,15 +57,15 @@ impl StoredMember {
         Ok(Self { stored, content })
     }
 
-    /// Returns the id of the cluster, which the files of the log contain.
+    /// Returns the cluster id, which is also stored in the log files.
     pub(crate) fn cluster_id(&self) -> u128 {
         self.content.cluster
     }
 
-    /// Fails if the only voter has lost its whole log. It would otherwise start empty, and report no loss.
+    /// Fails if the only voter has lost its whole log. Otherwise it would start empty without reporting the data loss.
     pub(crate) fn check_log_exists(&self, data_dir: &Path) -> anyhow::Result<()> {
         let content = &self.content;
-        // A node creates its log before its first term. A restored one has records before that.
+        // A log is created before the first term. A restored log already has records at term 0.
         let had_log = content.term > 0 || content.membership.changed_by != RecordId::default();
         let is_only_voter = content.membership.current.voters == [content.node];
         if !had_log || !is_only_voter || content.pending_copy.is_some() {
@@ -79,20 +79,20 @@ impl StoredMember {
         };
         anyhow::ensure!(
             exists,
-            "{shown} is missing or empty, but this broker has stored its messages and definitions there. Mount or copy that \
-             directory again. To restore a backup or to start without them, empty {}",
+            "{shown} is missing or empty, but this broker stored its messages and definitions there. Mount or copy that \
+             directory again. To restore a backup or to start without the data, empty {}",
             data_dir.display()
         );
         Ok(())
     }
 
-    /// Reads the member file, and waits until the node is a member of a cluster. Returns at once if it already was.
+    /// Reads the member file and, unless this node is already a member, waits until it has joined a cluster.
     ///
-    /// A recovery that the last process has accepted comes first. The node then answers local commands, and surveys the other
-    /// nodes whenever it has no leader.
+    /// Any recovery accepted by the previous process runs first. This also starts the control socket and the task that surveys
+    /// the other nodes while there is no leader.
     ///
     /// # Errors
-    /// The volume does not accept changes, or the port for other nodes cannot be opened.
+    /// Fails if the volume is not writable or the cluster port cannot be opened.
     pub(crate) async fn join(
         data_dir: &Path,
         settings: &watch::Receiver<ClusterConfig>,
@@ -122,13 +122,13 @@ impl StoredMember {
         Ok(member)
     }
 
-    /// Leads a cluster without other nodes. The log begins a new term, and the caller appends
-    /// [its first record](Record::first_of_term).
+    /// Becomes the leader of a single-node cluster. Starts a new term in the log; the caller must append [its first
+    /// record](Record::first_of_term).
     ///
-    /// This ends the limit of members. Removed nodes cannot join any more, because this node does not listen to others.
+    /// Also clears the member limit. Removed nodes can't rejoin anyway, because this node doesn't listen on the cluster port.
     ///
     /// # Errors
-    /// The cluster has other voters, or the volume does not accept changes.
+    /// Fails if the cluster has other voters or the volume is not writable.
     pub(crate) fn lead_alone(mut self, log: &mut Log<FileDisk>) -> anyhow::Result<Consensus> {
         self.content.membership.current.limit = 0;
         let consensus = Consensus::new(self.content, log.terms().clone(), None, None);
@@ -144,10 +144,11 @@ impl StoredMember {
     }
 }
 
-/// Permits the only voter to lead once without the other listed nodes. The caller starts the node at once.
+/// Allows the only voter to become leader once without waiting for the other configured nodes. The caller must start the node
+/// immediately.
 ///
 /// # Errors
-/// The volume does not accept changes.
+/// Fails if the volume is not writable.
 pub(crate) fn permit_leading_alone(data_dir: &Path) -> anyhow::Result<()> {
     let (stored, mut content) = StoredMemberFile::open(data_dir, false)?;
     content.may_lead_alone = true;
@@ -155,10 +156,10 @@ pub(crate) fn permit_leading_alone(data_dir: &Path) -> anyhow::Result<()> {
     stored.save(&content)
 }
 
-/// Replaces a member file that has lost the vote of this node.
+/// Replaces a corrupt member file.
 ///
-/// Without its vote, the node could elect two leaders. So it gets a new id, and takes the place of the old one. A node
-/// without others keeps its log.
+/// A node that has forgotten its vote could vote twice in one term, so it takes a new id and replaces its old self in the
+/// cluster. A standalone node keeps its log.
 fn replace_damaged_file(
     data_dir: &Path,
     has_others: bool,
@@ -170,7 +171,7 @@ fn replace_damaged_file(
     let Some(cluster) = owner_of_log(&log)? else {
         return StoredMemberFile::replace(data_dir, None);
     };
-    // The members in the log have the old id.
+    // The log's membership records still name the old id.
     let last = last_readable_record(&log)?.unwrap_or_default();
     found_with_log(data_dir, cluster, last)?;
     StoredMemberFile::open(data_dir, false)

@@ -1,4 +1,4 @@
-//! Asks all nodes for their data while this node has no leader, and reports a cluster that cannot get one.
+//! Surveys all nodes while there is no leader, and raises a health issue if the cluster cannot elect one.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,26 +17,26 @@ use super::peers::Dialer;
 use super::{ClusterPorts, LocalNode};
 use crate::observability::problems::ProblemKind;
 
-/// Time between two surveys.
+/// Delay between surveys.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time in which nodes without a leader usually repair each other.
+/// How long leaderless nodes normally need to repair each other's logs.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Makes the surveys of this node, before and after it has joined a cluster.
+/// Runs surveys, both before and after this node joins a cluster.
 pub(crate) struct Surveyor {
     pub(super) dialer: Arc<Dialer>,
-    /// `None`: this node is not a member yet, or opens its log.
+    /// `None` until this node is a member and has opened its log.
     node: watch::Receiver<Option<Arc<LocalNode>>>,
-    /// The state of this node until it is a member. `None`: it has started as a member.
+    /// The state to report while joining. `None` if this node started as a member.
     pub(super) joining: Option<NodeState>,
 }
 
 impl Surveyor {
-    /// `content`: the member file in `data_dir`. Waits for the disk.
+    /// Creates a surveyor from `content`, the member file in `data_dir`. Blocks on disk I/O.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Fails on a disk error.
     pub(super) fn new(
         settings: &watch::Receiver<ClusterConfig>,
         ports: &ClusterPorts,
@@ -63,7 +63,7 @@ impl Surveyor {
         })
     }
 
-    /// Returns the state of this node. `None`: it still opens its log.
+    /// Returns this node's state, or `None` while it is still opening its log.
     pub(super) fn own_state(&self) -> Option<NodeState> {
         let node = self.node.borrow().clone();
         match node {
@@ -72,7 +72,7 @@ impl Surveyor {
         }
     }
 
-    /// Asks all listed nodes at once.
+    /// Queries all configured nodes concurrently.
     pub(super) async fn survey(&self) -> Survey {
         let settings = self.dialer.settings.borrow().clone();
         let answers = join_all(
@@ -84,7 +84,7 @@ impl Surveyor {
         .await;
         let mut survey = Survey::default();
         for (address, mut state) in settings.nodes.into_iter().zip(answers) {
-            // The name of a node can have the address of another one for a moment.
+            // Count each node once: one node's name can briefly resolve to another's address.
             if let Some(new) = &state
                 && survey.states().any(|known| known.node == new.node)
             {
@@ -92,7 +92,7 @@ impl Surveyor {
             }
             survey.nodes.push(ListedNode { address, state });
         }
-        // The list need not contain this node.
+        // `cluster.nodes` doesn't have to include this node.
         let own = self.dialer.identity.node.0;
         if survey.states().all(|state| state.node != own) {
             survey.nodes.push(ListedNode {
@@ -103,7 +103,8 @@ impl Surveyor {
         survey
     }
 
-    /// Reports a cluster that cannot get a leader, and keeps the survey in `last` while no node has one. Never returns.
+    /// Surveys periodically while there is no leader, storing the result in `last` and raising a health issue if none can be
+    /// elected. Never returns.
     pub(super) async fn watch(self: Arc<Self>, last: Arc<Mutex<Option<Survey>>>) {
         let has_leader = || self.own_state().is_some_and(|state| state.has_leader);
         loop {
@@ -125,7 +126,7 @@ impl Surveyor {
             match &problem {
                 Some((found, message)) if *found == kind => {
                     problems.set(kind, message);
-                    // Its remedy does not help.
+                    // The generic advice for `NoLeader` would be misleading here.
                     problems.clear(ProblemKind::NoLeader);
                 }
                 _ => problems.clear(kind),
@@ -134,12 +135,13 @@ impl Surveyor {
     }
 }
 
-/// Returns the problem of nodes that cannot elect a leader, with the remedy.
+/// Returns the health issue and suggested fix if the survey shows that no leader can be elected.
 fn problem(survey: &Survey) -> Option<(ProblemKind, String)> {
-    const LOST: &str = "most voters of the cluster have lost their data, so no node can lead";
+    const LOST: &str =
+        "a majority of the cluster's voters have lost their data, so no leader can be elected";
     let alternative = match survey.intact_alternative() {
         Some(intact) => format!(
-            " That log is damaged, so older messages can be missing, too. To lose only recent ones, recover {} instead.",
+            " That message log is corrupt, so older messages may be missing too. To lose only recent messages, recover {} instead.",
             intact.address
         ),
         None => String::new(),
@@ -149,22 +151,23 @@ fn problem(survey: &Survey) -> Option<(ProblemKind, String)> {
         (Diagnosis::QuorumLost, Some(_)) if survey.silent_node().is_some() => Some((
             ProblemKind::QuorumLost,
             format!(
-                "{LOST}. Start the nodes that do not answer, because they may have the newest log. If their volumes are lost, \
-                 start them with empty ones. Nodes: {survey}"
+                "{LOST}. Start the nodes that are not responding, because they may have the newest message log. If their \
+                 volumes are lost, start them with empty volumes. Nodes: {survey}"
             ),
         )),
         (Diagnosis::QuorumLost, Some(best)) => Some((
             ProblemKind::QuorumLost,
             format!(
-                "{LOST}. To continue with the log of {}, run `warren cluster recover --accept-loss` on that node. Recent \
-                 messages can be missing then.{alternative} Nodes: {survey}",
+                "{LOST}. To continue with the message log of {}, run `warren cluster recover --accept-loss` on that node. \
+                 Recent messages may be lost.{alternative} Nodes: {survey}",
                 best.address
             ),
         )),
         (Diagnosis::QuorumLost, None) => Some((
             ProblemKind::QuorumLost,
             format!(
-                "{LOST}, and no node that answers has a whole log. Start a node that has one, or restore a backup. Nodes: {survey}"
+                "{LOST}, and no reachable node has a complete message log. Start a node that has one, or restore a backup. \
+                 Nodes: {survey}"
             ),
         )),
         (Diagnosis::NoCluster, _) => Some((
@@ -176,7 +179,7 @@ fn problem(survey: &Survey) -> Option<(ProblemKind, String)> {
     }
 }
 
-/// Returns the state of the log of a node that is no member. It has a log if it has lost its member file.
+/// Returns the log state of a node that is not a member. It may still have a log if it has lost its member file.
 fn log_of_new_node(directory: &Path) -> anyhow::Result<LogState> {
     // Opening would create the directory.
     if !directory.exists() {
@@ -201,7 +204,8 @@ impl LocalNode {
         let silence = self.consensus.read(Member::silence);
         let damage = self.consensus.read(|member| member.node().damage());
         let has_lost_end = damage.is_some_and(|damage| damage.last.is_none());
-        // A leader without a commit serves nobody, and may wait for a node that only a recovery can give up.
+        // A leader that hasn't committed in its term doesn't count: it serves no clients, and may be waiting for a node that only
+        // a recovery can remove.
         let has_commit = self
             .consensus
             .read(|member| member.node().known_commit().term >= view.term);

@@ -1,4 +1,4 @@
-//! Copies the leader's log until this node leads.
+//! Takes a node from startup to leadership: opens or repairs its log, then follows until it is elected.
 
 use std::sync::Arc;
 use std::thread;
@@ -36,21 +36,22 @@ use crate::node_log::log_check::LogCheck;
 use crate::node_log::repair::{LogRepair, OtherNodes};
 use crate::observability::problems::ProblemKind;
 
-/// Time for the disk to write the first record of a leader. Beyond it, another node should lead.
+/// How long a new leader may take to write its first record before it steps down.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time between a damaged copy of the leader's log and the next one.
+/// Delay before copying the leader's log again after a copy turned out to be corrupt.
 const DAMAGED_COPY_PAUSE: Duration = Duration::from_secs(10);
 
-const COPY_DAMAGED: &str = "the copy of the leader's log is damaged, so this node copies it again. If this repeats, run `warren \
-                            cluster hand-over`. If that helps, replace the volume of the last leader, and otherwise that of this node";
+const COPY_DAMAGED: &str = "the message log copied from the leader is corrupt, so this node is copying it again. If this \
+    keeps happening, run `warren cluster hand-over`. If that helps, replace the previous leader's volume; otherwise, replace \
+    this node's volume";
 
 impl Cluster {
-    /// Connects to the other nodes and copies their records, until this node leads. Returns the log, which
-    /// then contains all committed records.
+    /// Connects to the other nodes and runs as a follower until this node is elected. Returns the log, which then contains all
+    /// committed records.
     ///
     /// # Errors
-    /// The node cannot listen, its log fails, or the process has to start again ([`MustRestart`]).
+    /// Fails if the node cannot listen, on a log error, or with [`MustRestart`] if the process must restart.
     pub(crate) async fn lead(
         config: &Config,
         settings: watch::Receiver<ClusterConfig>,
@@ -92,7 +93,8 @@ impl Cluster {
 }
 
 impl LocalNode {
-    /// Connects to the other nodes. `log`: the terms of this node's log. `damage`: present if it does not open.
+    /// Starts consensus and connects to the other nodes. `log` holds the local log's terms, and `damage` is set if the log failed
+    /// to open.
     fn start(
         config: &Config,
         dialer: Dialer,
@@ -136,8 +138,8 @@ impl LocalNode {
         Ok(node)
     }
 
-    /// Opens this node's log after a repair, or a copy of the leader's log. `damaged_end`: the last record of a damaged log, or
-    /// `None` if only a copy helps.
+    /// Repairs and opens the local log, falling back to a copy of the leader's. `damaged_end` is the last readable record of the
+    /// corrupt log, or `None` to skip the repair.
     async fn restore_log(
         self: &Arc<Self>,
         config: &Config,
@@ -154,7 +156,7 @@ impl LocalNode {
                 false,
                 lost_parts,
             ) {
-                // The log can have damage that no record repairs, such as a missing segment.
+                // Some corruption, such as a missing segment, can't be repaired record by record.
                 Err(error) if is_damage(&error) => {}
                 opened => return Ok(self.follow_with(opened?, membership)),
             }
@@ -180,9 +182,10 @@ impl LocalNode {
         }
     }
 
-    /// Opens a copy of the leader's log, and verifies all its records. `None`: the copy is damaged beyond repair.
+    /// Opens a copy of the leader's log and verifies every record. Returns `None` if the copy is corrupt beyond repair.
     ///
-    /// The leader sends its files as its disk returns them. Without this check, one bad disk could damage the logs of all nodes.
+    /// The leader sends its files exactly as its disk returns them. Without this check, one bad disk could corrupt every node's
+    /// log.
     fn open_copy(
         self: &Arc<Self>,
         config: &Config,
@@ -209,7 +212,7 @@ impl LocalNode {
         Ok(Some(opened))
     }
 
-    /// Lets this node follow with a repaired or copied log.
+    /// Hands a repaired or copied log to the state machine, so that this node can start following.
     fn follow_with(&self, opened: OpenedLog, membership: Membership) -> OpenedLog {
         let terms = opened.log.terms().clone();
         self.consensus
@@ -217,7 +220,7 @@ impl LocalNode {
         opened
     }
 
-    /// Copies records until this node leads, and commits the first record of its term.
+    /// Follows until this node is elected, then commits the first record of its term.
     async fn take_over(
         self: &Arc<Self>,
         config: &Config,
@@ -251,7 +254,7 @@ impl LocalNode {
         };
         tokio::spawn(problems::report_other_backup(Arc::clone(self)));
         tokio::spawn(problems::report_missing_commits(Arc::clone(self)));
-        // The replay of the log can stall, too.
+        // Start this now, because reads can also hang during log replay.
         tokio::spawn(leave_stalled_read(
             self.consensus.clone(),
             opened.log.reader(),
@@ -260,18 +263,18 @@ impl LocalNode {
         ensure!(committed.await?.has_committed, MustRestart);
         opened.log.retention().use_spare_segment(false);
         if self.consensus.members().voters.len() > 1 {
-            // The node may have been alone when it opened its log.
+            // The node may have been the only voter when it opened the log.
             opened.log.refuse_loss();
         }
         self.dialer.problems.clear_of_follower();
-        // If the checkpoint is still damaged, the replay fails and the node starts again.
+        // If the checkpoint is still corrupt, replay fails and the node restarts.
         self.dialer.problems.clear(ProblemKind::CheckpointDamaged);
         Ok(opened)
     }
 }
 
-/// Waits until this new leader has lost its leadership, or until its disk has not responded for too long and another node
-/// could lead.
+/// Waits until this new leader loses leadership, or its disk has been unresponsive for too long and another voter could take
+/// over.
 async fn should_resign(consensus: &Consensus) {
     let mut view = consensus.view();
     let lost = view.wait_for(|view| view.must_restart);
@@ -279,17 +282,18 @@ async fn should_resign(consensus: &Consensus) {
         return;
     }
     if consensus.members().voters.len() > 1 {
-        return warn!("the disk does not respond or is full, so another node should lead");
+        return warn!("the disk is unresponsive or full; giving up leadership");
     }
     let _ = view.wait_for(|view| view.must_restart).await;
 }
 
-/// Saves the damage of a log that cannot show any more whether it has lost its last records.
+/// Marks the log as corrupt in the member file if it is no longer possible to tell whether its last records were lost.
 fn check_synced_end(config: &Config, member: &mut StoredMember) -> anyhow::Result<()> {
     let disk = FileDisk::open(config.data_dir.join("log"))?;
     if note_lost_synced_end(&mut member.content, &disk)? {
         warn!(
-            "the file synced-end is missing or damaged, so the log may lack its last records; this node counts as damaged until a leader has checked its log"
+            "the file synced-end is missing or corrupt, so the message log may have lost its last records; treating the log \
+             as corrupt until a leader has checked it"
         );
         member.stored.save(&member.content)?;
         member.stored.write_second_copy()?;
@@ -301,23 +305,23 @@ fn is_damage(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(OpenError::Corrupt { .. }))
 }
 
-/// Returns the last readable record of a log that cannot be opened.
+/// Returns the last readable record of a log that failed to open with `error`.
 ///
 /// # Errors
-/// The `error` is another one than damage, or the disk fails.
+/// Returns `error` if it isn't caused by corruption. Also fails on a disk error.
 fn end_of_damaged_log(config: &Config, error: anyhow::Error) -> anyhow::Result<Option<RecordId>> {
     if !is_damage(&error) {
         return Err(error);
     }
     warn!(
         error = format!("{error:#}"),
-        "the log of this node is damaged; asking the other nodes for the records"
+        "this node's message log is corrupt; requesting the affected records from the other nodes"
     );
     let disk = FileDisk::open(config.data_dir.join("log"))?;
     Ok(last_readable_record(&disk)?)
 }
 
-/// Opens the log of this node without a replay, and updates the members with the last change in it. `accepts_loss`: see
+/// Opens the local log without replaying it, and applies its last membership change to `membership`. For `accepts_loss`, see
 /// [`MemberFile::is_alone`](warren_replication::MemberFile::is_alone).
 fn open_log(
     config: &Config,
@@ -346,7 +350,7 @@ pub(super) fn append_first_record(
             Err(error) if error.is_final() => return Err(error.into()),
             Err(_) if is_full => {}
             Err(error) => {
-                warn!(%error, "the volume is full: this node waits for disk space before it serves clients");
+                warn!(%error, "the volume is full: this node is waiting for disk space before it serves clients");
             }
         }
         is_full = true;

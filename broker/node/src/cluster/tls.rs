@@ -21,18 +21,18 @@ use crate::network::limited_socket::LimitedSocket;
 use crate::network::node_stream::NodeStream;
 use crate::network::tls::LimitedTls;
 
-/// Time after which the files are read again, because certificates are renewed. Until then, connections share the
-/// settings and resume TLS sessions, because a follower opens a connection for each client.
+/// How long credentials are cached before the files are reread to pick up renewed certificates. Caching enables TLS session
+/// resumption, which matters because a follower opens one connection per client.
 const LIFETIME: Duration = Duration::from_secs(10);
 
 /// Authenticates the connections between this node and others, and encrypts them if there are certificates.
 pub(super) struct NodeTls {
     config: ClusterConfig,
-    /// Locked while the files are read, so that many waiting connections read them once.
+    /// Held while reading the files, so that concurrent connections trigger only one read.
     last: Mutex<Option<(Instant, Credentials)>>,
 }
 
-/// The proof that this node belongs to the cluster.
+/// What this node uses to prove that it belongs to the cluster.
 #[derive(Clone)]
 enum Credentials {
     Certificate(TlsSettings),
@@ -54,7 +54,7 @@ impl NodeTls {
         }
     }
 
-    /// Accepts the connection of another node.
+    /// Authenticates an incoming connection from another node.
     pub(super) async fn accept(&self, mut stream: TcpStream) -> anyhow::Result<NodeStream> {
         match self.credentials().await? {
             Credentials::Certificate(tls) => {
@@ -68,7 +68,7 @@ impl NodeTls {
         }
     }
 
-    /// Authenticates a connection to the node at `address`. A certificate of that node must contain the host name.
+    /// Authenticates an outgoing connection to `address`. With TLS, the peer's certificate must match the host name.
     pub(super) async fn connect(
         &self,
         address: &str,
@@ -88,7 +88,7 @@ impl NodeTls {
                 ))
             }
             Credentials::Secret(secret) => {
-                // The secret protects only the handshake, so another host could read and change the messages.
+                // The secret only protects the handshake, so traffic that leaves this host could be read or modified.
                 ensure!(
                     stream.peer_addr()?.ip().to_canonical().is_loopback(),
                     "{address} is not a loopback address, so it needs cluster.certificate"

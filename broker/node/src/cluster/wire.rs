@@ -1,11 +1,11 @@
-//! The protocol between the nodes of a cluster.
+//! The protocol between cluster nodes.
 //!
-//! A node opens a connection for each [`Purpose`]. After the authentication it sends a [`Hello`], and the other node sends an
-//! [`Answer`]. Each frame is its length as a little-endian `u32`, followed by a value as JSON. A
-//! [`PieceFrame`] is followed by the records that it describes.
+//! A node opens a separate connection for each [`Purpose`]. After authenticating, it sends a [`Hello`] and receives an
+//! [`Answer`]. Each frame is a little-endian `u32` length followed by JSON. A [`PieceFrame`] is followed by the raw records that
+//! it describes.
 //!
-//! During an upgrade, a cluster has nodes of two releases. Nodes ignore unknown fields, so a new field needs only a
-//! default (`#[serde(default)]`). A new variant may be sent one release after the first one that understands it.
+//! Two releases run side by side during an upgrade. Unknown fields are ignored, so a new field only needs `#[serde(default)]`. A
+//! new enum variant must not be sent until one release after the first that understands it.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -28,21 +28,21 @@ use crate::network::port::Service;
 use crate::observability::problems::Problem;
 use crate::statistics::resources::NodeResources;
 
-/// Version of the protocol. Each node understands the version before its own. A change raises it if that version
-/// cannot ignore the change.
+/// Protocol version. Each node also understands the previous version. Bump it for any change that older nodes can't safely
+/// ignore.
 pub(super) const VERSION: u32 = 5;
 
-/// Maximum length of a frame in bytes, without records.
+/// Maximum frame length in bytes, excluding any records that follow.
 const FRAME_BYTES: usize = 256 << 10;
 
-/// Maximum length of records that are copied to send them together with their description.
+/// Records up to this many bytes are copied into their frame's buffer to save a write.
 const COPIED_BYTES: usize = 16 << 10;
 
 /// The first frame of a connection.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Hello {
     pub(super) version: u32,
-    /// Id of the cluster. 0: the node wants to join one.
+    /// Cluster id, or 0 if the node is joining.
     pub(super) cluster: u128,
     pub(super) generation: u64,
     pub(super) node: NodeId,
@@ -50,39 +50,39 @@ pub(super) struct Hello {
     pub(super) purpose: Purpose,
 }
 
-/// Use of a connection.
+/// What a connection is for. "Sender" is the node that opened it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Purpose {
-    /// The sender wants to become a member. The number is that of the nodes in its configuration.
+    /// Requests membership. Carries the number of nodes in the sender's configuration.
     Join(usize),
-    /// Messages of the consensus from the sender to the receiver.
+    /// Carries consensus messages from the sender to the receiver.
     Messages,
-    /// Records from the leader to the sender. The terms are those of the sender's log.
+    /// Requests a stream of records from the leader. Carries the terms of the sender's log.
     Records(LogTerms),
-    /// The last checkpoint. The [`RecordId`] up to which its snapshots can contain records follows, then its length as a
-    /// little-endian `u64`, and its bytes.
+    /// Requests the latest checkpoint. The response is the last [`RecordId`] that it may cover, its length as a little-endian
+    /// `u64`, and its contents.
     Checkpoint,
-    /// All files of the log. A [`LogFrame`] follows, and then a [transfer](super::log_transfer).
+    /// Requests all log files. The response is a [`LogFrame`] followed by a [transfer](super::log_transfer).
     Files,
-    /// A [`LeaderStatus`], which ends the connection.
+    /// Requests a [`LeaderStatus`], after which the connection closes.
     Status,
     /// The sender forwards a client to the leader. The client's bytes follow the answer.
     Client(ForwardedClient),
-    /// [`Self::Records`] in compressed pieces.
+    /// Like [`Self::Records`], but compressed.
     CompressedRecords(LogTerms),
-    /// Records that are damaged on the sender's disk. A `bool` follows, which is true if the receiver has them, and then
-    /// their bytes. A node that joins sends them, too, after [`Answer::Empty`].
+    /// Requests records that are corrupt on the sender's disk. The response is a frame that says why they are missing, or `None`
+    /// followed by the records. A joining node also responds, after [`Answer::Empty`].
     IntactRecords(DamagedPart),
-    /// The bytes of a message that the sender cannot read, with the answers of [`Self::IntactRecords`]. The sender verifies
-    /// them.
+    /// Requests a message that the sender cannot read. The response is as for [`Self::IntactRecords`], and the sender verifies
+    /// it.
     StoredMessage(Position),
-    /// Only the answer [`Answer::State`]. Nodes of any cluster and generation send it, and so do nodes that have not joined one.
+    /// Requests an [`Answer::State`]. Every node responds, regardless of cluster or generation, even before it has joined.
     Survey,
     /// The leader checks that the receiver's disk works. The receiver answers after it has written and synced.
     ProbeDisk,
 }
 
-/// A client of a follower.
+/// A client connection that a follower forwards to the leader.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct ForwardedClient {
     /// The protocol of the port that the client connected to.
@@ -93,18 +93,18 @@ pub(super) struct ForwardedClient {
     pub(super) local: SocketAddr,
 }
 
-/// A frame on a connection for messages.
+/// A frame on a [`Purpose::Messages`] connection.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct MessageFrame {
     #[serde(flatten)]
     pub(super) message: Message,
-    /// All problems of the sender. `None`: they are those of an earlier frame.
+    /// All of the sender's health issues, or `None` if they are unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) problems: Option<Vec<Problem>>,
-    /// The resources of a follower, if it has measured them since its last frame.
+    /// A follower's resource usage, if it has been measured since the previous frame.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) resources: Option<NodeResources>,
-    /// The time of the queues, if the sender knows it.
+    /// The sender's queue clock, unless it only has its own wall clock to go by.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) time: Option<ClockReading>,
 }
@@ -114,7 +114,7 @@ pub(super) struct MessageFrame {
 pub(super) struct LogFrame {
     #[serde(flatten)]
     pub(super) membership: Membership,
-    /// The segments with records that no node has any more. All others have to arrive intact.
+    /// Segments with corrupt records that no node can repair. All other segments must arrive intact.
     #[serde(default)]
     pub(super) damaged_segments: Vec<u32>,
 }
@@ -124,74 +124,74 @@ pub(super) struct LogFrame {
 pub(super) struct FileFrame {
     pub(super) name: String,
     pub(super) len: u64,
-    /// Bytes that are transferred. The rest of the file has no records.
+    /// Number of bytes to transfer. The rest of the file contains no records.
     pub(super) used: u64,
 }
 
-/// A frame on a connection for records.
+/// A frame on a replication connection.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 enum RecordsFrame {
     /// Records follow.
     Piece(PieceFrame),
-    /// The leader has a new checkpoint, whose snapshots contain records up to this one.
+    /// Announces a new checkpoint that covers records up to this one.
     Checkpoint(RecordId),
-    /// Records follow as an LZ4 block with this number of bytes.
+    /// Records follow as an LZ4 block of the given length.
     CompressedPiece(PieceFrame, u32),
 }
 
 /// The answer to a [`Hello`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Answer {
-    /// The connection is open.
+    /// The connection is accepted.
     Welcome(Welcome),
-    /// The sender lacks records that the leader has deleted. It has to copy the files of the log.
+    /// The leader has deleted records that the sender needs, so the sender must copy the log files.
     NeedsFiles,
-    /// The receiver has no data of the sender's cluster and generation.
+    /// The receiver has no data for the sender's cluster and generation.
     Empty,
     /// The receiver belongs to another cluster.
     OtherCluster,
-    /// The sender's cluster has continued in this generation.
+    /// The sender's cluster has moved on to the given generation.
     LaterGeneration(u64),
-    /// The answer to [`Purpose::Survey`], which ends the connection.
+    /// The response to [`Purpose::Survey`], after which the connection closes.
     State(NodeState),
-    /// The connection cannot be used. The text is the reason.
+    /// The connection is rejected for the given reason.
     Refused(String),
 }
 
-/// The receiver of a [`Hello`].
+/// Describes the node that accepted a [`Hello`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Welcome {
     pub(super) node: NodeId,
     pub(super) process: ProcessId,
-    /// The claim of the process to the id of its node.
+    /// Decides which process keeps the node id if two have the same one.
     pub(super) rank: Rank,
     pub(super) cluster: u128,
     pub(super) generation: u64,
     pub(super) membership: Membership,
-    /// Release of the node. Absent in the first protocol with JSON.
+    /// The node's release. Absent in the first JSON version of the protocol.
     #[serde(default)]
     pub(super) release: Option<String>,
-    /// Its `backup.destination`, or an empty text. Earlier releases do not report it.
+    /// The node's `backup.destination`, or empty if it has none. Older releases don't send this.
     #[serde(default)]
     pub(super) backup_destination: Option<String>,
 }
 
-/// The state of a node that its followers need. They ask the leader.
+/// The status that followers request from the leader.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct LeaderStatus {
     /// Index of the last record in the log.
     pub(super) last: u64,
-    /// Length of the log's segments. Earlier releases do not report it.
+    /// Total size of the log's segments. Older releases don't send this.
     #[serde(default)]
     pub(super) log_bytes: Option<u64>,
-    /// The records of the node, if it leads.
+    /// The node's log history, if it is the leader.
     #[serde(default)]
     pub(super) history: Option<History>,
     /// The token of [`LocalAccess`](warren_contract::local_access::LocalAccess), if the node serves clients.
     pub(super) local_token: Option<String>,
 }
 
-/// Describes consecutive records. A segment header may follow, and then the records.
+/// Header for a chunk of consecutive records. It is followed by an optional segment header and then the records.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct PieceFrame {
     #[serde(flatten)]
@@ -200,7 +200,7 @@ pub(super) struct PieceFrame {
     offset: u32,
     /// True if the header of a new segment follows.
     begins_segment: bool,
-    /// Bytes of records, without compression.
+    /// Uncompressed length of the records in bytes.
     len: u32,
 }
 
@@ -222,16 +222,18 @@ pub(super) async fn receive<T: DeserializeOwned>(
 ) -> io::Result<T> {
     let len = stream.read_u32_le().await? as usize;
     if len > FRAME_BYTES {
-        return Err(invalid(format!("a frame has {len} bytes")));
+        return Err(invalid(format!(
+            "a frame of {len} bytes exceeds the size limit"
+        )));
     }
     let mut bytes = vec![0; len];
     stream.read_exact(&mut bytes).await?;
     serde_json::from_slice(&bytes).map_err(|error| invalid(error.to_string()))
 }
 
-/// Sends records or the announcement of a checkpoint. `compresses`: whether to compress records.
+/// Sends a chunk of records, compressed if `compresses` is set, or announces a checkpoint.
 ///
-/// If a piece has a [rest](Piece::rest), the caller sends that next. Such a piece is not compressed.
+/// A chunk with a [rest](Piece::rest) is never compressed, and the caller must send the rest next.
 pub(super) async fn send_from_leader(
     stream: &mut (impl AsyncWrite + Unpin),
     next: &FromLeader,
@@ -284,7 +286,7 @@ pub(super) async fn receive_from_leader(
     Ok(FromLeader::Piece(Box::new(piece)))
 }
 
-/// Receives the rest of a piece. `compressed_len`: number of bytes that follow, if the records are compressed.
+/// Receives the data that follows a chunk's frame. `compressed_len` is its length on the wire, if it is compressed.
 async fn receive_piece(
     stream: &mut (impl AsyncRead + Unpin),
     frame: PieceFrame,
@@ -293,7 +295,9 @@ async fn receive_piece(
     let received_len = compressed_len.unwrap_or(frame.len);
     let len = frame.len.max(received_len);
     if len > 2 * MAX_PAYLOAD_LEN {
-        return Err(invalid(format!("a piece has {len} bytes")));
+        return Err(invalid(format!(
+            "a chunk of {len} bytes exceeds the size limit"
+        )));
     }
     let header = if frame.begins_segment {
         Some(receive_bytes(stream, SEGMENT_HEADER_LEN).await?)
@@ -332,9 +336,9 @@ async fn receive_piece(
 /// Decompresses an LZ4 block to exactly `len` bytes.
 fn decompress(block: &[u8], len: u32) -> io::Result<Bytes> {
     let bytes = block_in_place(|| lz4_flex::block::decompress(block, len as usize))
-        .map_err(|error| invalid(format!("a compressed piece is damaged: {error}")))?;
+        .map_err(|error| invalid(format!("a compressed chunk is corrupt: {error}")))?;
     if bytes.len() != len as usize {
-        let text = format!("a piece has {} bytes instead of {len}", bytes.len());
+        let text = format!("a chunk is {} bytes long, expected {len}", bytes.len());
         return Err(invalid(text));
     }
     Ok(bytes.into())
@@ -408,7 +412,7 @@ mod tests {
         assert_eq!(received.piece, piece().piece);
     }
 
-    /// Receives a block of ten bytes whose frame claims another number of bytes.
+    /// Receives a compressed ten-byte block whose frame declares `len` bytes.
     async fn receive_with_len(len: u32) -> io::Result<FromLeader> {
         let block = lz4_flex::block::compress(&[b'a'; 10]);
         let frame = PieceFrame {

@@ -304,7 +304,8 @@ impl Connections {
         } else if !entry.has_lost_reply.swap(true, Ordering::Relaxed) {
             warn!(
                 connection = entry.facts.as_ref().map(|facts| facts.name()),
-                "dropping direct replies for this connection: unread output has used up its memory; use a reply queue, or raise the memory limit"
+                "dropping direct replies for this connection: its unread output exceeds the memory budget; use a reply \
+                 queue, or raise the memory limit"
             );
         }
     }

@@ -1,4 +1,4 @@
-//! Shares the state of this node in its cluster between the log, the shards and the connections to other nodes.
+//! Shares this node's consensus state between the log, the shards and the peer connections.
 
 pub mod proof;
 
@@ -23,11 +23,11 @@ use crate::clock::boot_time::now;
 use crate::clock::lease::Lease;
 use crate::mailbox::signal::ShardSignal;
 
-/// The [`Member`] of this node. Clones share it.
+/// Shared handle to this node's [`Member`] state machine.
 #[derive(Clone)]
 pub struct Consensus(Arc<Shared>);
 
-/// Access to the proof of a [`Consensus`], which does not keep it alive.
+/// Weak handle for reading the proof from a [`Consensus`].
 struct ProofSource(Weak<Shared>);
 
 impl ProofSource {
@@ -39,7 +39,7 @@ impl ProofSource {
 
 struct Shared {
     member: Mutex<Member>,
-    /// The channels to the shards, by shard number. Absent until this node serves clients.
+    /// Channels to the shards, indexed by shard number. Unset until this node serves clients.
     shards: OnceLock<Vec<UnboundedSender<ShardSignal>>>,
     lease: Lease,
     /// Notified when the member may have [outputs](Member::next_output).
@@ -49,8 +49,8 @@ struct Shared {
 }
 
 impl Consensus {
-    /// Starts the consensus with the content of the member file and the terms of the log. `settings`: the section
-    /// `[cluster]`. `damage`: present if the log does not open.
+    /// Starts consensus from the member file's contents and the log's terms. `settings` is the `[cluster]` section, and `damage`
+    /// is set if the log failed to open.
     pub(crate) fn new(
         content: MemberFile,
         log: LogTerms,
@@ -79,10 +79,10 @@ impl Consensus {
         }))
     }
 
-    /// Sends committed records to the shards from now on. `shards`: the channels by shard number.
-    /// `end`: the end of the log, whose records the shards have replayed.
+    /// Starts delivering committed records to `shards`, which is indexed by shard number. The shards must have replayed the log
+    /// up to `end`.
     pub(crate) fn serve(&self, shards: Vec<UnboundedSender<ShardSignal>>, end: LogEnd) {
-        // A process serves clients once.
+        // Only set once per process.
         let _ = self.0.shards.set(shards);
         self.step(|member| member.serve(end));
     }
@@ -96,33 +96,33 @@ impl Consensus {
         self.0.lease.clone()
     }
 
-    /// Returns a receiver for changes of the leader.
+    /// Subscribes to leadership changes.
     pub(crate) fn view(&self) -> watch::Receiver<View> {
         self.0.view.subscribe()
     }
 
-    /// Returns a receiver for new records and checkpoints.
+    /// Subscribes to new records and checkpoints.
     pub(crate) fn progress(&self) -> watch::Receiver<Progress> {
         self.0.progress.subscribe()
     }
 
-    /// Returns the next task for this node. See [`Member::next_output`].
+    /// Returns the next action for the driver to perform. See [`Member::next_output`].
     pub(crate) fn next_output(&self) -> Option<Output> {
         self.step_quietly(Member::next_output)
     }
 
-    /// Returns the next event for the log.
+    /// Returns the next event to log.
     pub(crate) fn next_event(&self) -> Option<Event> {
         self.0.member.lock().next_event()
     }
 
-    /// Waits until there may be outputs, or until the next timer of the node.
+    /// Waits until there may be new outputs, or until the next timer fires.
     pub(crate) async fn wait(&self) {
         let changed = self.0.changed.notified();
         let Some(next) = self.read(Member::next_tick) else {
             return changed.await;
         };
-        // A timeout prefers the notification, so a busy node would never send its heartbeats.
+        // Check the deadline first: `timeout` favours the notification, so a busy node would never send heartbeats.
         let is_due = match next.checked_sub(now()) {
             Some(time) => tokio::time::timeout(time, changed).await.is_err(),
             None => true,
@@ -132,7 +132,8 @@ impl Consensus {
         }
     }
 
-    /// Changes the member, sends committed records to their shards, and notifies all receivers.
+    /// Applies `change`, delivers newly committed records to their shards and updates the watch channels, without waking the
+    /// driver.
     fn step_quietly<T>(&self, change: impl FnOnce(&mut Member) -> T) -> T {
         let mut member = self.0.member.lock();
         member.set_time(now());
@@ -141,7 +142,7 @@ impl Consensus {
         while let Some(record) = member.next_committed() {
             let shards = shards.map_or(&[][..], |shards| &shards[..]);
             let own = usize::from(record.tag.shard);
-            // All shards get a compaction record under this lock, so before the request of a later checkpoint.
+            // Sending under the lock ensures that every shard sees a compaction record before any later checkpoint request.
             let receivers = match record.tag.kind {
                 Kind::Entry => shards.get(own..=own),
                 Kind::Compaction => shards.get(1..),
@@ -167,7 +168,7 @@ impl Consensus {
 }
 
 impl SharedMember for Consensus {
-    /// Also wakes the task that performs the outputs.
+    /// Applies `change` and wakes the driver to handle the outputs.
     fn step<T>(&self, change: impl FnOnce(&mut Member) -> T) -> T {
         let result = self.step_quietly(change);
         self.0.changed.notify_one();
@@ -181,7 +182,7 @@ impl SharedMember for Consensus {
     }
 }
 
-/// Notifies the receivers only of a new value.
+/// Updates a watch channel, notifying receivers only if the value changed.
 fn replace<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
     sender.send_if_modified(|last| {
         let is_new = *last != value;

@@ -1,7 +1,7 @@
-//! Keeps a node proven while its program replaces itself, for example after the end of its leadership.
+//! Keeps a node proven when it re-executes itself, for example after losing leadership.
 //!
-//! A process that starts anew must assume that its volume is an old copy. That would delay the next election whenever another
-//! node is down. A program that replaces itself keeps its volume, and passes its proof in an environment variable.
+//! A freshly started process must assume that its volume is a stale copy, which delays the next election if another node is down.
+//! A re-executed process is known to have the same volume, so the proof is passed to it in an environment variable.
 
 use std::env;
 use std::sync::{LazyLock, OnceLock};
@@ -15,26 +15,26 @@ const VARIABLE: &str = "_WARREN_PROOF";
 
 static SOURCE: OnceLock<ProofSource> = OnceLock::new();
 
-/// Returns the random id of this run of the program.
+/// Returns the random id of this run, which changes on every start and re-exec.
 pub(crate) fn process() -> ProcessId {
     static PROCESS: LazyLock<ProcessId> = LazyLock::new(|| ProcessId(random() as u64));
     *PROCESS
 }
 
-/// Selects the node whose proof the next program inherits.
+/// Registers the node whose proof is passed on at re-exec.
 pub(crate) fn offer(consensus: &Consensus) {
     // A process runs one node.
     let _ = SOURCE.set(consensus.proof_source());
 }
 
-/// Returns the name and the value of the environment variable for a program that replaces this one in the same process.
+/// Returns the name and value of the environment variable to set when re-executing.
 pub fn proof_variable() -> (&'static str, String) {
     let proof = SOURCE.get().and_then(ProofSource::proof);
-    // The value `null` replaces an inherited proof that has ended.
+    // Without a proof, set `null` to overwrite an inherited one that is no longer valid.
     (VARIABLE, serde_json::json!(proof).to_string())
 }
 
-/// Returns the proof of the program that this one has replaced.
+/// Returns the proof passed on from before the re-exec, if any.
 pub(super) fn inherited() -> Option<Proof> {
     serde_json::from_str(&env::var(VARIABLE).ok()?).ok()?
 }

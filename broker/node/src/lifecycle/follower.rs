@@ -90,7 +90,7 @@ impl Follower<'_> {
         log_ports(
             ports,
             self.started,
-            "the ports are open; this node forwards clients to the leader of the cluster",
+            "the ports are open; this node forwards clients to the cluster leader",
         );
         banner::print(self.config, ports, None);
         let local_access = keep_local_access(
@@ -196,7 +196,7 @@ async fn copy_log(
         // At its start, a node repairs its log with the others.
         warn!(
             error = format!("{error:#}"),
-            "this node was elected, but its log is damaged; starting again to repair it"
+            "this node was elected, but its message log is corrupt; restarting to repair it"
         );
         return Err(MustRestart.into());
     }

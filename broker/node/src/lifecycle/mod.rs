@@ -87,7 +87,7 @@ impl Node {
         tokio::select! {
             () = self.hand_over_requested() => {}
             () = self.cluster_section_changed() => {
-                info!("the configuration file adds or removes the section [cluster]; this node restarts");
+                info!("the [cluster] section was added to or removed from the configuration file; restarting this node");
             }
         }
     }

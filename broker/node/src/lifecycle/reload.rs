@@ -113,7 +113,7 @@ impl ConfigWatcher {
                 loaded
             }
             Err(error) => {
-                error!(%error, "reading the configuration file failed");
+                error!(%error, "failed to read the configuration file");
                 None
             }
         }
@@ -136,12 +136,12 @@ impl ConfigWatcher {
             self.metrics.config.reloads_taken.inc();
             info!(
                 ?changes,
-                "the configuration file has changed; the new settings apply"
+                "the configuration file has changed; applied the new settings"
             );
         }
         let waiting = sections_that_differ(&self.current, next);
         if waiting != self.waiting && !waiting.is_empty() {
-            warn!(sections = ?waiting, "changed settings apply after a restart");
+            warn!(sections = ?waiting, "some changed settings take effect only after a restart");
         }
         self.waiting = waiting;
     }

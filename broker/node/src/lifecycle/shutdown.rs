@@ -25,7 +25,9 @@ const BACKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 async fn complete_backup(end: Instant, flush_backup: impl Future<Output = bool>) {
     if timeout_at(end, flush_backup).await != Ok(true) {
-        warn!("the backup lacks the last records until a leader uploads them");
+        warn!(
+            "the final backup upload did not complete; the next leader will upload the remaining records"
+        );
     }
 }
 
@@ -65,7 +67,7 @@ impl Node {
             let error = format!("{error:#}");
             warn!(
                 error,
-                "cannot change the member file; this node waits for the others"
+                "cannot update the member file; this node will wait for the other nodes"
             );
         }
     }
@@ -86,7 +88,7 @@ impl Node {
             .is_err()
         {
             warn!(
-                "timeout while routing the last dead letters; those that are not in the log are lost"
+                "timed out routing the last dead letters; those not yet in the message log are lost"
             );
         }
         let drained = async {
@@ -100,7 +102,7 @@ impl Node {
         };
         if timeout_at(end, drained).await != Ok(true) {
             warn!(
-                "cannot write the last acknowledgements to the log; some messages will be redelivered after the restart"
+                "cannot write the last acknowledgements to the message log; some messages will be redelivered after the restart"
             );
         }
         if let Some(traces) = &self.handles.amqp.traces {

@@ -71,7 +71,7 @@ impl Startup {
         let metrics = Metrics::new()?;
         SOCKET_MEMORY
             .start(metrics.socket_memory.clone())
-            .context("cannot limit the memory of sockets")?;
+            .context("cannot limit socket memory")?;
         let (tls, reloading) = load_tls(&config, &metrics)?;
         // An address that is in use ends the process before the replay of the log, which can take long.
         let ports = Ports::bind(&config, &metrics)?;
@@ -351,6 +351,6 @@ pub fn raise_file_limit() {
         ..limit
     };
     if let Err(error) = rustix::process::setrlimit(rustix::process::Resource::Nofile, raised) {
-        warn!(%error, limit = ?limit.current, "cannot raise the limit of open files");
+        warn!(%error, limit = ?limit.current, "cannot raise the open file limit");
     }
 }

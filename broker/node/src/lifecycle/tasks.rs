@@ -444,7 +444,7 @@ fn spawn_metadata(
 fn spawn_vital(name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
     tokio::spawn(async move {
         if AssertUnwindSafe(task).catch_unwind().await.is_err() {
-            error!(task = name, "a vital task panicked; ending the process");
+            error!(task = name, "a critical task panicked; ending the process");
             logging::abort();
         }
     });

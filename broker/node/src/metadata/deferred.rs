@@ -245,8 +245,8 @@ fn releases_connection(request: &MetadataRequest) -> bool {
 /// Returns the error for a request whose flush has left dead letters in `queue`.
 pub(super) fn would_drop_dead_letters(queue: &QueueRecord) -> Exception {
     let text = format!(
-        "the change would drop dead letters that have not left queue '{}' in vhost '{}'; \
-         try again later, and if they lack room, make some or purge that queue",
+        "the change would drop dead letters still waiting in queue '{}' in vhost '{}'; try again later. If their target is \
+         full, free up space there or purge this queue",
         queue.name, queue.vhost
     );
     Exception::channel(ReplyCode::PreconditionFailed, text)
@@ -254,7 +254,7 @@ pub(super) fn would_drop_dead_letters(queue: &QueueRecord) -> Exception {
 
 fn too_many_flushes(vhost: &str) -> Exception {
     let text = format!(
-        "other changes in vhost '{vhost}' wait for the dead letters of {FLUSHES_OF_VHOST} queues; try again later"
+        "other changes in vhost '{vhost}' are waiting for the dead letters of {FLUSHES_OF_VHOST} queues; try again later"
     );
     Exception::channel(ReplyCode::PreconditionFailed, text)
 }

@@ -126,7 +126,7 @@ impl MetadataTask {
     pub(crate) async fn run(mut self) {
         let mut messages = Vec::new();
         while self.handle_next(&mut messages).await.is_ok() {}
-        info!("the node is stopping: the metadata task ends");
+        info!("the node is stopping; stopping the metadata task");
     }
 
     async fn handle_next(&mut self, messages: &mut Vec<Message>) -> Result<(), Stopped> {

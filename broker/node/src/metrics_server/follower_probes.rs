@@ -39,7 +39,7 @@ const READY_LAG: u64 = 10_000;
 const MEGABYTE: u64 = 1_000_000;
 
 /// The next step of a node that is not ready yet.
-const NEXT_STEP: &str = "It is ready when it has all messages and a vote";
+const NEXT_STEP: &str = "The node will be ready once it has caught up and become a voter";
 
 /// The state behind the metrics port of a follower.
 pub(crate) struct FollowerPages {
@@ -150,7 +150,7 @@ impl FollowerPages {
             let total = total.map_or_else(String::new, |total| format!(" of {}", total / MEGABYTE));
             let copied = copied / MEGABYTE;
             return Some(format!(
-                "this node copies the log of the leader: {copied}{total} MB. {NEXT_STEP}"
+                "this node is copying the leader's message log: {copied}{total} MB. {NEXT_STEP}"
             ));
         }
         match timeout(READY_TIMEOUT, node.follower_state()).await {
@@ -164,7 +164,7 @@ impl FollowerPages {
                 ])
                 .or_else(|| self.missing(state)),
             Ok(None) => {
-                let reason = "this node begins to lead the cluster".to_owned();
+                let reason = "this node is taking over as the leader".to_owned();
                 Some(
                     problems
                         .message(&[ProblemKind::CommitsStalled])
@@ -172,7 +172,7 @@ impl FollowerPages {
                 )
             }
             Err(_) => {
-                let reason = "the leader of the cluster is not reachable".to_owned();
+                let reason = "the cluster leader is not reachable".to_owned();
                 Some(problems.message(&[ProblemKind::NoLeader]).unwrap_or(reason))
             }
         }
@@ -203,19 +203,20 @@ impl FollowerPages {
         let lag = leader_last.saturating_sub(last_shared);
         if last_shared < goal.last || lag > READY_LAG {
             return Some(format!(
-                "this node still lacks {lag} of {leader_last} records of the leader. {NEXT_STEP}"
+                "this node is still missing {lag} of the leader's {leader_last} records. {NEXT_STEP}"
             ));
         }
         if !is_proven {
             return Some(format!(
-                "this node has restarted, and waits until the cluster has committed a new record with it. {NEXT_STEP}"
+                "this node has restarted, and is waiting to take part in committing a new record. {NEXT_STEP}"
             ));
         }
         if votes {
             return None;
         }
         Some(format!(
-            "this node has all messages, and waits for a vote. A cluster of one node adds two voters at once. {NEXT_STEP}"
+            "this node has all messages, and is waiting to become a voter. A single-node cluster adds two voters at once. \
+             {NEXT_STEP}"
         ))
     }
 

@@ -135,9 +135,9 @@ impl FromRequestParts<Arc<MonitoringHandles>> for MetricsAccess {
         );
         match handles.metrics_token.access(&parts.headers, peer).await {
             Ok(access) => Ok(access),
-            Err(LoginError::Secret { .. }) => Err(unavailable(
-                "the broker cannot read the file of metrics.token_file\n",
-            )),
+            Err(LoginError::Secret { .. }) => {
+                Err(unavailable("the broker cannot read metrics.token_file\n"))
+            }
             Err(reason) => {
                 handles.authentication.log_refused_scrape(&reason, peer);
                 Err(unauthorized())
@@ -206,7 +206,7 @@ fn objects(
     };
     let alarms = &handles.alarms;
     let Some(memory) = alarms.try_reserve_response(alarms.client_bytes()) else {
-        return unavailable("too little memory for the metrics of all objects; try again later\n");
+        return unavailable("not enough memory to report per-object metrics; try again later\n");
     };
     (TEXT, pages::objects(handles, selection, (permit, memory))).into_response()
 }

@@ -38,16 +38,16 @@ pub(super) async fn readyz(State(handles): State<Arc<MonitoringHandles>>) -> Ans
     }
     if !handles.cluster.consensus.lease().is_valid() {
         return unhealthy(
-            "clients are paused, because no majority of the nodes answers this leader\n",
+            "clients are paused, because a majority of the nodes is not responding to this leader\n",
         );
     }
     let problems = &handles.metrics.problems;
     if problems.message(&[ProblemKind::DiskStalled]).is_some() {
-        return unhealthy("the disk does not respond\n");
+        return unhealthy("the disk is not responding\n");
     }
     match timeout(READY_TIMEOUT, handles.statistics.summary()).await {
         Ok(_) => OK,
-        Err(_) => unhealthy("the queues do not respond: the disk may have stalled\n"),
+        Err(_) => unhealthy("the queues are not responding: the disk may have stalled\n"),
     }
 }
 

@@ -159,7 +159,9 @@ impl LimitedListener {
             return None;
         }
         Client::direct(stream, peer)
-            .inspect_err(|error| debug!(%peer, %error, "the client closed the connection at once"))
+            .inspect_err(
+                |error| debug!(%peer, %error, "the client closed the connection immediately"),
+            )
             .ok()
     }
 
@@ -169,7 +171,7 @@ impl LimitedListener {
         if self.is_warning_due() {
             warn!(
                 %peer,
-                "a source address exceeds accept.per_second_and_source; its connections beyond the rate are closed"
+                "a source address has exceeded accept.per_second_and_source; closing its excess connections"
             );
         }
     }
@@ -177,7 +179,7 @@ impl LimitedListener {
     fn record_invalid_header(&mut self, peer: SocketAddr, error: &io::Error) {
         // Health checks connect and close.
         if !matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::TimedOut) {
-            return debug!(%peer, %error, "the proxy closed the connection before its header");
+            return debug!(%peer, %error, "the proxy closed the connection before sending the PROXY protocol header");
         }
         self.metrics.accepting.without_proxy_header.inc();
         if self.is_warning_due() {

@@ -141,7 +141,8 @@ impl Handshakes {
             *last = Some(Instant::now());
             warn!(
                 %source,
-                "too little memory for the clients that log in at once; closing the newest connections of the source address with the most"
+                "not enough memory for all clients that are logging in; closing the newest connections from the busiest \
+                 source address"
             );
         }
     }
@@ -262,7 +263,7 @@ impl HandshakeLimits {
         buffer.advance(len);
         self.received += len;
         if result.is_pending() && self.poll_waiting_time(context).is_ready() {
-            let text = "timeout: the client sends too slowly and has not logged in";
+            let text = "timeout: the client is sending too slowly and has not logged in";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, text)));
         }
         if result.is_ready() {
@@ -304,7 +305,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for HandshakeStream<S> {
             UNDER_WAY => watch.poll_read(stream, context, buffer),
             SHED => Poll::Ready(Err(io::Error::new(
                 io::ErrorKind::ConnectionAborted,
-                "too many connections before login; others need the slot or the memory",
+                "too many connections before login; other clients need the slot or the memory",
             ))),
             _ => {
                 *limits = None;

@@ -56,7 +56,7 @@ impl LimitedSocket {
         let limited = SockRef::from(&*self.tcp()).set_tcp_notsent_lowat(SOCKET_UNSENT_BYTES);
         if let Err(error) = limited {
             // Sandboxes such as gVisor may lack the option.
-            debug!(%error, "cannot limit the unsent bytes of a socket");
+            debug!(%error, "cannot limit a socket's unsent bytes");
         }
         self.registration = Some(memory.register(&self.stream, client)?);
         Ok(())

@@ -71,7 +71,7 @@ pub(crate) fn bind(addresses: &[SocketAddr]) -> anyhow::Result<Vec<TcpListener>>
             Err(error)
                 if address.is_ipv6() && address.ip().is_loopback() && !listeners.is_empty() =>
             {
-                info!(%address, %error, "this host does not have the IPv6 loopback address; not listening on it");
+                info!(%address, %error, "this host has no IPv6 loopback address; not listening on it");
             }
             Err(error) => return Err(cannot_listen(*address, error)),
         }
@@ -111,13 +111,13 @@ pub(crate) fn bind_socket(address: SocketAddr) -> std::io::Result<TcpSocket> {
 pub(crate) fn cannot_listen(address: SocketAddr, error: std::io::Error) -> anyhow::Error {
     let advice = match error.kind() {
         ErrorKind::AddrInUse => {
-            "another process uses this port; stop that process or configure another port"
+            "another process is using this port; stop that process or configure another port"
         }
         ErrorKind::PermissionDenied => {
             "this process may not use ports below 1024; configure another port"
         }
         ErrorKind::AddrNotAvailable => {
-            "this host does not have the address; configure one that it has, or 0.0.0.0 for all"
+            "this host does not have that address; configure one of its addresses, or 0.0.0.0 for all of them"
         }
         _ => "configure another address",
     };

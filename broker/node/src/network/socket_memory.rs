@@ -123,7 +123,7 @@ impl SocketMemory {
                 if let Err(error) = &result
                     && !has_failed
                 {
-                    warn!(%error, "cannot measure the memory of sockets; retrying");
+                    warn!(%error, "cannot measure socket memory; retrying");
                 }
                 has_failed = result.is_err();
                 thread::sleep(self.pause(memory_limit));
@@ -181,8 +181,8 @@ impl SocketMemory {
                 source = %first.socket.source,
                 connections = largest.len(),
                 bytes = largest.iter().map(|socket| socket.bytes).sum::<u64>(),
-                "resetting connections: the socket buffers of blocked publishers and of clients that do not read use too much memory; \
-                 use fewer connections, or raise the memory limit"
+                "resetting connections: the socket buffers of blocked publishers and stalled clients are using too much \
+                 memory; use fewer connections, or raise the memory limit"
             );
         }
         Ok(())

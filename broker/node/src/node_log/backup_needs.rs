@@ -1,22 +1,22 @@
-//! The records that a backup has not copied yet.
+//! Tells the checkpointer which records the backup still needs.
 
 use std::sync::Arc;
 
 use tokio::sync::Notify;
 use warren_platform::sync::Mutex;
 
-/// The records that checkpoints keep for a backup, up to a limit.
+/// Which records checkpoints retain for the backup, subject to a size limit.
 #[derive(Debug, Clone, Copy)]
 pub enum Kept {
-    /// All of them, because the end of the backup is unknown.
+    /// All records, because it isn't known yet how far the backup has got.
     All,
-    /// Those after the record with this index.
+    /// The records after this index.
     After(u64),
     /// No records.
     None,
 }
 
-/// Passes [`Kept`] and requests from the backup to the checkpoints. Clones share it.
+/// Passes [`Kept`] and checkpoint requests from the backup to the checkpointer. Clones share their state.
 #[derive(Debug, Clone)]
 pub struct BackupNeeds {
     kept: Arc<Mutex<Kept>>,
@@ -24,7 +24,8 @@ pub struct BackupNeeds {
 }
 
 impl BackupNeeds {
-    /// `has_backup`: whether one is configured. The first checkpoint can come before the backup has found its end.
+    /// Starts by retaining everything if a backup is configured, because the first checkpoint can happen before the backup knows
+    /// where to resume.
     pub(crate) fn new(has_backup: bool) -> Self {
         let kept = if has_backup { Kept::All } else { Kept::None };
         Self {
@@ -33,12 +34,12 @@ impl BackupNeeds {
         }
     }
 
-    /// Changes the records that later checkpoints keep.
+    /// Sets which records future checkpoints retain.
     pub fn keep(&self, kept: Kept) {
         *self.kept.lock() = kept;
     }
 
-    /// Requests a new checkpoint, because the last one is damaged or needs damaged segments.
+    /// Requests a new checkpoint, because the latest one is corrupt or refers to corrupt segments.
     pub fn request_checkpoint(&self) {
         self.checkpoint.notify_one();
     }
@@ -48,7 +49,7 @@ impl BackupNeeds {
         self.checkpoint.notified().await;
     }
 
-    /// Returns the index of the record after which the backup needs the log. `oldest`: the index before the log.
+    /// Returns the index after which the backup needs records. `oldest` is the index just before the log's first record.
     pub(super) fn needed_after(&self, oldest: u64) -> Option<u64> {
         match *self.kept.lock() {
             Kept::All => Some(oldest),

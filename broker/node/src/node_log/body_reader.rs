@@ -20,11 +20,10 @@ use crate::node_log::log::position;
 use crate::node_log::repair::{LogRepair, StoredCommand};
 use crate::overload::large_messages::Reservations;
 
-/// Bytes that the kernel reads from the disk at least.
+/// The smallest unit that the kernel reads from disk.
 const KERNEL_PAGE_BYTES: u32 = 4 << 10;
 
-/// The end of the synced part of the log, as last reported by the log thread. Bytes behind it may
-/// still change.
+/// The end of the synced part of the log, as last reported by the log thread. Bytes past it may still change.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SyncedEnd(Arc<AtomicU64>);
 
@@ -47,36 +46,35 @@ impl SyncedEnd {
 
 /// Reads message bodies for one shard.
 ///
-/// A backlog lies in the log mostly in the order of delivery. A read that continues an earlier one
-/// therefore reads ahead, and later reads return slices of it. The reader caches its last few
-/// reads, because a shard delivers several backlogs at a time.
+/// A backlog is mostly stored in delivery order, so a sequential read triggers read-ahead and later messages are served as slices
+/// of that buffer. The last few buffers are cached, because a shard delivers from several backlogs at once.
 ///
-/// The disk should not read such guesses. A cold queue names its next messages to the [`Loader`] instead, and
-/// its reads end with the page of their message.
+/// Speculative read-ahead should not hit the disk. A cold queue instead tells the [`Loader`] exactly which messages it needs
+/// next, and its reads stop at the end of the message's page.
 ///
-/// A slice keeps its whole read in memory until the message has been sent. Clients that do not read
-/// would each keep another one, so all shards together have a limit of shared reads.
+/// A slice pins its whole buffer until the message is sent. Every client that stops reading could pin a different one, so the
+/// number of shared buffers is limited across all shards.
 pub(crate) struct LogBodyReader {
     reader: LogReader<FileDisk>,
     repair: LogRepair,
     synced: SyncedEnd,
-    /// The most recently used read first, at most [`READ_AHEADS`].
+    /// Up to [`READ_AHEADS`] buffers, most recently used first.
     reads: Vec<CachedRead>,
     shared_reads: SharedReads,
-    /// The records around the last message. A leader removes no records, so their stamp does not change.
+    /// Cached stamp of the records around the last message read. It stays valid because a leader never truncates its log.
     stamped: Option<StampedRange>,
-    /// The last message that was damaged, if another node may still have it.
+    /// The last corrupt message, if another node may still be able to supply it.
     awaited: Option<Location>,
-    /// The loader with the signals of the shard. `None`: all reads wait for the disk.
+    /// The loader and this shard's signal channel. If `None`, all reads block on the disk.
     loader: Option<(Loader, WeakUnboundedSender<ShardSignal>)>,
-    /// `None` during the recovery, which sends no messages.
+    /// `None` during recovery, which sends no messages.
     reservations: Option<Reservations>,
 }
 
-/// The way in which a message is read.
+/// How to read a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ReadMode {
-    /// From the page cache, with the following bytes if the read continues an earlier one.
+    /// From the page cache, with read-ahead if access is sequential.
     Warm,
     /// From the page cache, up to the end of the page.
     Cold,
@@ -84,19 +82,18 @@ enum ReadMode {
     Waiting,
 }
 
-/// Counts the reads whose bytes are in memory, because they are cached or messages share them. Clones
-/// have the same count.
+/// Counts the read buffers that are kept alive by a cache or by message slices. Clones share the count.
 #[derive(Debug, Clone)]
 pub(crate) struct SharedReads(Arc<ReadLimit>);
 
 #[derive(Debug)]
 struct ReadLimit {
-    /// Has a reference for each read, and one more.
+    /// The strong count is the number of buffers plus one.
     reads: Arc<()>,
     limit: usize,
 }
 
-/// The bytes of a read, with its part in the count.
+/// A read buffer that counts towards [`SharedReads`] until it is dropped.
 struct CountedRead {
     bytes: Bytes,
     _counted: Arc<()>,
@@ -109,7 +106,7 @@ impl AsRef<[u8]> for CountedRead {
 }
 
 impl SharedReads {
-    /// Creates a count with a limit for a node with `memory_limit` bytes.
+    /// Creates a counter whose limit is derived from the node's `memory_limit` in bytes.
     pub(crate) fn new(memory_limit: u64) -> Self {
         let limit = memory_limit / SHARED_READS_SHARE / u64::from(READ_AHEAD_BYTES);
         Self(Arc::new(ReadLimit {
@@ -125,12 +122,12 @@ impl SharedReads {
         })
     }
 
-    /// Returns whether too many reads are in memory.
+    /// Returns whether the buffer limit has been reached.
     fn is_full(&self) -> bool {
         Arc::strong_count(&self.0.reads) > self.0.limit
     }
 
-    /// Returns a message that is part of a read, as its own copy if too many reads are in memory.
+    /// Returns `part` as is, or a copy if the limit has been reached, so that it doesn't pin its buffer.
     fn message(&self, part: Bytes) -> Bytes {
         if self.is_full() {
             Bytes::copy_from_slice(&part)
@@ -144,7 +141,7 @@ impl SharedReads {
 struct CachedRead {
     at: Location,
     bytes: Bytes,
-    /// False if messages get their own copies, because [`SharedReads`] does not count the read.
+    /// False if [`SharedReads`] doesn't count this buffer, in which case messages must be copied out of it.
     is_shared: bool,
 }
 
@@ -156,7 +153,7 @@ impl CachedRead {
         inside.then(|| self.bytes.slice(start..start + at.len as usize))
     }
 
-    /// Returns whether `at` begins shortly behind this read.
+    /// Returns whether `at` starts shortly after the end of this read.
     fn is_continued_by(&self, at: Location) -> bool {
         let behind = at
             .offset
@@ -181,7 +178,7 @@ impl LogBodyReader {
         }
     }
 
-    /// Lets consumers wait for the disk without blocking their shard. `signals`: those of the shard.
+    /// Lets consumers wait for the disk without blocking their shard. `signals` is the shard's channel.
     pub(crate) fn with_loader(
         self,
         loader: Loader,
@@ -193,7 +190,7 @@ impl LogBodyReader {
         }
     }
 
-    /// Makes large messages wait for their memory.
+    /// Makes large messages wait for a memory reservation.
     pub(crate) fn with_reservations(self, reservations: Reservations) -> Self {
         Self {
             reservations: Some(reservations),
@@ -201,7 +198,7 @@ impl LogBodyReader {
         }
     }
 
-    /// Frees the cached reads. Otherwise only later reads displace them.
+    /// Frees the cached buffers, which are otherwise only evicted by later reads.
     pub(crate) fn forget_reads(&mut self) {
         self.reads.clear();
     }
@@ -213,7 +210,7 @@ impl LogBodyReader {
         }
     }
 
-    /// Returns the place of the message at `at`. `None`: the log has lost its record.
+    /// Returns the stamped location of the message at `at`, or `None` if the log has lost its record.
     fn place(&mut self, at: Location) -> Option<Place> {
         let part = position(at);
         if !self.stamped.is_some_and(|range| range.contains(part)) {
@@ -222,8 +219,8 @@ impl LogBodyReader {
         Some(at.stamped(self.stamped?.stamp))
     }
 
-    /// Returns the number of bytes to read at `at`: `wanted`, but at least the message, and nothing else behind the end of the
-    /// synced log.
+    /// Returns how many bytes to read at `at`: up to `wanted`, always covering the message, but never reading ahead past the
+    /// synced end of the log.
     fn read_len(&self, at: Location, wanted: u32) -> Result<u32, ReadError> {
         if wanted <= at.len {
             return Ok(at.len);
@@ -238,7 +235,7 @@ impl LogBodyReader {
         Ok(at.len.max(wanted.min(end.saturating_sub(at.offset))))
     }
 
-    /// Returns the bytes of a message from an earlier read.
+    /// Returns a message's bytes from a cached buffer.
     fn cached(&mut self, at: Location) -> Option<Bytes> {
         let mut reads = self.reads.iter().enumerate();
         let (index, bytes) = reads.find_map(|(index, read)| Some((index, read.slice(at)?)))?;
@@ -250,14 +247,14 @@ impl LogBodyReader {
         }
     }
 
-    /// Returns the bytes of a message. `None`: they are not in the page cache, and `mode` does not wait.
+    /// Returns a message's bytes, or `None` if they aren't in the page cache and `mode` doesn't allow blocking.
     fn bytes(&mut self, at: Location, mode: ReadMode) -> Result<Option<Bytes>, ReadError> {
         if let Some(bytes) = self.cached(at) {
             return Ok(Some(bytes));
         }
         let continued = self.reads.iter().position(|read| read.is_continued_by(at));
         let wanted = match mode {
-            // Messages that lie apart are read one by one, because a larger read would keep their neighbours in memory.
+            // No read-ahead for random access, where it would only pin unrelated messages in memory.
             _ if continued.is_none() => at.len,
             ReadMode::Warm => READ_AHEAD_BYTES,
             ReadMode::Cold | ReadMode::Waiting => len_with_rest_of_page(at),
@@ -270,7 +267,7 @@ impl LogBodyReader {
             None if mode == ReadMode::Waiting => {
                 block_in_place(|| self.reader.read_part(position(range)))?
             }
-            // Only the guess may be missing, such as the unused end of a segment.
+            // Perhaps only the read-ahead range is uncached, for example the unused end of a segment.
             None if mode == ReadMode::Warm && len > at.len => {
                 return self.bytes(at, ReadMode::Cold);
             }
@@ -305,12 +302,12 @@ impl LogBodyReader {
         Ok(Some(requested))
     }
 
-    /// Returns the message at `at` after a read has failed. `None`: no node has supplied an intact copy.
+    /// Tries to repair the message at `at` after a failed read. Returns `None` if no node supplied an intact copy.
     fn repaired(&mut self, at: Location) -> Option<Message> {
         self.reads.clear();
         self.awaited = None;
         match block_in_place(|| self.repair.publish_command(at)) {
-            // A message with an invalid name was damaged before it had a checksum.
+            // If parsing still fails, the message was corrupted before it was checksummed.
             Ok(StoredCommand::Intact(command)) => {
                 Message::from_log(&command.bytes, command.place).ok()
             }
@@ -323,7 +320,7 @@ impl LogBodyReader {
                 error!(
                     error = format!("{error:#}"),
                     ?at,
-                    "cannot read a queued message from the log; ending the process"
+                    "cannot read a queued message from the message log; ending the process"
                 );
                 logging::abort();
             }
@@ -367,7 +364,7 @@ impl BodyReader for LogBodyReader {
     }
 
     fn read_start(&mut self, part: Location, may_wait: bool) -> Option<Bytes> {
-        // This bypasses `self.reads`, so that statistics do not displace the reads of consumers.
+        // Bypass `self.reads`, so that statistics don't evict the buffers that consumers are using.
         if may_wait {
             return block_in_place(|| self.reader.read_part(position(part))).ok();
         }
@@ -392,7 +389,7 @@ impl BodyReader for LogBodyReader {
     }
 }
 
-/// Returns the length of a read that gets further small messages without another request to the disk.
+/// Extends a small read to the end of its page, which picks up neighbouring messages at no extra I/O cost.
 fn len_with_rest_of_page(at: Location) -> u32 {
     if at.len >= KERNEL_PAGE_BYTES {
         return at.len;

@@ -1,9 +1,9 @@
-//! Checkpoints, which keep the log short.
+//! Writes checkpoints, which keep the log short.
 //!
-//! For a checkpoint, every shard takes a snapshot of its state. After a restart, the node reads the
-//! snapshots and replays only the log behind them. Older segments are needed only for the bodies of
-//! queued messages. The checkpoint deletes segments without such bodies. The same snapshots select the
-//! messages for a [compaction](super::compaction_schedule), which runs beside later checkpoints.
+//! For a checkpoint, every shard snapshots its state. After a restart, the node loads the snapshots and replays only the records
+//! after them. Older segments are then only needed for the bodies of queued messages, and the checkpoint deletes those that have
+//! none. The same snapshots are used to plan a [compaction](super::compaction_schedule), which runs concurrently with later
+//! checkpoints.
 //!
 //! ```text
 //! due, or quiet ─▶ shard snapshots ─▶ plan ─▶ checkpoint file ─▶ delete segments ─▶ compact ─▶ (next: delete segments)
@@ -33,7 +33,7 @@ use crate::node_log::compaction_schedule::{CompactionSchedule, LogUsage, Occasio
 use crate::node_log::log::CheckpointTrigger;
 use crate::observability::metrics::Metrics;
 
-/// The task that makes checkpoints.
+/// The task that writes checkpoints.
 pub(crate) struct Checkpointer {
     pub(crate) due: CheckpointTrigger,
     /// The minimum number of log bytes between two checkpoints.
@@ -41,7 +41,7 @@ pub(crate) struct Checkpointer {
     pub(crate) consensus: Consensus,
     pub(crate) retention: Retention<FileDisk>,
     pub(crate) reader: LogReader<FileDisk>,
-    /// The channels to the shards, by shard number. The first one belongs to the metadata.
+    /// Channels to the shards, indexed by shard number. The first is the metadata shard.
     pub(crate) signals: Vec<UnboundedSender<ShardSignal>>,
     pub(crate) pending_links: Arc<Mutex<PendingLinks>>,
     pub(crate) backup: BackupNeeds,
@@ -51,12 +51,12 @@ pub(crate) struct Checkpointer {
 
 /// The state that a checkpoint stores.
 struct Content {
-    /// The time of the request for snapshots.
+    /// When the snapshots were requested.
     begun: Instant,
     replay_from: LogEnd,
     members: warren_storage::Snapshot,
     contributions: Vec<Contribution>,
-    /// Bytes of messages whose links may follow the snapshots, by segment.
+    /// Per segment, the bytes of messages whose link records may be appended after the snapshots.
     pending: BTreeMap<u32, u64>,
 }
 
@@ -66,32 +66,33 @@ struct WrittenCheckpoint {
     plan: Option<ReservedPlan>,
 }
 
-/// The state of the task between two rounds of snapshots.
+/// State carried from one round of snapshots to the next.
 struct Progress {
     schedule: CompactionSchedule,
-    /// Bytes that the last checkpoint has written.
+    /// Bytes written by the last checkpoint.
     checkpoint_bytes: u64,
-    /// The time that the log has to be quiet before the next round.
+    /// How long the log must be quiet before the next round.
     quiet_time: Duration,
 }
 
 impl Progress {
-    /// Returns the bytes of new records after which a checkpoint is at most a fifth of all written bytes.
+    /// Returns how many bytes of records must be written to keep checkpoints at no more than a fifth of all writes.
     fn worthwhile_bytes(&self) -> u64 {
         4 * self.checkpoint_bytes
     }
 }
 
-/// The minimum time for which a log is quiet before compaction uses it.
+/// Minimum time that the log must be quiet before an opportunistic compaction.
 const QUIET_TIME: Duration = Duration::from_secs(1);
 
-/// A log is quiet while it grows by fewer bytes a second.
+/// The log counts as quiet while it grows more slowly than this.
 const QUIET_BYTES_PER_SECOND: u64 = 1 << 20;
 
-/// A quiet log gets a round of snapshots after this share of the bytes between two checkpoints.
+/// A quiet log is snapshotted once it has grown by the minimum checkpoint distance divided by this.
 const QUIET_GROWTH_SHARE: u64 = 16;
 
-/// Share of the time that rounds without a checkpoint may take. They take long if the queues have millions of messages.
+/// Rounds that produce no checkpoint may take about one part in this many of the time. They are slow when queues hold millions of
+/// messages.
 const QUIET_TIME_SHARE: u32 = 20;
 
 impl Checkpointer {
@@ -104,11 +105,11 @@ impl Checkpointer {
             quiet_time: QUIET_TIME,
         };
         loop {
-            // This future outlasts rounds in a quiet log, because it may contain the timer of a changed topology.
+            // Keep this future across quiet rounds, because it may hold the timer started by a topology change.
             let mut due = pin!(this.due.wait(this.consensus.read(Member::has_others)));
             let mut is_due = false;
             while !is_due {
-                // Snapshots can wait for a full log, which waits for a due checkpoint.
+                // Collect inside the `select!`: snapshots can block on a full log, which in turn waits for a due checkpoint.
                 let quiet = tokio::select! {
                     biased;
                     () = &mut due => None,
@@ -130,7 +131,7 @@ impl Checkpointer {
         }
     }
 
-    /// Waits until the log is quiet, has no running compaction and may have scattered messages. Then collects snapshots.
+    /// Collects snapshots once the log is quiet, no compaction is running, and there may be messages to defragment.
     async fn collect_when_quiet(&self, progress: &mut Progress) -> Option<Content> {
         let min_growth = (self.min_bytes / QUIET_GROWTH_SHARE).max(progress.worthwhile_bytes());
         let quiet_bytes = QUIET_BYTES_PER_SECOND * progress.quiet_time.as_secs();
@@ -145,15 +146,15 @@ impl Checkpointer {
         }
     }
 
-    /// Collects snapshots for a due checkpoint, and makes it. Returns `None` if the node stops.
+    /// Collects snapshots and writes a checkpoint that is due. Returns `None` if the node is shutting down.
     async fn due_round(self: &Arc<Self>, mut progress: Progress) -> Option<Progress> {
         let has_others = self.consensus.read(Member::has_others);
-        // On a full volume, the log and this checkpoint would otherwise wait for each other.
+        // On a full volume, the log and this checkpoint would otherwise deadlock.
         if has_others {
             self.retention.use_spare_segment(true);
         }
         self.due.begin();
-        // This comes before the snapshots, which must not be older than the end of the last compaction.
+        // Check this before taking snapshots: a plan needs snapshots taken after the last compaction finished.
         let may_compact = progress.schedule.is_idle();
         let content = self.collect().await?;
         let progress = self
@@ -165,7 +166,7 @@ impl Checkpointer {
         Some(progress)
     }
 
-    /// Makes a checkpoint and starts a compaction, if the occasion calls for them.
+    /// Writes a checkpoint and starts a compaction, if `occasion` calls for them.
     async fn round(
         self: &Arc<Self>,
         mut progress: Progress,
@@ -196,7 +197,7 @@ impl Checkpointer {
         progress.quiet_time = QUIET_TIME;
         let oldest = self.retention.oldest();
         self.consensus.step(|member| member.add_checkpoint(oldest));
-        // A node without others writes each checkpoint twice.
+        // A standalone node writes two copies of each checkpoint.
         let has_others = self.consensus.read(Member::has_others);
         let copies = if has_others { 1 } else { 2 };
         progress.checkpoint_bytes = copies * written.bytes;
@@ -233,8 +234,8 @@ impl Checkpointer {
         })
     }
 
-    /// Keeps the records that followers or the backup lack, up to a limit. A follower that lacks more copies the whole log,
-    /// and the backup continues with a new base.
+    /// Retains the records that followers or the backup still need, up to a limit. A follower that is further behind copies the
+    /// whole log, and the backup starts over with a full backup.
     fn keep_segments_of_followers(&self) {
         if let Ok(space) = self.space.common_space() {
             let oldest = self.retention.oldest();
@@ -249,8 +250,8 @@ impl Checkpointer {
         }
     }
 
-    /// Plans a compaction if `progress` is present, writes the checkpoint, and deletes obsolete segments. Returns `None` if a
-    /// quiet log needs no checkpoint. Waits for the disk.
+    /// Plans a compaction if `progress` is given, writes the checkpoint and deletes obsolete segments. Returns `None` if the log
+    /// is quiet and there is nothing to compact. Blocks on disk I/O.
     fn write(
         &self,
         content: Content,
@@ -324,8 +325,7 @@ impl Content {
 
     fn encode(self, live: BTreeMap<u32, u64>) -> CheckpointPlan {
         let mut snapshots = Vec::with_capacity(self.contributions.len() + 1);
-        // Each snapshot is dropped as soon as it is encoded, because a shard copies what it changes while
-        // they share it.
+        // Drop each snapshot as soon as it is encoded, because the shard has to copy on write while the snapshot is alive.
         for Contribution { shard, last, state } in self.contributions {
             let payload = match state {
                 ShardState::Metadata(bytes) => bytes,
@@ -353,7 +353,7 @@ fn handle_failure(error: &anyhow::Error) {
         Some(log) if !log.is_final() => {
             warn!(
                 error = format!("{error:#}"),
-                "cannot write a checkpoint for lack of disk space; the log grows until one succeeds"
+                "cannot write a checkpoint: not enough disk space; the message log will grow until a checkpoint succeeds"
             )
         }
         _ => end_process(error),

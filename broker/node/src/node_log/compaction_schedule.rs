@@ -1,8 +1,8 @@
-//! Decides when compaction runs, and how much it may write.
+//! Decides when compaction runs and how much it may write.
 //!
-//! Compaction empties segments while the log is much longer than its live messages. It also gathers scattered messages of
-//! waiting queues, which is optional and has a budget: all gathered bytes together are at most those that clients have added
-//! to the log. While the log is busy, they are at most a quarter. The rest follows when the log is quiet.
+//! Compaction empties segments while the log is much larger than its live data. It also *gathers* (defragments) the scattered
+//! messages of waiting queues. Gathering is optional, so it has a budget: it never writes more in total than clients have, and at
+//! most a quarter of that while the log is busy. The rest waits until the log is quiet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,16 +26,16 @@ use crate::node_log::compactor::Compactor;
 const SIZE_PER_LIVE: u64 = 2;
 const SPARE_SEGMENTS: u64 = 4;
 
-/// Bytes that clients add to a busy log for each gathered byte.
+/// While the log is busy, clients must write this many bytes for each byte that is gathered.
 const GROWTH_PER_GATHERED: u64 = 4;
 
-/// Minimum number of scattered messages that are worth an additional checkpoint.
+/// Minimum number of scattered messages that justifies an extra checkpoint.
 const QUIET_MESSAGES: u64 = 256;
 
-/// Bytes of an additional checkpoint that one scattered message is worth. Its read would keep the disk busy for longer.
+/// How many bytes of an extra checkpoint one scattered message justifies. Writing them costs less disk time than one random read.
 const CHECKPOINT_BYTES_PER_MESSAGE: u64 = 8 << 10;
 
-/// The reason for snapshots.
+/// Why snapshots were taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Occasion {
     /// A checkpoint is due.
@@ -50,30 +50,30 @@ pub(crate) struct LogUsage<'a> {
     pub(crate) live: &'a BTreeMap<u32, u64>,
     /// The segments with live messages before the replay position.
     pub(crate) retained: Vec<Retained>,
-    /// Bytes that the log has written, see [`CheckpointTrigger::total`](super::log::CheckpointTrigger::total).
+    /// Total bytes written to the log. See [`CheckpointTrigger::total`](super::log::CheckpointTrigger::total).
     pub(crate) written: u64,
-    /// Free bytes of the volume above twice the level of the disk alarm.
+    /// Free bytes on the volume in excess of twice the disk alarm threshold.
     pub(crate) spare_space: u64,
-    /// Bytes that the last checkpoint has written.
+    /// Bytes written by the last checkpoint.
     pub(crate) checkpoint_bytes: u64,
 }
 
-/// A plan with the memory that it uses.
+/// A compaction plan and its memory reservation.
 pub(crate) struct ReservedPlan {
     plan: CompactionPlan,
     memory: Option<MemoryReservation>,
 }
 
-/// The compactions of one leader.
+/// Plans and starts compactions on the leader.
 pub(crate) struct CompactionSchedule {
     planner: CompactionPlanner,
     compactor: Compactor,
     /// Maximum bytes of messages that are rewritten after one checkpoint.
     max_bytes: u64,
     began: Instant,
-    /// Receives the records of the running compaction at its end.
+    /// Receives the locations of the running compaction's records when it finishes.
     running: Option<oneshot::Receiver<Vec<Location>>>,
-    /// Bytes of the log that are no new growth: those before the last plan, and later compaction records.
+    /// Written bytes that don't count as new growth: everything before the last plan, plus compaction records since.
     counted: u64,
     /// Bytes that compaction may still gather.
     budget: u64,
@@ -95,7 +95,8 @@ impl CompactionSchedule {
         }
     }
 
-    /// Returns whether all shards have applied all compaction records. Only snapshots that begin then are fit for a plan.
+    /// Returns whether every shard has applied all compaction records. Only snapshots requested after that can be used for a
+    /// plan.
     pub(crate) fn is_idle(&mut self) -> bool {
         let Some(running) = &mut self.running else {
             return true;
@@ -104,11 +105,11 @@ impl CompactionSchedule {
             Ok(records) => records,
             Err(TryRecvError::Empty) => return false,
             Err(TryRecvError::Closed) => {
-                error!("a compaction has ended early; the next checkpoint plans another one");
+                error!("a compaction ended early; the next checkpoint will schedule another one");
                 Vec::new()
             }
         };
-        // Another plan would select the same messages, which are damaged or need too much memory.
+        // Nothing was written, so the messages are corrupt or need too much memory. Another plan would just select them again.
         if records.is_empty() {
             self.may_have_more = false;
         }
@@ -120,12 +121,12 @@ impl CompactionSchedule {
         true
     }
 
-    /// Returns whether a quiet log may have new work. `min_growth`: the bytes of new records that are worth a look.
+    /// Returns whether a quiet log may be worth compacting. `min_growth` is how many new bytes justify another look.
     pub(crate) fn may_have_work(&mut self, written: u64, min_growth: u64) -> bool {
         self.is_idle() && (self.may_have_more || written.saturating_sub(self.counted) >= min_growth)
     }
 
-    /// Selects the messages to compact. `None`: there are none, or too few for this occasion.
+    /// Selects the messages to compact. Returns `None` if there are too few for this `occasion`.
     pub(crate) fn plan(
         &mut self,
         snapshots: &[&Snapshot],
@@ -135,7 +136,7 @@ impl CompactionSchedule {
         let growth = usage.written.saturating_sub(self.counted);
         self.counted = usage.written;
         let live: u64 = usage.live.values().sum();
-        // The budget ends with the messages that have earned it, so it cannot pile up for years.
+        // Cap the budget at the live bytes, so that it can't accumulate indefinitely.
         self.budget = live.min(self.budget + growth);
         let (segments, emptied_bytes) = segments_to_empty(usage.retained, self.max_bytes);
         let allowed = match occasion {
@@ -159,14 +160,14 @@ impl CompactionSchedule {
             Occasion::Due => !plan.is_empty(),
             Occasion::Quiet => plan.gathered_messages >= enough,
         };
-        // A queue that was skipped for its fast consumers needs another look, because they may stop.
+        // Revisit queues that were skipped because their consumers are fast, since those may stop.
         self.may_have_more =
             occasion == Occasion::Due || has_work || plan.longest_skipped >= enough;
         has_work.then_some(ReservedPlan { plan, memory })
     }
 
-    /// Starts a compaction, after a checkpoint has stored the snapshots of its plan. A replay without a damaged entry numbers
-    /// later messages differently, so references must not depend on entries behind the checkpoint.
+    /// Starts a compaction. The snapshots behind the plan must already be checkpointed: a replay that skips a corrupt entry
+    /// numbers later messages differently, so references must not depend on entries after the checkpoint.
     pub(crate) fn start(&mut self, ReservedPlan { plan, memory }: ReservedPlan) {
         self.budget = self.budget.saturating_sub(plan.gathered_bytes);
         let (sender, receiver) = oneshot::channel();
@@ -175,13 +176,13 @@ impl CompactionSchedule {
         tokio::spawn(async move {
             let records = compactor.run(plan).await;
             drop(memory);
-            // The checkpoint task stops with the node.
+            // The receiver is only dropped at shutdown.
             let _ = sender.send(records);
         });
     }
 }
 
-/// Returns the number of references that a plan may have, with their memory. The minimum needs no reservation.
+/// Returns how many references a plan may hold, and the memory reserved for them. The minimum needs no reservation.
 fn reserve_references(alarms: &Arc<Alarms>) -> (usize, Option<MemoryReservation>) {
     let each = CompactionPlan::REFERENCE_MEMORY as u64;
     let fitting = alarms.memory().limit / COMPACTION_MEMORY_SHARE / each;
@@ -192,9 +193,9 @@ fn reserve_references(alarms: &Arc<Alarms>) -> (usize, Option<MemoryReservation>
     }
 }
 
-/// Selects the segments with the fewest live bytes, until the log is short enough. Returns them with their live bytes.
+/// Selects the emptiest segments until the log would be small enough. Returns them and their total live bytes.
 fn segments_to_empty(mut retained: Vec<Retained>, max_bytes: u64) -> (BTreeSet<u32>, u64) {
-    // Segments with few live bytes free the most space for each byte that is written again.
+    // The emptiest segments free the most space per byte rewritten.
     retained.sort_unstable_by_key(|segment| segment.live);
     let live: u64 = retained.iter().map(|segment| segment.live).sum();
     let mut size: u64 = retained.iter().map(|segment| u64::from(segment.len)).sum();

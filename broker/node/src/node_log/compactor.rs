@@ -1,4 +1,4 @@
-//! Writes the messages of a [`CompactionPlan`] to the log again.
+//! Executes a [`CompactionPlan`] by rewriting its messages at the end of the log.
 //!
 //! ```text
 //! read messages ─▶ announce the record to all shards ─▶ append ─▶ commit ─▶ each shard updates its locations
@@ -77,10 +77,10 @@ impl Compactor {
         records
     }
 
-    /// Reserves the memory for a record of `bytes`: its payload, and a second copy of its messages when they are read or placed.
+    /// Reserves memory for a record of `bytes`: the payload, plus a second copy of the messages while they are read or placed.
     fn reserve(&self, bytes: usize) -> Option<MemoryReservation> {
         let memory = 2 * bytes as u64;
-        // Small records need no margin. Without them, a node with little memory would not free its disk.
+        // Small records may use the safety margin. Otherwise a node that is low on memory could never free disk space.
         if bytes <= 2 * COMPACTION_BYTES {
             self.alarms.try_reserve(memory)
         } else {
@@ -88,7 +88,7 @@ impl Compactor {
         }
     }
 
-    /// Reads messages and appends their record. Waits for the disk, and for room in the queue of the log.
+    /// Reads messages and appends them as one record. Blocks on disk I/O and on the log's write queue.
     fn write(
         &self,
         messages: &[LiveRecord],
@@ -122,8 +122,9 @@ impl Compactor {
         start_reads(self.repair.reader(), locations);
         let mut commands = Vec::with_capacity(messages.len());
         for message in messages {
-            // A damaged message stays in its segment until the log check or its delivery repairs it. A repair here could wait
-            // for other nodes. A later checkpoint may also have deleted the segment of a message that is gone.
+            // Skip unreadable messages. A corrupt one stays in its segment until the scrubber or a delivery repairs it, because
+            // repairing here could block on other nodes. A later checkpoint may also have deleted the segment of a message that
+            // is no longer queued.
             if let Some(command) = self.repair.read(message.location)? {
                 commands.push((message, command));
             }

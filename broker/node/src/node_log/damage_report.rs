@@ -1,4 +1,4 @@
-//! Reports messages that have changed on the disk and that no node has any more.
+//! Reports messages that are corrupt on disk and cannot be repaired from any node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::observability::problems::ProblemKind;
 /// Maximum number of queues that the report names.
 const QUEUES_MAX: usize = 20;
 
-/// The messages that were lost since the process started. Clones share them.
+/// Tracks the messages lost since the process started. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct DamageReport {
     topology: Arc<ArcSwap<Topology>>,
@@ -27,7 +27,7 @@ pub(crate) struct DamageReport {
 struct LostMessages {
     /// Number of removed messages by queue.
     queues: BTreeMap<String, u64>,
-    /// Number of unreadable parts of the log. Each can have contained several messages of any queue.
+    /// Number of unreadable log ranges. Each may have held several messages from any queue.
     parts: u64,
 }
 
@@ -40,7 +40,7 @@ impl DamageReport {
         }
     }
 
-    /// Reports a message that its queue has removed.
+    /// Reports that `queue` has dropped a corrupt message.
     pub(crate) fn add(&self, queue: QueueId) {
         let topology = self.topology.load();
         let queue = match topology.queue_by_id(queue) {
@@ -50,10 +50,7 @@ impl DamageReport {
             ),
             None => "deleted queues".to_owned(),
         };
-        error!(
-            queue,
-            "removed a message, because its bytes have changed on the disk"
-        );
+        error!(queue, "removed a message that was corrupt on disk");
         let mut lost = self.lost.lock();
         if lost.queues.len() < QUEUES_MAX || lost.queues.contains_key(&queue) {
             *lost.queues.entry(queue).or_default() += 1;
@@ -64,7 +61,7 @@ impl DamageReport {
             .set(ProblemKind::MessagesDamaged, lost.description());
     }
 
-    /// Reports parts of the log without which the node has started.
+    /// Reports unreadable log ranges that were skipped at startup.
     pub(crate) fn add_parts(&self, parts: u64) {
         if parts == 0 {
             return;
@@ -79,12 +76,11 @@ impl DamageReport {
 }
 
 impl LostMessages {
-    /// Returns the text of the problem. It stays until the process ends.
+    /// Returns the message for the health issue, which stays raised until the process exits.
     fn description(&self) -> String {
-        let mut text =
-            String::from("the disk has changed stored data, and this is the only copy. ");
+        let mut text = String::from("stored data is corrupt on disk, and there is no other copy. ");
         if self.parts > 0 {
-            text += &format!("{} parts of the log are unreadable. ", self.parts);
+            text += &format!("{} parts of the message log are unreadable. ", self.parts);
         }
         let queues: Vec<String> = self
             .queues

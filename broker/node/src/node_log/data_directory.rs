@@ -10,18 +10,18 @@ use anyhow::{anyhow, ensure};
 use rustix::fs::{Access, access};
 use rustix::process::geteuid;
 
-/// The binary of the container image that creates the data directory in a volume of another user.
+/// Helper binary in the container image that creates the data directory on a volume owned by another user.
 const VOLUME_BINARY: &str = "/warren-volume";
 
 /// Creates the data directory if it is missing.
 ///
 /// # Errors
-/// The directory cannot be created, or this process cannot write to it. The error names both users and the remedy.
-/// The directory belongs to another user, and all users can write to it.
+/// Fails if the directory cannot be created or written to, with an error that explains how to fix its ownership. Also fails if it
+/// is world-writable and owned by another user.
 pub fn create(directory: &Path) -> anyhow::Result<()> {
     let mut created = create_writable(directory);
     let is_denied = |error: &io::Error| error.kind() == ErrorKind::PermissionDenied;
-    // Docker creates a missing directory of `-v` for root.
+    // Docker creates a missing `-v` directory as root.
     if created.as_ref().is_err_and(is_denied) && run_volume_binary(directory) {
         created = create_writable(directory);
     }
@@ -44,8 +44,8 @@ pub fn create(directory: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns whether all users can write to a directory of another user. Directories of root do not count, because Kubernetes
-/// creates many kinds of volumes that way, and the broker cannot change their mode.
+/// Returns whether a directory is world-writable and owned by another user. Root-owned directories are exempt, because Kubernetes
+/// creates many volume types that way and the broker cannot change their mode.
 fn is_foreign_and_open(owner: u32, mode: u32, user: u32) -> bool {
     const OTHERS_WRITE: u32 = 0o002;
     owner != user && owner != 0 && mode & OTHERS_WRITE != 0
@@ -57,7 +57,7 @@ fn create_writable(directory: &Path) -> io::Result<()> {
     Ok(access(directory, Access::WRITE_OK | Access::EXEC_OK)?)
 }
 
-/// Returns whether the binary exists and has created the directory.
+/// Runs the helper binary and returns whether it created the directory.
 fn run_volume_binary(directory: &Path) -> bool {
     let status = Command::new(VOLUME_BINARY).arg(directory).status();
     status.is_ok_and(|status| status.success())
@@ -75,7 +75,7 @@ fn ownership_advice(directory: &Path) -> String {
         )
     } else {
         format!(
-            "For a directory of the host, run `chown -R {user} DIRECTORY`. \
+            "For a host directory, run `chown -R {user} DIRECTORY`. \
              For a named volume, run `docker run --rm -v VOLUME:/data busybox chown -R {user} /data`"
         )
     };

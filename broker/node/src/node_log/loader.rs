@@ -1,4 +1,4 @@
-//! Loads messages from the disk into the page cache, on other threads than those of the shards.
+//! Loads messages into the page cache on background threads, so that shards don't block on the disk.
 
 use std::sync::Arc;
 
@@ -17,9 +17,9 @@ use crate::observability::metrics::Metrics;
 #[derive(Clone)]
 pub(crate) struct Loader {
     reader: LogReader<FileDisk>,
-    /// Permits for threads that start reads. They wait only while the request queue of the disk is full.
+    /// Limits the threads that issue read-ahead. They only block while the disk's request queue is full.
     read_aheads: Arc<Semaphore>,
-    /// Permits for threads that wait for a message.
+    /// Limits the threads that block on reading a message.
     loads: Arc<Semaphore>,
     metrics: Metrics,
 }
@@ -39,7 +39,7 @@ impl Loader {
         self.metrics.log_read_missed();
     }
 
-    /// Starts to read these messages, and returns at once.
+    /// Starts reading these messages in the background.
     pub(crate) fn read_ahead(&self, messages: Vec<Location>) {
         let reader = self.reader.clone();
         let metrics = self.metrics.clone();
@@ -48,7 +48,7 @@ impl Loader {
         });
     }
 
-    /// Reads a message of `queue`, and then sends [`ShardSignal::Loaded`] to its shard. Returns at once.
+    /// Reads a message for `queue` in the background, then sends [`ShardSignal::Loaded`] to its shard.
     pub(crate) fn load(
         &self,
         queue: QueueId,
@@ -77,8 +77,8 @@ fn spawn(permits: &Arc<Semaphore>, work: impl FnOnce() + Send + 'static) {
     });
 }
 
-/// Lets the disk read these messages in parallel. Returns the number of requested bytes. It may wait for the disk, so do not
-/// call it from async tasks.
+/// Issues parallel reads for these messages and returns the number of bytes requested. May block, so do not call it from async
+/// tasks.
 pub(crate) fn start_reads(reader: &LogReader<FileDisk>, messages: Vec<Location>) -> u64 {
     let mut bytes = 0;
     for range in merge_neighbours(messages) {
@@ -88,7 +88,7 @@ pub(crate) fn start_reads(reader: &LogReader<FileDisk>, messages: Vec<Location>)
     bytes
 }
 
-/// Returns ranges of the log that contain all messages. Neighbours share a range, because volumes limit the number of reads.
+/// Returns log ranges that cover all the messages. Nearby messages are merged into one range, because volumes limit IOPS.
 fn merge_neighbours(mut messages: Vec<Location>) -> Vec<Location> {
     messages.sort_unstable();
     let mut ranges: Vec<Location> = Vec::new();

@@ -135,7 +135,8 @@ pub(crate) fn volume(
     let disk = FileDisk::open(&directory)?;
     if !disk.is_private().unwrap_or(true) {
         let directory = directory.display();
-        warn!(directory = %directory, "other users may read the messages in the log directory: its permissions cannot be changed, because another user owns it or the volume has no permissions");
+        warn!(directory = %directory, "cannot restrict the permissions of the message log directory, so other users may be \
+            able to read messages; another user owns the directory, or the volume does not support permissions");
     }
     let volume = disk.space().with_context(|| {
         format!(
@@ -194,7 +195,7 @@ fn recovered(
     match found {
         Recovered::Snapshot(snapshot) if snapshot.shard == MEMBERS_SHARD => {
             let members = Members::decode(&snapshot.payload)
-                .context("cannot decode the members in the checkpoint")?;
+                .context("cannot decode the cluster membership in the checkpoint")?;
             replay.members(snapshot.last, members);
             Ok(())
         }
@@ -220,7 +221,7 @@ fn recovered(
                 }),
                 Kind::Compaction => replay.compaction(place.at, &payload),
                 Kind::Members => Members::decode(&payload)
-                    .context("it contains no members")
+                    .context("the checkpoint contains no cluster membership")
                     .map(|members| replay.members(id, members)),
                 _ => Ok(()),
             };
@@ -269,7 +270,7 @@ fn skip_invalid(error: &anyhow::Error, id: RecordId, tag: Tag) -> anyhow::Result
         shard = tag.shard,
         kind = ?tag.kind,
         error = format!("{error:#}"),
-        "skipping a part of an invalid record; report this as a defect of Warren"
+        "skipping part of an invalid record; please report this as a bug in Warren"
     );
     Ok(())
 }
@@ -528,7 +529,7 @@ impl Drop for ShardNotifier {
     /// After a panic of the log thread, shards would wait forever.
     fn drop(&mut self) {
         if std::thread::panicking() {
-            error!("the log thread panicked; ending the process");
+            error!("the message log thread panicked; ending the process");
             logging::abort();
         }
     }
@@ -556,9 +557,9 @@ impl Completion for ShardNotifier {
         if !error.is_final() {
             // The node stops while the log waits for space. Records that were not written were not
             // confirmed.
-            return warn!(%error, "the node stops while the disk is full; unconfirmed messages are lost");
+            return warn!(%error, "the node is stopping while the disk is full; unconfirmed messages will be lost");
         }
-        error!(%error, "cannot write the log; ending the process, so that it confirms no unwritten message");
+        error!(%error, "cannot write the message log; ending the process to avoid confirming unwritten messages");
         logging::abort();
     }
 
@@ -572,10 +573,10 @@ impl Completion for ShardNotifier {
         self.space.set_log_waits(waiting);
         if waiting {
             warn!(
-                "the volume is full: the log waits for disk space; consume and acknowledge messages to free some"
+                "the volume is full: writes to the message log are paused; consume and acknowledge messages to free disk space"
             );
         } else {
-            info!("the volume has free space again: the log continues");
+            info!("the volume has free space again: writes to the message log have resumed");
         }
     }
 }

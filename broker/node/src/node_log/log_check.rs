@@ -50,7 +50,7 @@ impl LogCheck {
                     Ok(Ok(Repaired::Partly)) => report(Some(segment)),
                     Ok(Ok(Repaired::NotYet)) => warn!(
                         segment,
-                        "records of the log are damaged; the next check asks the other nodes for them again"
+                        "the message log contains corrupt records; the next check will request them from the other nodes again"
                     ),
                     Ok(Ok(Repaired::Completely)) | Err(_) => {}
                     Ok(Err(error)) => return end_process(&error),
@@ -85,9 +85,9 @@ pub(crate) async fn report_missing_files(retention: Retention<FileDisk>, problem
 
 fn describe_missing(name: &str) -> String {
     format!(
-        "another program has deleted or replaced files of the log, such as {name}. This node loses their messages when it \
-         stops. If the other nodes of its cluster have no problems, restart it, and they repair it. Otherwise consume or move \
-         all messages first"
+        "another program has deleted or replaced message log files, such as {name}. The messages in them will be lost when \
+         this node stops. If the node is in a cluster whose other nodes are healthy, restart it to repair the log from them. \
+         Otherwise, consume or move all messages first"
     )
 }
 
@@ -96,7 +96,7 @@ fn check(repair: &LogRepair, segment: u32, mut pace: Pace) -> Result<Repaired, L
 }
 
 fn end_process(error: &LogError) {
-    error!(%error, "cannot check the log; ending the process");
+    error!(%error, "cannot check the message log; ending the process");
     logging::abort();
 }
 

@@ -1,28 +1,29 @@
-//! The node's log on disk: writing, checkpoints and recovery.
+//! The node's message log: writing, checkpoints and recovery.
 //!
-//! [`warren_storage`] stores opaque records. This module connects them with the shards and the topology.
+//! [`warren_storage`] stores opaque records. This module connects them to the shards and the topology.
 //!
 //! # Checkpoints and disk space
 //!
-//! A checkpoint is due after 64 MiB (`checkpointer`). It contains a snapshot of all shards, the topology and the cluster's members,
-//! without message bodies. A restart reads the last checkpoint and the records after it (`recovery`).
+//! A checkpoint is due after 64 MiB of records (`checkpointer`). It holds a snapshot of all shards, the topology and the cluster
+//! membership, but no message bodies. On restart, the node loads the latest checkpoint and replays the records after it
+//! (`recovery`).
 //!
-//! Segments without live messages are deleted. While the log is much larger than its live messages, *compaction* writes the live
-//! messages of the emptiest segments again (`compactor`). It also gathers the scattered messages of waiting queues, within a budget
-//! (`compaction_schedule`). All shards apply each compaction record, so a message that they share is copied once.
+//! Segments with no live messages are deleted. While the log is much larger than its live data, *compaction* rewrites the live
+//! messages from the emptiest segments (`compactor`). Within a budget, it also defragments the backlogs of waiting queues
+//! (`compaction_schedule`). Every shard applies each compaction record, so a message shared between shards is copied only once.
 //!
 //! # Reads
 //!
-//! Queues keep only the locations of their messages, and read them for each delivery (`body_reader`). If a message is not in
-//! the page cache, other threads wait for the disk while the shard serves other queues (`loader`).
+//! Queues keep only message locations, and read each message on delivery (`body_reader`). On a page cache miss, a background
+//! thread waits for the disk while the shard serves other queues (`loader`).
 //!
-//! # Damage
+//! # Corruption
 //!
-//! Each record and each message has a checksum. The log thread binds the checksum of a message to its place, which includes the
-//! epoch of the segment and the term of the record. The broker treats a message at another place as damaged.
+//! Every record and every message has a checksum. The log thread binds a message's checksum to its location, including the
+//! segment's epoch and the record's term, so a message found anywhere else counts as corrupt.
 //!
-//! The node replaces damaged records with those of another node, also before there is a leader (`repair`). A single broker
-//! continues without them, and so does a cluster after every node has answered that it lacks them.
+//! Corrupt records are repaired from other nodes, even before a leader is elected (`repair`). A standalone broker carries on
+//! without them, as does a cluster once every node has confirmed that it has no copy.
 
 pub mod backup_needs;
 pub(crate) mod body_reader;

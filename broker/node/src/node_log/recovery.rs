@@ -134,7 +134,7 @@ impl LogReplay for RecoveredState {
     fn damaged(&mut self, shard: Option<ShardId>, place: Place, bytes: &[u8]) {
         error!(
             at = ?place.at,
-            "a part of the log is damaged, and no other node has a copy; continuing without it"
+            "part of the message log is corrupt, and no other node has a copy; continuing without it"
         );
         self.damaged_parts += 1;
         self.has_lost_changes |= shard.is_none_or(|shard| shard == ShardId::METADATA);

@@ -141,7 +141,7 @@ impl LogRepair {
         }
         warn!(
             ?at,
-            "a message has changed on the disk; repairing its segment of the log"
+            "a message is corrupt on disk; repairing its log segment"
         );
         self.repair(at.segment)?;
         if let Some(command) = self.read(at)? {
@@ -238,7 +238,7 @@ impl LogRepair {
             warn!(
                 segment,
                 ?repaired,
-                "asked the other nodes for damaged records of the log"
+                "requested copies of corrupt records from the other nodes"
             );
         }
         Ok(repaired)
@@ -249,8 +249,9 @@ impl LogRepair {
 fn unavailable(segments: &BTreeMap<u32, Location>) -> String {
     let files: Vec<String> = segments.keys().copied().map(file_name).collect();
     format!(
-        "messages in {} are damaged on the disk of the leader, and a node that could have them does not answer. Their queues \
-         deliver no further messages until all nodes have answered. Start the missing node, or remove it from the cluster",
+        "messages in {} are corrupt on the leader's disk, and a node that may have a copy is not responding. Deliveries from \
+         the affected queues are paused until all nodes have responded. Start the missing node, or remove it from the \
+         cluster",
         files.join(", ")
     )
 }

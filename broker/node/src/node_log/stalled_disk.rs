@@ -15,7 +15,8 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-const DISK_STALLED: &str = "the disk of this node does not respond, so confirms or deliveries wait for it. Check the volume";
+const DISK_STALLED: &str =
+    "this node's disk is not responding, so confirms or deliveries are stalled. Check the volume";
 
 /// Sets [`ProblemKind::DiskStalled`] while a sync or a read is overdue. Never returns.
 pub(crate) async fn report_stalled_disk(

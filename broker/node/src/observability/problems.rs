@@ -221,7 +221,10 @@ impl Problems {
             .send_if_modified(|current| current.remove(&kind).is_some());
         if is_solved {
             self.gauges.with_label_values(&[kind.name()]).set(0);
-            info!(kind = kind.name(), "a problem of this node is solved");
+            info!(
+                kind = kind.name(),
+                "a health issue on this node was resolved"
+            );
         }
     }
 

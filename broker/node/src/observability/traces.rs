@@ -250,7 +250,7 @@ impl HttpClient for CollectorClient {
             Err(error) if !was_failing => {
                 warn!(%error, endpoint, "cannot send trace spans to the collector; dropping them")
             }
-            Ok(_) if was_failing => info!(endpoint, "the collector accepts trace spans again"),
+            Ok(_) if was_failing => info!(endpoint, "the collector is accepting trace spans again"),
             _ => {}
         }
         Ok(sent?)

@@ -103,7 +103,7 @@ impl DroppedMessages {
         let copies = &mut all.entry(Arc::clone(vhost)).or_default().copies;
         if copies.add(count) {
             self.changed.notify_one();
-            warn!(%vhost, total = copies.count, "dropping messages of subscriptions, because the subscriber has reached a limit");
+            warn!(%vhost, total = copies.count, "dropping subscription messages, because the subscriber has reached a limit");
         }
     }
 

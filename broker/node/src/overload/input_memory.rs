@@ -192,8 +192,8 @@ fn close_largest(limit: u64, connections: &Connections) {
         connection.meter.set_closing();
         let bytes = connection.meter.input();
         let reason = format!(
-            "this connection has {bytes} bytes for incomplete or unacknowledged messages and open transactions, and all \
-             connections may have {limit}; send smaller messages, or acknowledge and commit more often"
+            "this connection holds {bytes} bytes of incomplete or unacknowledged messages and open transactions, and the \
+             limit for all connections is {limit}; send smaller messages, or acknowledge and commit more often"
         );
         connections.command(connection.id, ConnectionCommand::CloseForMemory(reason));
     }

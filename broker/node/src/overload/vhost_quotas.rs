@@ -32,7 +32,7 @@ use crate::throttling::rate_limiter::ByteRateLimiter;
 const NO_RESERVE: &str = "the virtual host has used up max-stored-bytes and its reserve; consume or purge messages first";
 
 /// The reason in `connection.blocked` if a virtual host may publish 0 bytes per second.
-const NO_RATE: &str = "max-published-bytes-per-second of the virtual host is 0";
+const NO_RATE: &str = "the virtual host's max-published-bytes-per-second is 0";
 
 /// The quotas of all virtual hosts that limit their bytes.
 #[derive(Debug, Default)]

@@ -193,7 +193,7 @@ impl PageWriter {
         match write(self) {
             Ok(paged) => {
                 if self.failed_at.take().is_some() {
-                    info!("transient and unread messages are written to disk again");
+                    info!("paging transient and unread messages to disk works again");
                 }
                 Some(paged)
             }

@@ -22,7 +22,7 @@ use crate::limits::{
 pub(crate) enum PageOutError {
     #[error("the disk is too slow for unread output")]
     DiskIsBehind,
-    #[error("unread output has used up its share of the disk")]
+    #[error("unread output has used up its disk budget")]
     NoSpace,
     #[error("cannot write unread output to the disk")]
     WriteFailed,
@@ -158,7 +158,7 @@ impl OutputPage {
         let _turn = self.space.all.readers.acquire().await;
         let mut part = self.page.read_bytes(start as u64, len)?;
         if crc32c::crc32c(&part) != self.checksums[index] {
-            return Err(io::Error::other("the bytes do not match their checksum"));
+            return Err(io::Error::other("checksum mismatch"));
         }
         part.advance(self.offset - start);
         self.offset = start + len;

@@ -68,11 +68,11 @@ impl DrainScope for DrainedQueues {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DrainError {
     /// [`DRAINS`] other drains exist.
-    #[error("{DRAINS} drains exist, which is the maximum; end one of the drains first")]
+    #[error("the limit of {DRAINS} drains has been reached; end one of the drains first")]
     TooMany,
     /// A shard has stopped, so the messages of the client are unknown.
     #[error(
-        "the node has stopped its queues, and cannot count the messages of the client; repeat the request"
+        "cannot count the client's messages, because the node has stopped its queues; try again"
     )]
     Stopped,
 }
@@ -118,7 +118,7 @@ impl Drains {
                     return Err(DrainError::TooMany);
                 }
                 None => {
-                    info!(%client, seconds = time.as_secs(), "consumers are drained");
+                    info!(%client, seconds = time.as_secs(), "draining a client's consumers");
                     let queues = DrainedQueues {
                         selectors,
                         topology: Arc::clone(&self.topology),
@@ -175,7 +175,7 @@ impl Drains {
         }
         if of_client.is_empty() {
             drains.remove(client);
-            info!(%client, "consumers are served again");
+            info!(%client, "resumed deliveries to the drained consumers");
         }
         true
     }

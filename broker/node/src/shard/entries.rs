@@ -20,10 +20,10 @@ const IN_FLIGHT_ENTRIES: u64 = 4;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SendError {
     /// The entry cannot be a record of the log.
-    #[error("the entry cannot be written to the log: {0}")]
+    #[error("cannot write the entry to the message log: {0}")]
     Unfit(#[from] RecordError),
     /// The log has failed, or the node is stopping.
-    #[error("the log accepts no more entries")]
+    #[error("the message log is no longer accepting entries")]
     Stopped,
 }
 

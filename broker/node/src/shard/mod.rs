@@ -460,7 +460,7 @@ impl ShardTask {
                     vhost = &*queue.vhost,
                     queue = &*queue.name,
                     dead_letters,
-                    "a purge or the deletion of the queue has dropped dead letters that had not reached their next queues"
+                    "purging or deleting the queue dropped dead letters that had not reached their target queues"
                 );
             }
         }
@@ -518,10 +518,13 @@ impl ShardTask {
 pub(crate) fn stop(shard: ShardId, error: &SendError) {
     match error {
         SendError::Stopped => {
-            info!(shard = shard.0, "the log has stopped; stopping the shard")
+            info!(
+                shard = shard.0,
+                "the message log has stopped; stopping the shard"
+            )
         }
         SendError::Unfit(_) => {
-            error!(shard = shard.0, %error, "cannot write an entry to the log; ending the process");
+            error!(shard = shard.0, %error, "cannot write an entry to the message log; ending the process");
             logging::abort();
         }
     }

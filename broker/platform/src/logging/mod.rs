@@ -35,7 +35,7 @@ pub enum LogFormat {
 /// The error for an invalid log filter.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{0:?}: use a level, which is off, error, warn, info, debug or trace, or directives such as warn,warren=debug"
+    "{0:?}: use a level (off, error, warn, info, debug or trace) or directives such as warn,warren=debug"
 )]
 pub struct UnknownFilter(String);
 
@@ -64,7 +64,7 @@ pub enum LoggingError {
     #[error(transparent)]
     Filter(#[from] UnknownFilter),
     /// The operating system cannot start the thread.
-    #[error("cannot start the thread that writes the log: {0}")]
+    #[error("cannot start the logging thread: {0}")]
     Thread(#[from] io::Error),
 }
 

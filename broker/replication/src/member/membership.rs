@@ -1,8 +1,8 @@
-//! Decides how the members of the cluster change next.
+//! Plans membership changes.
 //!
-//! The leader changes one member at a time, and each change is a record in the log. A new node has an empty data directory, and
-//! asks the others for membership. The leader adds it as a learner, which copies the log and does not count for majorities.
-//! When the learner is proven and has nearly all records, it becomes a voter. The only voter adds two voters in one record.
+//! The leader changes one member at a time, and writes each change to the log as a record. A new node starts with an empty data
+//! directory and asks to join. The leader adds it as a learner, which replicates the log but doesn't count towards majorities,
+//! and promotes it to voter once it is proven and nearly caught up. As an exception, a sole voter promotes two learners at once.
 
 use alloc::borrow::ToOwned;
 use alloc::collections::BTreeMap;
@@ -17,21 +17,21 @@ use warren_storage::{Kind, Record, Tag};
 
 use super::Member;
 
-/// Maximum number of records that a new voter may lack.
+/// How many records a learner may be behind and still be promoted.
 const LAG_RECORDS: u64 = 1_000;
 
-/// Time without a request after which a node does not wait for a place any more. Nodes ask at least every ten seconds.
+/// A join request is forgotten unless it is repeated within this time. Nodes retry at least every ten seconds.
 const REQUEST_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
-/// Times after which a cluster continues without a node.
+/// How long to wait before giving up on an unresponsive member or a full volume.
 #[derive(Debug, Clone, Copy)]
 pub struct Timeouts {
-    /// Time without an answer after which a new node may replace a voter.
+    /// How long a voter must be unresponsive before a new node may replace it.
     pub replace_voter: Duration,
-    /// Time without an answer after which a new node may replace a learner. A learner with a long log needs minutes to start.
+    /// How long a learner must be unresponsive before a new node may replace it. A learner with a large log can take minutes to
+    /// start.
     pub replace_learner: Duration,
-    /// Time for which a volume has to be full before the node copies the leader's log again. Checkpoints usually free space
-    /// earlier.
+    /// How long a follower's volume must stay full before it recopies the leader's log. A checkpoint usually frees space sooner.
     pub full: Duration,
 }
 
@@ -45,41 +45,42 @@ impl Default for Timeouts {
     }
 }
 
-/// New nodes without a place.
+/// New nodes that are waiting to join.
 #[derive(Debug)]
 pub(crate) struct Newcomers {
     pub(crate) timeouts: Timeouts,
     waiting: BTreeMap<NodeId, WaitingNode>,
 }
 
-/// Running times of a node's requests for membership.
+/// When a node first and last asked to join, in running time.
 #[derive(Debug)]
 struct WaitingNode {
     first: Duration,
     last: Duration,
 }
 
-/// A request to change the members.
+/// A requested membership change.
 #[derive(Debug, Clone)]
 pub enum Change {
-    /// Add this node, with this number of configured nodes. A limit of the cluster replaces the number. In a complete cluster,
-    /// the first step removes a member whose volume is lost.
+    /// Add a node. The second field is the number of configured nodes, which caps the cluster size unless [`Members::limit`] is
+    /// set. If the cluster is full, the first step removes a member that has lost its volume.
     Add(NodeId, usize),
-    /// Remove this node. The nodes in the list report that they cannot store new messages.
+    /// Remove a node. The second field lists the nodes that report being unable to store new messages.
     Remove(NodeId, Vec<NodeId>),
-    /// Set the maximum number of members. 0: the number of configured nodes.
+    /// Set the maximum number of members, or 0 to use the number of configured nodes.
     Limit(u64),
-    /// Let learners vote that have nearly all records.
+    /// Promote learners that have nearly caught up.
     Promote,
 }
 
 impl Member {
-    /// Prepares the next step of a change, and returns its record for the log. `None`: the change needs no further step.
+    /// Prepares the next step of `change` and returns the record to append, or `None` if there is nothing left to do.
     ///
-    /// Report the appended record to [`change_members`](Self::change_members), or call [`withdraw_change`](Self::withdraw_change).
+    /// Call [`change_members`](Self::change_members) once the record is appended, or [`withdraw_change`](Self::withdraw_change)
+    /// if appending fails.
     ///
     /// # Errors
-    /// The change is impossible now. The error is the reason.
+    /// Returns the reason if the change isn't currently possible.
     pub fn prepare_change(&mut self, change: &Change) -> Result<Option<Record>, String> {
         if !self.view().can_change_members {
             return Err(ChangeError::Pending.to_string());
@@ -101,10 +102,10 @@ impl Member {
         self.prepare_members(members).map(Some)
     }
 
-    /// As [`prepare_change`](Self::prepare_change), for given members.
+    /// Like [`prepare_change`](Self::prepare_change), but takes the new members directly.
     ///
     /// # Errors
-    /// The members cannot change in this way now.
+    /// Returns the reason if the change isn't currently possible.
     pub fn prepare_members(&mut self, members: Members) -> Result<Record, String> {
         self.node
             .check_change(self.now, &members)
@@ -119,12 +120,12 @@ impl Member {
         Ok(record)
     }
 
-    /// Forgets the prepared change, because the log did not accept its record.
+    /// Discards the prepared change after its record failed to append.
     pub fn withdraw_change(&mut self) {
         self.next_members = None;
     }
 
-    /// Returns the next members on the way to a cluster with `node`, or `None` if it is a member.
+    /// Returns the members after the next step towards adding `node`, or `None` if it is already a member.
     fn members_with(&mut self, node: NodeId, nodes_max: usize) -> Result<Option<Members>, String> {
         let mut members = self.node.members().clone();
         if members.all().any(|member| member == node) {
@@ -134,26 +135,29 @@ impl Member {
         let nodes_max = match members.limit {
             0 => nodes_max,
             limit if count as u64 > limit => {
-                return Err(format!("the cluster shrinks to {limit} members"));
+                return Err(format!(
+                    "cannot add a node while the cluster is scaling down to {limit} members"
+                ));
             }
             limit => usize::try_from(limit).unwrap_or(usize::MAX),
         };
         if count < nodes_max {
             members.learners.push(node);
-            // Any new node can get the free place. The others then replace a member that may have answered after their
-            // first request. So does this node, if it loses the place again.
+            // Any waiting node can take the free slot, so restart everyone's wait. The member that the others now have to replace
+            // may have responded after their first request. The same goes for this node if it loses the slot again.
             self.newcomers.waiting.clear();
         } else {
-            // A record changes one member. The next step finds the free place and adds the node.
+            // One member changes per record, so only free the slot here. The next step adds the node.
             remove(&mut members, self.replaced_member(node, nodes_max)?);
         }
         Ok(Some(members))
     }
 
-    /// Returns the members without `node`, or `None` if it is no member. A majority of the others has to store new messages.
+    /// Returns the members without `node`, or `None` if it isn't a member.
     ///
     /// # Errors
-    /// Too many of the remaining voters do not answer, or are `stuck`.
+    /// Fails if the remaining voters couldn't form a working majority, because too many are unresponsive or `stuck` (unable to
+    /// store new messages).
     pub fn members_without(
         &self,
         node: NodeId,
@@ -172,7 +176,8 @@ impl Member {
             .count();
         if 2 * count <= voters {
             return Err(format!(
-                "only {count} of the {voters} remaining voters answer, so the cluster would stop; start the others or remove them first"
+                "cannot remove the node: only {count} of the {voters} remaining voters are responding, so the cluster would \
+                 lose quorum; start the unresponsive voters or remove them first"
             ));
         }
         let stuck = stuck
@@ -181,22 +186,22 @@ impl Member {
             .count();
         if 2 * stuck >= voters {
             return Err(format!(
-                "{stuck} of the {voters} remaining voters cannot store new messages, so the cluster would stop; `warren \
-                 cluster members` shows their problems"
+                "cannot remove the node: {stuck} of the {voters} remaining voters cannot store new messages, so the cluster \
+                 would lose quorum; run `warren cluster members` to see why"
             ));
         }
         Ok(Some(members))
     }
 
-    /// Returns the members with further voters, if learners are ready.
+    /// Returns the members after promoting learners, or `None` if none can be promoted yet.
     fn members_with_voters(&self) -> Option<Members> {
         let mut members = self.node.members().clone();
         let mut ready = self.ready_learners(&members.learners);
         if members.voters.len() > 1 {
-            // With several new voters, the old and the new majority could each elect a leader.
+            // Adding several voters at once could let the old and new majorities each elect a leader.
             ready.truncate(1);
         } else if ready.len() == 1 && self.size() != 2 {
-            // One voter needs no other node, but two stop when either of them fails.
+            // Wait for a second learner: two voters are less available than one, because losing either stops the cluster.
             return None;
         }
         if ready.is_empty() {
@@ -207,7 +212,7 @@ impl Member {
         Some(members)
     }
 
-    /// Returns the number of members that the cluster should have.
+    /// Returns the desired number of members.
     fn size(&self) -> u64 {
         match self.node.members().limit {
             0 => self.node.listed().len() as u64,
@@ -215,10 +220,10 @@ impl Member {
         }
     }
 
-    /// Returns the learners that have nearly all records.
+    /// Returns the learners that are responsive, proven and nearly caught up.
     ///
-    /// A proven learner has received a new record over its link. Without that, its vote could only make majorities harder
-    /// to reach.
+    /// Being proven shows that replication to the learner works. Otherwise promoting it would only make a majority harder to
+    /// reach.
     fn ready_learners(&self, learners: &[NodeId]) -> Vec<NodeId> {
         let last = self.node.log().end().index;
         let mut ready = Vec::new();
@@ -235,10 +240,11 @@ impl Member {
         ready
     }
 
-    /// Returns the member in whose place `node` runs.
+    /// Identifies the member that `node` is replacing.
     ///
-    /// That member ended before the first request of `node`. So it is none of those that have answered since then. While a
-    /// learner copies the log, no voter is replaced: otherwise, fewer than half of the nodes could have a confirmed message.
+    /// That member must have exited before `node` first asked to join, which rules out any member that has responded since. No
+    /// voter is replaced while a learner is still catching up, because a confirmed message could then end up on fewer than half
+    /// of the nodes.
     fn replaced_member(&mut self, node: NodeId, nodes_max: usize) -> Result<NodeId, String> {
         let waited = self
             .newcomers
@@ -251,7 +257,7 @@ impl Member {
         let Members {
             voters, learners, ..
         } = self.node.members();
-        // A learner that was added after the first request may never have answered.
+        // Learners use a fixed timeout, because one added after the first request may never have responded.
         let silent_learner = self
             .node
             .silent_members(self.now, replace_learner)
@@ -265,15 +271,16 @@ impl Member {
         let mut silent = self.node.silent_members(self.now, waited);
         silent.retain(|member| voters.contains(member));
         match silent[..] {
-            [_] if !learners.is_empty() => Err("another new node copies the log first".to_owned()),
+            [_] if !learners.is_empty() => Err("waiting for another new node to finish copying the message log".to_owned()),
             [member] if waited >= replace_voter => Ok(member),
             [] | [_] => Err(format!(
-                "the cluster already has all {nodes_max} members. The node replaces a voter that does \
-                 not answer for {} s, or a learner that does not answer for {} s",
+                "the cluster already has all {nodes_max} members. A new node can only replace a voter that has been \
+                 unresponsive for {} s, or a learner that has been unresponsive for {} s",
                 replace_voter.as_secs(),
                 replace_learner.as_secs()
             )),
-            _ => Err("several members do not answer; remove the one whose volume is lost with `warren cluster remove`".to_owned()),
+            _ => Err("cannot tell which member to replace, because several are unresponsive; remove the one that lost its volume with \
+             `warren cluster remove`".to_owned()),
         }
     }
 }
@@ -286,7 +293,7 @@ impl Newcomers {
         }
     }
 
-    /// Returns the time since the first request of `node`.
+    /// Records a join request from `node`, and returns the time since its first one.
     fn waited(&mut self, node: NodeId, now: Duration) -> Duration {
         self.waiting
             .retain(|_, waiting| now < waiting.last + REQUEST_INTERVAL_MAX);
@@ -342,7 +349,7 @@ mod tests {
         }
     }
 
-    /// Returns the only voter with these learners, which have connected and have its first record.
+    /// Returns a sole voter whose learners have connected and acknowledged its first record.
     fn only_voter(learners: &[u64]) -> Member {
         let mut member = member(&[], learners);
         sync(&mut member, 1);

@@ -1,4 +1,4 @@
-//! The role of a node in its cluster, and the records that are committed.
+//! Connects the consensus state machine to the log: tracks this node's role, and releases records to the shards as they commit.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::String;
@@ -24,12 +24,12 @@ pub use twins::Rank;
 use membership::Newcomers;
 use slow_leader::SlowLeader;
 
-/// Gives the threads of a node access to its [`Member`].
+/// Shared access to a node's [`Member`] from multiple threads.
 pub trait SharedMember {
-    /// Changes the member, and performs the tasks that follow. Do not wait for the disk meanwhile.
+    /// Runs `change` on the member, then performs any resulting actions. `change` must not block on the disk.
     fn step<T>(&self, change: impl FnOnce(&mut Member) -> T) -> T;
 
-    /// Returns a part of the member.
+    /// Runs `read` on the member and returns the result.
     fn read<T>(&self, read: impl FnOnce(&Member) -> T) -> T;
 
     /// Returns the current members.
@@ -37,7 +37,7 @@ pub trait SharedMember {
         self.read(|member| member.node.members().clone())
     }
 
-    /// Returns the members with their last change.
+    /// Returns the current and previous members.
     fn membership(&self) -> Membership {
         self.read(|member| member.node.membership().clone())
     }
@@ -48,76 +48,77 @@ pub trait SharedMember {
     }
 }
 
-/// A node of a cluster. It decides who leads, when records are committed, and who is a member.
+/// One node's view of its cluster: who leads, which records are committed and who the members are.
 #[derive(Debug)]
 pub struct Member {
     pub(crate) node: Node,
     pub(crate) now: Duration,
     pub(crate) newcomers: Newcomers,
     auditor: CommitAuditor,
-    /// Records that this node has synced as the leader and that are not committed, oldest first.
+    /// Records that this leader has synced but not yet released as committed, oldest first.
     synced: VecDeque<AppendedRecord>,
-    /// Ends of the log after each sync, from the first one that is not committed.
+    /// The end of the log after each sync that isn't committed yet, oldest first.
     ends: VecDeque<LogEnd>,
     committed_end: LogEnd,
-    /// The last record that was returned to the caller, or replayed by all shards.
+    /// The last record returned to the caller or replayed by all shards.
     released: RecordId,
-    /// True if the shards accept committed records.
+    /// True once the shards are ready for committed records.
     serves: bool,
-    /// The term in which this node has begun to lead. It leads at most once, because its shards do not know later records.
+    /// The term in which this process became the leader. A process leads at most once, because its shards don't see the records
+    /// of later leaders.
     leads_since: Option<u64>,
-    /// True if this node has given up its open log for a copy of the leader's.
+    /// True if the open log must be replaced with a copy of the leader's.
     pub(crate) must_copy: bool,
     slow_leader: SlowLeader,
-    /// The members in the next record that changes them.
+    /// The members in the prepared membership change, until its record is appended.
     next_members: Option<Members>,
-    /// Index of the last record that followers had when they last connected or copied all files.
+    /// Each follower's last index when it last connected or requested a full copy of the log.
     connected_after: BTreeMap<NodeId, u64>,
-    /// Nodes that copy all files, and have not connected since.
+    /// Nodes that requested a full copy of the log and haven't connected since.
     copying: BTreeSet<NodeId>,
-    /// Time since which a copied record waits for disk space.
+    /// Since when replication has been blocked on disk space.
     pub(crate) full_since: Option<Duration>,
     progress: Progress,
 }
 
-/// The role of the node.
+/// A snapshot of this node's role in the cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct View {
     /// The current term.
     pub term: u64,
     /// The leader, if it is known.
     pub leader: Option<NodeId>,
-    /// True if this node leads.
+    /// True if this node is the leader.
     pub leads: bool,
-    /// True if this node leads, has committed the first record of its term, and has a lease.
+    /// True if this node is the leader, has committed the first record of its term and holds a lease.
     pub has_committed: bool,
-    /// True if the last change of the members is committed, so that the next one can begin.
+    /// True if the last membership change is committed, so that another can start.
     pub can_change_members: bool,
     /// True if this leader has to append an empty record. See [`Node::needs_record`].
     pub needs_record: bool,
-    /// Present if this node takes no part in the cluster.
+    /// Set if this node has stopped participating in the cluster.
     pub stopped: Option<Stop>,
-    /// True if the process has to start again: this node has lost its leadership, has to copy another log, or needs a new id.
+    /// True if the process must restart, because it lost leadership, has to copy the leader's log or needs a new id.
     pub must_restart: bool,
 }
 
-/// The progress of the log, which the links to followers wait for.
+/// The state of the log. Replication links watch it for changes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// The last record that the log has written, or synced as a follower.
+    /// The last record written as the leader, or synced as a follower.
     pub written: RecordId,
     /// Number of checkpoints that this node has made.
     pub checkpoints: u64,
-    /// Number of links that followers have begun. The sender of an older link to the same node notices that it is replaced.
+    /// Number of links that followers have opened. A change wakes the sender on a superseded link, so that it can exit.
     pub links: u64,
-    /// True if the member file has all changes.
+    /// True if all changes to the member file are on disk.
     pub is_saved: bool,
-    /// True if a copied record waits for disk space.
+    /// True if replication is blocked on disk space.
     pub is_full: bool,
 }
 
 impl View {
-    /// Returns the leader whose records this node has to copy.
+    /// Returns the leader that this node should replicate from, if any.
     pub fn followed(&self) -> Option<NodeId> {
         if self.leads || self.must_restart || self.stopped.is_some() {
             return None;
@@ -127,17 +128,16 @@ impl View {
 }
 
 impl Progress {
-    /// Returns whether a follower may install a checkpoint whose snapshots contain records up to `last`.
+    /// Returns whether a follower may install a checkpoint whose snapshots cover records up to `last`.
     ///
-    /// The log then deletes records that have changed the members. Without the member file, a crash would make this node
-    /// forget them.
+    /// Installing it deletes membership records from the log, so the member file must be saved first or a crash would lose them.
     pub fn can_install(&self, last: RecordId) -> bool {
         self.written.index >= last.index && self.is_saved
     }
 }
 
 impl Member {
-    /// Starts a node with the content of its member file and the terms of its log.
+    /// Starts a node from its member file and the terms of its log.
     pub fn start(file: MemberFile, log: LogTerms, start: Start, timeouts: Timeouts) -> Self {
         Self {
             now: start.now,
@@ -160,17 +160,17 @@ impl Member {
         }
     }
 
-    /// Sets the time of the next call.
+    /// Sets the current time. Call this before any other method.
     pub fn set_time(&mut self, now: Duration) {
         self.now = now;
     }
 
-    /// Returns the state machine of the elections.
+    /// Returns the consensus state machine.
     pub fn node(&self) -> &Node {
         &self.node
     }
 
-    /// Returns the role of the node.
+    /// Returns a snapshot of this node's role.
     pub fn view(&self) -> View {
         View {
             term: self.node.term(),
@@ -193,18 +193,17 @@ impl Member {
         }
     }
 
-    /// Returns the time until which this node may send data to clients.
+    /// Returns when the lease expires. This node must not send data to clients after that.
     pub fn lease_end(&self) -> Duration {
         self.node.lease_end()
     }
 
-    /// Returns whether the process has to start again. [`View::must_restart`] can follow later, when the member file is
-    /// saved.
+    /// Returns whether the process must restart. [`View::must_restart`] may lag behind this until the member file is saved.
     fn must_restart(&self) -> bool {
         self.has_resigned() || self.must_copy || self.node.stopped() == Some(Stop::Twin)
     }
 
-    /// Returns whether the next process needs a decision of this one that is not saved yet.
+    /// Returns whether the restart must wait for a decision to be persisted in the member file.
     fn waits_for_member_file(&self) -> bool {
         let has_decided = self.must_copy || self.node.stopped().is_some();
         has_decided && !self.node.is_saved()
@@ -214,30 +213,30 @@ impl Member {
         self.leads_since.is_some() && !self.has_resigned()
     }
 
-    /// Returns whether this node has lost its leadership. [`Output::Resign`] can come later, because it waits until a slow
-    /// disk has saved the member file. Another node may lead by then, so this one must not serve clients.
+    /// Returns whether this node has lost leadership. This doesn't rely on [`Output::Resign`], which can be queued behind a slow
+    /// member file write. Another node may be the leader by then, so we must stop serving clients right away.
     fn has_resigned(&self) -> bool {
         let Some(led_term) = self.leads_since else {
             return false;
         };
-        // A later election of the same node does not count, because a process leads at most once.
+        // Winning a later term doesn't count, because a process leads at most once.
         self.node.term() != led_term || self.node.leader() != Some(self.node.id())
     }
 
-    /// Returns whether this leader has committed the first record of its term, and has a lease.
+    /// Returns whether this leader has committed the first record of its term and holds a lease.
     fn has_committed(&self) -> bool {
         let committed = self.node.committed();
         if !self.leads() || !self.node.serves(self.now) {
             return false;
         }
-        // If a segment was full, a seal comes before the first record and can be committed alone.
+        // If the segment was full, a seal record precedes the first record and may be committed without it.
         self.serves || self.ends.iter().all(|end| end.last.index <= committed)
     }
 }
 
-/// Tasks, messages and timers.
+/// Outputs, messages and timers.
 impl Member {
-    /// Returns the next task for this node. See [`Node::next_output`].
+    /// Returns the next action to perform. See [`Node::next_output`].
     pub fn next_output(&mut self) -> Option<Output> {
         let output = self.node.next_output();
         if output == Some(Output::Lead) {
@@ -246,7 +245,7 @@ impl Member {
         output
     }
 
-    /// Returns the next event for the log.
+    /// Returns the next event to log.
     pub fn next_event(&mut self) -> Option<Event> {
         self.node.next_event()
     }
@@ -256,7 +255,8 @@ impl Member {
         self.node.saved(self.now);
     }
 
-    /// Performs all tasks of a node without others, which has no messages to send. `save` writes and syncs the member file.
+    /// Handles all pending outputs for a standalone node, which has no messages to send. `save` must write and sync the member
+    /// file.
     ///
     /// # Errors
     /// Returns the error of `save`.
@@ -275,7 +275,7 @@ impl Member {
 
     /// Returns the time of the next [`tick`](Self::tick).
     pub fn next_tick(&self) -> Option<Duration> {
-        // The log still belongs to the old term. This process must not lead again before it ends.
+        // The log still belongs to the old term, so this process must not campaign again before it exits.
         if self.must_restart() {
             return None;
         }
@@ -290,21 +290,21 @@ impl Member {
 
     /// Handles a message from another node.
     pub fn receive(&mut self, from: NodeId, message: Message) {
-        // The auditor reads the acknowledgements itself, so that it does not depend on the count of the consensus.
+        // Feed acknowledgements to the auditor directly, so that it doesn't depend on the state machine's bookkeeping.
         if let Body::Acknowledge { index, .. } = message.body
             && message.term == self.node.term()
         {
             self.update_auditor();
             self.auditor.matched(from, index);
         }
-        // The request would start an election, but this process must not lead again.
+        // `TakeOver` would start an election, but this process must not lead again.
         if message.body == Body::TakeOver && self.must_restart() {
             return;
         }
         self.node.receive(self.now, from, message);
     }
 
-    /// Reports the addresses of all nodes in the configuration.
+    /// Sets the addresses of all configured nodes.
     pub fn configure(&mut self, addresses: &[String]) {
         self.node.configure(addresses);
     }
@@ -319,7 +319,7 @@ impl Member {
         self.node.set_wait_for_all_nodes(waits);
     }
 
-    /// Reports the answer from a listed address. See [`Node::found`].
+    /// Reports the result of probing a configured address. See [`Node::found`].
     pub fn found(&mut self, address: &str, answer: Listed) {
         self.node.found(self.now, address, answer);
     }
@@ -329,31 +329,31 @@ impl Member {
         self.node.found_generation(generation);
     }
 
-    /// Returns the rule that keeps this node from electing a leader. See [`Node::waits_for`].
+    /// Returns what is blocking an election. See [`Node::waits_for`].
     pub fn waits_for(&self) -> Option<Wait> {
         self.node.waits_for()
     }
 
-    /// Reports that the connection to the process that led `term` is closed, and that its machine refuses a new one.
+    /// Reports that the connection to the leader of `term` has closed and that reconnecting was refused.
     pub fn leader_disconnected(&mut self, term: u64) {
         self.node.leader_disconnected(self.now, term);
     }
 
-    /// Reports proof that the process that led `term` has ended.
+    /// Reports that the leader of `term` has definitely exited.
     pub fn leader_ended(&mut self, term: u64) {
         self.node.leader_ended(self.now, term);
     }
 }
 
-/// The log of a leader, and its followers.
+/// The leader's side of replication.
 impl Member {
-    /// Reports that the log contains all records up to `last`. Followers can copy them.
+    /// Reports that all records up to `last` are written, so that followers can replicate them.
     pub fn written(&mut self, last: RecordId) {
         self.count_appended(last);
         self.progress.written = last;
     }
 
-    /// Reports that the log has synced `records`, and all others up to `end`.
+    /// Reports that the log has synced everything up to `end`, including `records`.
     pub fn synced(&mut self, records: &[AppendedRecord], end: LogEnd) {
         self.synced.extend(records);
         self.ends.push_back(end);
@@ -367,12 +367,12 @@ impl Member {
     fn count_appended(&mut self, last: RecordId) {
         let count = last.index.saturating_sub(self.node.log().end().index);
         if count > 0 {
-            // After the end of the leadership, the process ends.
+            // This only fails once leadership is ending, and then the process is about to exit.
             let _ = self.node.append(count);
         }
     }
 
-    /// Returns committed records from now on. `end`: the end of the log, whose records the shards have replayed.
+    /// Starts releasing committed records. `end` is the end of the log, up to which the shards have already replayed.
     pub fn serve(&mut self, end: LogEnd) {
         self.serves = true;
         self.committed_end = end;
@@ -392,27 +392,26 @@ impl Member {
             self.released = record.id;
             return next;
         }
-        // The end moves last, so that the caller has all records before it.
+        // Advance the committed end last, once the caller has received every record before it.
         while let Some(end) = self.ends.pop_front_if(|end| end.last.index <= committed) {
             self.committed_end = end;
         }
         None
     }
 
-    /// Returns the index of the last committed record. Both the consensus and its auditor have to agree
-    /// on it.
+    /// Returns the commit index, after cross-checking it with the auditor.
     ///
     /// # Panics
-    /// The consensus has committed a record that no majority has synced. No later confirm could be
-    /// trusted, and a panic here ends the process.
+    /// Panics if the state machine has committed a record that no majority has synced. No later confirm could be trusted, so this
+    /// deliberately ends the process.
     fn committed(&mut self) -> u64 {
         self.update_auditor();
         let committed = self.node.committed();
         let audited = self.auditor.committed();
         assert!(
             committed <= audited,
-            "consensus has committed record {committed}, but a majority has only {audited}. The node must stop, \
-             because it cannot trust later confirms"
+            "record {committed} was committed, but a majority has only synced up to record {audited}. Stopping this node, \
+             because further confirms could not be trusted"
         );
         committed
     }
@@ -424,18 +423,18 @@ impl Member {
         }
     }
 
-    /// Returns the end of the committed part of the log. The caller has all records before it.
+    /// Returns the end of the committed part of the log. Every record before it has already been released to the caller.
     pub fn committed_end(&self) -> LogEnd {
         self.committed_end
     }
 
-    /// Returns the last committed record that the shards may know. Their snapshots contain no later one.
-    /// Index 0: this node serves no clients.
+    /// Returns the last committed record released to the shards, which is an upper bound for their snapshots. Its index is 0 if
+    /// this node isn't serving clients.
     pub fn last_released(&self) -> RecordId {
         self.released
     }
 
-    /// Starts a link to a follower. Returns its number, and the last common record. See [`Node::connect`].
+    /// Opens a link to a follower, and returns the link number and the last common record. See [`Node::connect`].
     pub(crate) fn connect(
         &mut self,
         from: NodeId,
@@ -449,8 +448,8 @@ impl Member {
         Ok((self.progress.links, last))
     }
 
-    /// Returns the index of the last record of each follower. `oldest`: the last record before those that the log
-    /// of this node still has. A follower that has not connected since this node leads may have only that one.
+    /// Returns each follower's last index. A follower that hasn't connected to this leader yet is assumed to be at `oldest`, the
+    /// record just before the first one that this node retains.
     pub fn last_of_followers(&self, oldest: RecordId) -> Vec<u64> {
         let mut followers = Vec::new();
         for replica in self.node.replicas() {
@@ -460,21 +459,19 @@ impl Member {
         followers
     }
 
-    /// Reports that a node copies all files of the log now. It needs the next records afterwards.
+    /// Reports that a node has started a full copy of the log files, and will need the records that follow them.
     pub fn files_requested(&mut self, from: NodeId) {
         let committed = self.node.committed();
-        // Before its first commit, a leader does not know which records the copy will contain.
+        // Before its first commit, a leader can't tell which records the copy will include.
         if committed > 0 {
             self.connected_after.insert(from, committed);
         }
         self.copying.insert(from);
     }
 
-    /// Returns the maximum length of the segments that the log keeps for followers, in bytes. `space`: the space on its
-    /// volume.
+    /// Returns how many bytes of old segments to retain for lagging followers, given the `space` on the log's volume.
     ///
-    /// While a node copies all files, the limit is higher. Under constant load, the copy would otherwise begin again and
-    /// again.
+    /// The limit is higher while a node is making a full copy. Under constant load, the copy would otherwise keep starting over.
     pub fn kept_bytes(&self, space: Space) -> u64 {
         let limit = space.total / 8;
         if self.copying.is_empty() {
@@ -484,26 +481,26 @@ impl Member {
         }
     }
 
-    /// Reports a new checkpoint, so that the followers install it. `oldest`: see [`trimmed`](Self::trimmed).
+    /// Reports a new checkpoint for the followers to install. For `oldest`, see [`trimmed`](Self::trimmed).
     pub fn add_checkpoint(&mut self, oldest: RecordId) {
         self.trimmed(oldest);
         self.progress.checkpoints += 1;
     }
 
-    /// Reports that the log has no records up to `oldest` any more.
+    /// Reports that the log has deleted all records up to `oldest`.
     pub fn trimmed(&mut self, oldest: RecordId) {
         if self.node.log().contains(oldest) {
             self.node.trimmed(oldest);
         }
     }
 
-    /// Begins to hand the leadership to the voter with the most records, and returns it. It takes over when it
-    /// has all records. `None`: this node does not lead, or no other voter is proven.
+    /// Starts a leadership transfer to the most up-to-date proven voter, and returns that voter. It takes over once it has caught
+    /// up. Returns `None` if this node is not the leader, or no other voter is proven.
     pub fn hand_over(&mut self) -> Option<NodeId> {
         self.hand_over_preferring(&[])
     }
 
-    /// Like [`Self::hand_over`], but chooses another voter than the `preferred` ones only if none of them can lead.
+    /// Like [`Self::hand_over`], but picks one of the `preferred` voters if any of them is eligible.
     pub fn hand_over_preferring(&mut self, preferred: &[NodeId]) -> Option<NodeId> {
         let successor = self
             .successor(|replica, _| preferred.contains(&replica.node))
@@ -514,19 +511,19 @@ impl Member {
         Some(successor)
     }
 
-    /// Returns the voter with the most records among those that are ready. `is_ready` gets the state of a member, and the
-    /// index of the last record.
+    /// Returns the most up-to-date proven voter that satisfies `is_ready`, which is given the replica and the leader's last
+    /// index.
     fn successor(&self, is_ready: impl Fn(&Replica, u64) -> bool) -> Option<NodeId> {
         let last = self.node.log().end().index;
         let voters = &self.node.members().voters;
         let mut candidates = Vec::new();
         for replica in self.node.replicas() {
-            // The vote of a process that is not proven does not count in a hand-over.
+            // An unproven process's vote doesn't count in a leadership transfer.
             if voters.contains(&replica.node) && replica.is_proven() && is_ready(replica, last) {
                 candidates.push(replica);
             }
         }
-        // Of two followers with the same records, one may have stopped.
+        // Break ties in favour of a follower that is still responding.
         let best = candidates
             .into_iter()
             .max_by_key(|replica| (replica.synced, self.answers(replica.node)))?;
@@ -534,19 +531,20 @@ impl Member {
     }
 }
 
-/// The log of a follower.
+/// The follower's side of replication.
 impl Member {
-    /// Reports that the log has synced all copied records up to `last`.
+    /// Reports that all replicated records up to `last` are synced.
     pub fn copied(&mut self, last: RecordId) {
         self.node.synced(last.index);
-        // After a cut, the disk can have more records for a moment.
+        // During a truncation, the disk can briefly hold more records than the state machine knows about.
         self.progress.written = last.min(self.node.log().end());
     }
 
-    /// Decides to replace the log by a copy of the leader's. Returns false if this is not possible: see [`Node::begin_copy`].
+    /// Starts replacing the log with a full copy of the leader's. Returns false if that isn't possible (see
+    /// [`Node::begin_copy`]).
     ///
-    /// If the log is open, the process then has to start again. Otherwise wait for [`Progress::is_saved`], and remove the log as
-    /// [`Node::pending_copy`] says.
+    /// If the log is open, the process must then restart. Otherwise, wait for [`Progress::is_saved`], then delete or quarantine
+    /// the log as directed by [`Node::pending_copy`].
     pub fn begin_copy(&mut self, leader: &History) -> bool {
         let is_open = self.node.has_log();
         let has_begun = self.node.begin_copy(leader);
@@ -561,39 +559,39 @@ impl Member {
         self.node.old_log_is_set_aside();
     }
 
-    /// Continues with a log that was repaired or copied, so that this node can acknowledge records and become the leader.
-    /// `log`: its terms. `membership`: its members.
+    /// Resumes with a repaired or freshly copied log, given its terms and membership. The node can then acknowledge records and
+    /// be elected again.
     pub fn open_log(&mut self, log: LogTerms, membership: Membership) {
         self.node.open_log(log, membership);
     }
 }
 
-/// Changes of the members.
+/// Membership.
 impl Member {
-    /// Returns whether the cluster has other nodes, which may lead later.
+    /// Returns whether the cluster has other members, any of which may become the leader later.
     pub fn has_others(&self) -> bool {
-        // A node that has lost its leadership knows no replicas, but still its members.
+        // Check the members rather than the replicas, which only a current leader tracks.
         let own = self.node.id();
         self.node.members().all().any(|member| member != own)
     }
 
-    /// Returns whether this node counts for majorities, as far as it knows.
+    /// Returns whether this node is a voter, as far as it knows.
     pub fn votes(&self) -> bool {
         self.node.members().voters.contains(&self.node.id())
     }
 
-    /// Returns the running time since this node started, led or heard from a leader.
+    /// Returns the running time since this node last started, led or heard from a leader.
     pub fn silence(&self) -> Duration {
         self.node.silence(self.now)
     }
 
-    /// Returns whether a member answers heartbeats.
+    /// Returns whether a member is responding to heartbeats.
     pub fn answers(&self, node: NodeId) -> bool {
         self.node.answers(self.now, node)
     }
 
-    /// Returns the members that have answered a heartbeat of the last `duration`, or to which this node has not sent
-    /// heartbeats for that long.
+    /// Returns the members that have responded to a heartbeat within `duration`, or that haven't been sent heartbeats for that
+    /// long yet.
     pub fn answering_members(&self, duration: Duration) -> Vec<NodeId> {
         let silent = self.node.silent_members(self.now, duration);
         let mut members: Vec<NodeId> = self.node.members().all().collect();
@@ -601,15 +599,15 @@ impl Member {
         members
     }
 
-    /// Changes the members with `record`, which the log has just appended.
+    /// Applies the prepared membership change, which the log has just appended as `record`.
     pub fn change_members(&mut self, record: RecordId) {
-        // The consensus appends the record of the change itself, so it first has to count all earlier ones.
+        // The state machine assigns the membership record's id itself, so it must first catch up with all earlier records.
         self.count_appended(RecordId {
             index: record.index - 1,
             ..record
         });
         if let Some(members) = self.next_members.take() {
-            // A leader that has just resigned does not change its members.
+            // This fails if the leader has just stepped down, in which case the members stay as they are.
             let _: Result<RecordId, ChangeError> = self.node.change_members(members);
         }
     }
@@ -653,14 +651,14 @@ pub(crate) mod tests {
         let Ok(()) = member.save_with(|_| Ok::<_, core::convert::Infallible>(()));
     }
 
-    /// Passes a message of the current term to the member.
+    /// Delivers a message in the current term to the member.
     pub(crate) fn receive(member: &mut Member, from: u64, body: Body) {
         let term = member.node.term();
         member.receive(NodeId(from), Message { term, body });
         save(member);
     }
 
-    /// Returns node 1 as the leader of the voters 2 and 3, which are proven and connected.
+    /// Returns node 1 as the leader, with voters 2 and 3 proven and connected.
     pub(crate) fn leader() -> Member {
         let mut member = member(&[2, 3], &[]);
         receive(&mut member, 2, Body::TakeOver);
@@ -680,7 +678,7 @@ pub(crate) mod tests {
         member
     }
 
-    /// Lets a proven and idle follower answer a heartbeat that the member has just sent.
+    /// Delivers an immediate heartbeat response from a proven, idle follower.
     pub(crate) fn answer(member: &mut Member, node: u64) {
         let answer = Body::HeartbeatAnswer {
             sent: member.now,
@@ -691,7 +689,7 @@ pub(crate) mod tests {
         receive(member, node, answer);
     }
 
-    /// Lets a follower acknowledge records on its first link. The followers connect in the order of their ids.
+    /// Delivers an acknowledgement on a follower's first link, assuming that the followers connected in id order.
     pub(crate) fn acknowledge(member: &mut Member, node: u64, index: u64) {
         let link = node - 1;
         receive(member, node, Body::Acknowledge { link, index });
@@ -708,7 +706,7 @@ pub(crate) mod tests {
         save(member);
     }
 
-    /// Snapshots depend on this until the process of a resigned leader ends.
+    /// Snapshots rely on this between a leader stepping down and its process exiting.
     #[test]
     fn node_that_does_not_lead_still_has_others() {
         let member = member(&[2, 3], &[]);

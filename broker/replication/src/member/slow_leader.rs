@@ -1,7 +1,7 @@
-//! Ends a leadership that holds up the cluster, because of the leader's disk or of its network.
+//! Replaces a leader whose disk or network is holding up the cluster.
 //!
-//! A change of the leader disconnects all clients. So one slow moment is no reason for it, and neither is a fault that the
-//! next leader would have, too.
+//! A leader change disconnects every client, so it isn't worth it for a brief hiccup, or for a fault that the next leader would
+//! share.
 
 use core::time::Duration;
 
@@ -9,44 +9,46 @@ use warren_consensus::NodeId;
 
 use super::Member;
 
-/// Time for which a sync may wait without counting as slow.
+/// A sync that takes longer than this counts as slow.
 const SLOW_SYNC: Duration = Duration::from_millis(50);
 
-/// Time for the leader's log to get disk space. A checkpoint usually frees some earlier, and the volumes of the other nodes can
-/// be full, too.
+/// How long the leader waits for disk space before transferring leadership. A checkpoint usually frees some sooner, and the other
+/// nodes' volumes may be full too.
 const SPACE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time for a follower to replace a link that has broken during a stall.
+/// Time allowed for a follower to reconnect after a stall has broken its link.
 const RECONNECT_TIME: Duration = Duration::from_secs(5);
 
-/// Bytes per second that a link to a follower transfers at least. A follower reports no progress during a long record.
+/// Assumed minimum throughput of a replication link, in bytes per second. Followers don't report progress within a large record.
 const LINK_SPEED_MIN: u32 = 1 << 20;
 
 /// Measures how much the leader's disk delays commits.
 #[derive(Debug, Default)]
 pub(super) struct SlowLeader {
-    /// The time in which only the leader's disk delayed commits, minus the time in which it did not. Never negative. Another
-    /// node takes over when it reaches the election timeout.
+    /// A leaky bucket that fills while the leader's disk alone is delaying commits, and drains otherwise. Leadership is
+    /// transferred when it reaches the election timeout.
     delay: Duration,
     /// Running time of the last sample.
     sampled_at: Option<Duration>,
-    /// Time at which the last sync of this node ended.
+    /// When this node's last sync completed.
     pub(super) synced_at: Duration,
 }
 
 impl Member {
-    /// Hands the leadership over if the disk of this node is much slower than a follower's for most of the time, or is full.
-    /// Returns the successor. Call this several times per second.
+    /// Transfers leadership if this node's disk is full, or is much slower than a follower's most of the time. Returns the
+    /// successor if it does. Call this several times per second.
     ///
-    /// `unsynced_for`: the waiting time of the oldest record that is not synced, or zero. `is_full`: whether it waits for space.
+    /// `unsynced_for` is how long the oldest unsynced record has been waiting, or zero if there is none. `is_full` is true if
+    /// that record is waiting for disk space.
     pub fn leave_slow_disk(&mut self, unsynced_for: Duration, is_full: bool) -> Option<NodeId> {
         let now = self.node.running_time(self.now);
         let last_sample = self.slow_leader.sampled_at.replace(now);
         let elapsed = now.saturating_sub(last_sample.unwrap_or(now));
 
-        // Followers get a record only when the previous sync has ended, so its earlier waiting time is no part of the comparison.
+        // Followers only receive a record after the previous sync completes, so leave the time before that out of the comparison.
         let syncs_for = unsynced_for.min(self.now.saturating_sub(self.slow_leader.synced_at));
-        // If all disks are slow, the leadership would move in circles.
+        // Require a follower that was at least twice as fast. Otherwise leadership would go round in circles if every disk is
+        // slow.
         let synced_before = self.now.saturating_sub(syncs_for / 2);
         let faster = self.successor(|replica, last| {
             replica.synced == last && replica.synced_at <= synced_before
@@ -71,7 +73,7 @@ impl Member {
 
     /// See [`Node::resign_if_commits_stall`](warren_consensus::Node::resign_if_commits_stall).
     pub(super) fn resign_if_commits_stall(&mut self) {
-        // A follower reports no progress during a record, so the longest uncommitted one extends the timeout.
+        // Followers don't report progress within a record, so allow time to transfer the largest uncommitted one.
         let longest = self
             .synced
             .iter()
@@ -93,14 +95,14 @@ mod tests {
 
     #[derive(Debug, Clone, Copy)]
     enum Publishers {
-        /// The next record arrives after the last confirm.
+        /// Each record arrives after the previous one is confirmed.
         One,
-        /// The next record arrives at the beginning of a sync, and waits for its end.
+        /// Each record arrives just as a sync starts, and has to wait for it.
         Many,
     }
 
-    /// Runs a busy leader for a minute, and returns the time in milliseconds at which it hands over. The functions return the
-    /// duration of the sync with a number, on the leader and on a follower.
+    /// Runs a busy leader for a minute, and returns when it transferred leadership, in milliseconds. `own` and `follower` give
+    /// the duration of the nth sync on the leader and on a follower.
     fn hand_over_at(
         publishers: Publishers,
         own: impl Fn(u64) -> u64,
@@ -170,7 +172,7 @@ mod tests {
         }
     }
 
-    /// Returns whether a leader resigns whose followers answer heartbeats, and of which only these get its record.
+    /// Returns whether the leader steps down when all followers respond to heartbeats but only `receivers` get its record.
     fn resigns(receivers: &[u64]) -> bool {
         let mut member = leader();
         sync(&mut member, 1);

@@ -1,25 +1,25 @@
-//! The members in a checkpoint, which replaces the records that have changed them.
+//! Stores the membership in checkpoints, because a checkpoint replaces the membership records in the log.
 //!
-//! The member file has the members, too, but it can be older than the log: a damaged slot leaves the previous content. The node
-//! would then count majorities among the wrong voters for ever.
+//! The member file isn't enough: if its newest slot is corrupt, it falls back to older contents. The node would then count
+//! majorities among the wrong voters forever.
 
 use warren_consensus::{Members, RecordId};
 use warren_storage::Snapshot;
 
 use super::Member;
 
-/// The [shard](Snapshot::shard) of the snapshot with the members. No queue belongs to it.
+/// The reserved [shard](Snapshot::shard) number of the membership snapshot. No queue belongs to this shard.
 pub const MEMBERS_SHARD: u16 = u16::MAX;
 
 impl Member {
-    /// Returns the snapshot for a checkpoint whose replay begins at the current [`committed_end`](Self::committed_end). Its
-    /// payload is [`Members::encode`], and its last record is the one that has changed the members.
+    /// Returns the membership snapshot for a checkpoint that replays from the current [`committed_end`](Self::committed_end). Its
+    /// payload is [`Members::encode`], and its last record is the one that set those members.
     pub fn members_snapshot(&self) -> Snapshot {
         let membership = self.node.membership();
         if membership.changed_by.index <= self.committed_end().last.index {
             snapshot(membership.changed_by, &membership.current)
         } else {
-            // A cut can still remove the last change.
+            // The latest change is uncommitted, so it could still be truncated.
             snapshot(membership.previous_changed_by, &membership.previous)
         }
     }

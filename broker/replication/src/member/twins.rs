@@ -1,7 +1,7 @@
-//! Twins: two running nodes with the same id, because the volume of one is a copy of the other's.
+//! Resolves *twins*: two running nodes with the same id, because one's volume was cloned from the other's.
 //!
-//! Each of them could vote in the same term. So a damaged one, or else the one with fewer records, gives up the id and joins
-//! as a new node. With equal logs, the copy does.
+//! Twins could vote twice in one term, so one of them gives up the id and rejoins as a new node. A corrupt twin loses first, then
+//! the one with the older log. If their logs are equal, the clone loses.
 
 use core::cmp::Reverse;
 
@@ -10,26 +10,26 @@ use warren_consensus::{NodeId, OldRecords, ProcessId, RecordId, Stop, is_later_e
 
 use super::Member;
 
-/// The claim of a process to its node's id. The higher one wins.
+/// Decides which twin keeps the node id. The higher rank wins, comparing fields in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Rank {
-    /// A repair can raise the other values after the process has given up. Its twin must not give up, too.
+    /// Compared first, because a repair can improve the other fields after a process has given up, and then both twins would.
     #[serde(default)]
     has_given_up: Reverse<bool>,
-    /// A damaged node needs the votes of all voters, and the copy has replaced the volume of one of them.
+    /// A corrupt node needs every voter's vote, which it can't get if the clone has replaced one of their volumes.
     #[serde(default)]
     is_damaged: Reverse<bool>,
-    /// The last record that the node has, or had before its log was damaged.
+    /// The last record that the node holds, or held before its log was corrupted.
     last: RecordId,
     is_proven: bool,
-    /// If the original gave up, a further fault of the copy would cost the cluster two volumes.
+    /// Favours the original. If it gave up and the clone then failed, the cluster would have lost two volumes.
     #[serde(default)]
     has_moved: Reverse<bool>,
     process: ProcessId,
 }
 
 impl Member {
-    /// Returns the claim of this process to its id.
+    /// Returns this process's rank, for comparison with a twin's.
     pub fn rank(&self) -> Rank {
         let before_damage = self.node.damage().and_then(|damage| damage.last);
         Rank {
@@ -42,22 +42,22 @@ impl Member {
         }
     }
 
-    /// Reports the rank of another node that has answered. See [`Node::found_log`](warren_consensus::Node::found_log).
+    /// Reports the rank of another node that responded. See [`Node::found_log`](warren_consensus::Node::found_log).
     pub fn found_rank(&mut self, node: NodeId, rank: Rank) {
         self.node.found_log(self.now, node, rank.last);
     }
 
-    /// Reports another running process with the id of this node. Returns whether this node gives up the id. It then has to
-    /// start again.
+    /// Reports another running process with this node's id. Returns true if this node gives up the id, in which case it must
+    /// restart.
     pub fn found_twin(&mut self, twin: Rank) -> bool {
         let own = self.rank();
         if twin.process == own.process || own >= twin {
             return false;
         }
-        // The twin may be an old copy that has helped to elect a leader while this node was away. A damaged node can also
-        // have records that the twin lacks.
+        // The twin may be missing some of our records: it could be a stale clone that helped elect a leader while we were away,
+        // or we could be corrupt but further ahead.
         let may_lack_records = is_later_era(twin.last.term, own.last.term) || own.last > twin.last;
-        // Until a copy is proven, it can fail again before a majority has the records of the original.
+        // An unproven clone could still fail before a majority holds the original's records.
         let is_unproven_copy = !twin.is_proven && !self.node.has_moved();
         let old_records = if may_lack_records || is_unproven_copy {
             OldRecords::SetAside

@@ -1,4 +1,5 @@
-//! A channel of the application, and its counterpart at the broker.
+//! Per-channel state: what the sidecar must remember to reopen an application's channel on a new
+//! broker connection.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -16,74 +17,80 @@ use crate::declarations::decode;
 use crate::error::Refusal;
 use crate::limits::{ENTRY_BYTES, UNCONFIRMED_PUBLISHES};
 
-/// State of a channel. It survives the loss of the broker's connection.
+/// State of an application's channel, which survives reconnects to the broker.
 #[derive(Debug)]
 pub(crate) struct Channel {
     pub(crate) state: ChannelState,
-    /// Identifies the numbered publishes of this channel at the broker.
+    /// Publisher ID. The broker uses it, along with the publish numbers, to deduplicate replayed
+    /// publishes.
     pub(crate) publisher: u128,
-    /// Publishes without a confirm, in their order.
+    /// Unconfirmed publishes, oldest first.
     pub(crate) publishes: VecDeque<Publish>,
-    /// Number of the first entry in `publishes`, or of the next publish. Numbers start with 1.
+    /// Number of the first entry in `publishes`, or of the next publish if there is none. Numbering
+    /// starts at 1.
     pub(crate) first_publish: u64,
-    /// Number of the publish before the broker's first one since the last reconnect.
+    /// Offset from the confirm tags on the current broker connection to publish numbers.
     pub(crate) before_reconnect: u64,
-    /// Number of the first publish that the application wants confirmed.
+    /// Number of the first publish after the application enabled publisher confirms.
     pub(crate) confirms_from: Option<u64>,
-    /// Requests without an answer, in their order.
+    /// Requests awaiting a reply, oldest first.
     pub(crate) requests: VecDeque<Request>,
     pub(crate) mode: Mode,
-    /// Set when the broker has answered `confirm.select`.
+    /// Set once the broker has acknowledged `confirm.select`.
     pub(crate) is_confirming: bool,
-    /// The error with which the channel of the application closes after the last confirm.
+    /// Error to close the application's channel with once the last confirm has arrived.
     pub(crate) refusal: Option<Refusal>,
     pub(crate) consumers: BTreeMap<String, Consumer>,
-    /// Prefetch limit of new consumers.
+    /// Prefetch limit for new consumers.
     pub(crate) prefetch: u16,
-    /// Prefetch limit of the whole channel.
+    /// Channel-wide prefetch limit.
     pub(crate) channel_prefetch: u16,
-    /// The queue that an empty name means.
+    /// The most recently declared queue, which an empty queue name refers to.
     pub(crate) last_queue: Option<String>,
-    /// Number of `queue.declare` requests without an answer.
+    /// Number of `queue.declare` requests awaiting a reply.
     pub(crate) declaring: usize,
-    /// Delivery tags up to this one belong to a lost connection. The broker's tags start behind it.
+    /// Highest delivery tag issued on earlier broker connections. It is added to the broker's tags
+    /// so that the application sees one increasing sequence.
     pub(crate) lost_tags: u64,
     /// Highest delivery tag that the application has received.
     pub(crate) last_tag: u64,
     pub(crate) claims: Claims,
-    /// Set when `channel.close` is among the requests.
+    /// Set once `channel.close` has been added to `requests`.
     pub(crate) is_close_requested: bool,
-    /// A message from the application that is incomplete.
+    /// A partially received message from the application.
     pub(crate) publish: Option<Assembly>,
-    /// A message from the broker that is incomplete.
+    /// A partially received message from the broker.
     pub(crate) delivery: Option<Assembly>,
 }
 
-/// The sides that know the channel.
+/// Lifecycle of a channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ChannelState {
-    /// The application does not know the channel. The sidecar restores declarations on it.
+    /// An internal channel, invisible to the application, on which the sidecar restores
+    /// declarations.
     Restoring,
-    /// `channel.open` has no answer yet.
+    /// Waiting for `channel.open-ok`.
     Opening,
     Open,
-    /// The application has sent `channel.close`. The broker gets it after the last confirm and commit.
+    /// The channel is closing. `channel.close` is held back until the broker has confirmed all
+    /// publishes and committed all settlements.
     Closing,
-    /// The application was sent `channel.close` and has not answered yet.
+    /// The sidecar has sent `channel.close` to the application and is waiting for
+    /// `channel.close-ok`.
     Refused {
-        /// Set while the broker waits for the answer, too.
+        /// Set if the broker initiated the close, and so expects a `channel.close-ok` too.
         broker_waits: bool,
     },
 }
 
-/// Use of a channel for publishes.
+/// How a channel's publishes are made reliable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// The channel has not published yet.
+    /// Nothing has been published yet, and neither confirms nor transactions are enabled.
     Undecided,
-    /// The broker confirms publishes, whether the application wants it or not.
+    /// The broker confirms publishes, whether or not the application asked for confirms.
     Confirms,
-    /// The application uses transactions. They end with the broker's connection.
+    /// The application uses transactions, which cannot survive a reconnect.
     Transactions,
 }
 
@@ -92,14 +99,15 @@ pub(crate) enum Mode {
 pub(crate) struct Publish {
     /// Position among all requests and publishes of the connection.
     pub(crate) order: u64,
-    /// Method, header and body frames. Most messages have one part, which needs a single allocation.
+    /// Method, header and body frames. Most messages fit in this one part, so they need only one
+    /// allocation.
     pub(crate) first_part: Bytes,
     pub(crate) other_parts: Vec<Bytes>,
-    /// Set if the broker has confirmed this publish before an earlier one.
+    /// Set if the broker confirmed this publish while an earlier one was still unconfirmed.
     pub(crate) is_confirmed: bool,
 }
 
-/// A method that the broker has not answered.
+/// A method that is awaiting the broker's reply.
 #[derive(Debug)]
 pub(crate) struct Request {
     /// Position among all requests and publishes of the connection.
@@ -108,34 +116,34 @@ pub(crate) struct Request {
     pub(crate) answer: Answer,
 }
 
-/// Handling of the broker's answer.
+/// What to do with the broker's reply to a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// The application waits for it.
+    /// Forward it to the application, which is waiting for it.
     Forward,
-    /// The application does not expect it.
+    /// Discard it, because the application doesn't expect one.
     Drop,
-    /// It belongs to the restoration after a reconnect.
+    /// Discard it, because the sidecar sent the request to restore state after a reconnect.
     Restored,
 }
 
-/// A consumer to restore.
+/// A consumer to restore after a reconnect.
 #[derive(Debug)]
 pub(crate) struct Consumer {
     /// The `basic.consume` frame.
     pub(crate) frame: Box<[u8]>,
     pub(crate) queue: Arc<str>,
-    /// The token for its claim, if the broker has sent one.
+    /// The token with which to resume this consumer's deliveries, if the broker has sent one.
     pub(crate) token: Option<u64>,
     pub(crate) prefetch: u16,
-    /// Offset of the last message if the queue is a stream.
+    /// Where to continue after a reconnect if the queue is a stream.
     pub(crate) stream: StreamPosition,
 }
 
 /// Position of a consumer in a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StreamPosition {
-    /// The consumer has received no message yet.
+    /// The consumer hasn't received a message yet.
     Unknown,
     /// The queue is not a stream.
     NoStream,
@@ -144,7 +152,7 @@ pub(crate) enum StreamPosition {
 }
 
 impl Publish {
-    /// Memory of the publish in bytes.
+    /// Estimated memory usage in bytes.
     pub(crate) fn size(&self) -> usize {
         self.parts().map(Bytes::len).sum::<usize>() + ENTRY_BYTES
     }
@@ -162,7 +170,8 @@ impl Consumer {
 }
 
 impl Request {
-    /// Memory of the request in bytes. Requests of a restoration do not count.
+    /// Estimated memory usage in bytes. Requests that restore state after a reconnect count as
+    /// zero.
     pub(crate) fn size(&self) -> usize {
         match self.answer {
             Answer::Forward | Answer::Drop => self.frame.len() + ENTRY_BYTES,
@@ -208,8 +217,8 @@ impl Channel {
         matches!(self.state, ChannelState::Opening | ChannelState::Open)
     }
 
-    /// Returns the last declared queue. While another declaration has no answer, only the broker
-    /// knows the name that an empty one means.
+    /// Returns the last declared queue, or `None` while a `queue.declare` is in flight. In that
+    /// case only the broker knows which queue an empty name refers to.
     pub(crate) fn known_last_queue(&self) -> Option<String> {
         if self.declaring != 0 {
             return None;
@@ -222,8 +231,8 @@ impl Channel {
         self.first_publish + self.publishes.len() as u64
     }
 
-    /// Handles a confirm of the broker. Returns the freed bytes and the tag for the application, or
-    /// `None` if the broker has confirmed a publish that does not exist.
+    /// Handles a publisher confirm from the broker. Returns `None` if it doesn't match any pending
+    /// publish.
     pub(crate) fn confirm(&mut self, ack: basic::Ack) -> Option<Confirmed> {
         let number = self.before_reconnect.checked_add(ack.delivery_tag)?;
         let index = usize::try_from(number.checked_sub(self.first_publish)?).ok()?;
@@ -250,14 +259,15 @@ impl Channel {
         Some(Confirmed { freed, tag })
     }
 
-    /// Returns true if the broker has not confirmed a publish, or has not committed a settlement.
+    /// Returns true if any publish is unconfirmed or any settlement is uncommitted.
     pub(crate) fn has_unconfirmed(&self) -> bool {
         !self.publishes.is_empty() || self.claims.has_uncommitted()
     }
 
-    /// Removes and returns all consumers, because the application has ended the channel or its connection.
+    /// Removes and returns all consumers when the application closes the channel or its connection.
     ///
-    /// The channel keeps their tokens. After a reconnect, it uses them to requeue the unsettled messages without the claim timeout.
+    /// The channel keeps their tokens, so that after a reconnect it can requeue their unsettled
+    /// messages without waiting for the broker's claim timeout.
     pub(crate) fn end_consumers(&mut self) -> BTreeMap<String, Consumer> {
         let consumers = core::mem::take(&mut self.consumers);
         self.claims.abandon_unsettled();
@@ -269,7 +279,7 @@ impl Channel {
         consumers
     }
 
-    /// Clears the state that ended with the broker's connection.
+    /// Clears the state that was tied to the lost broker connection.
     pub(crate) fn broker_lost(&mut self) {
         self.lost_tags = self.last_tag;
         self.claims.broker_lost();
@@ -281,15 +291,15 @@ impl Channel {
         }
     }
 
-    /// Memory of all publishes and requests without an answer, in bytes.
+    /// Estimated memory usage of all pending publishes and requests, in bytes.
     pub(crate) fn size(&self) -> usize {
         let publishes = self.publishes.iter().map(Publish::size);
         let requests = self.requests.iter().map(Request::size);
         publishes.chain(requests).sum()
     }
 
-    /// Drops all publishes and requests without an answer, and all consumers. Returns the freed
-    /// bytes.
+    /// Drops all consumers and all pending publishes and requests. Returns the number of bytes
+    /// freed.
     pub(crate) fn clear(&mut self) -> usize {
         self.consumers.clear();
         self.claims = Claims::default();
@@ -299,13 +309,13 @@ impl Channel {
         publishes + self.drop_requests()
     }
 
-    /// Drops all requests without an answer. Returns the freed bytes.
+    /// Drops all pending requests. Returns the number of bytes freed.
     fn drop_requests(&mut self) -> usize {
         self.declaring = 0;
         self.requests.drain(..).map(|request| request.size()).sum()
     }
 
-    /// Drops unanswered requests for messages. Returns the freed bytes.
+    /// Drops pending `basic.consume` and `basic.get` requests. Returns the number of bytes freed.
     pub(crate) fn drop_message_requests(&mut self) -> usize {
         let mut freed = 0;
         self.requests.retain(|request| {
@@ -325,11 +335,12 @@ impl Channel {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Confirmed {
     pub(crate) freed: usize,
-    /// Tag of the confirm for the application, if it has enabled confirms.
+    /// Tag to confirm to the application, if it enabled confirms for this publish.
     pub(crate) tag: Option<u64>,
 }
 
-/// Returns the `channel.open` frame that announces the publisher and its next number.
+/// Builds the `channel.open` frame that tells the broker the publisher ID and the number of the
+/// next publish.
 pub(crate) fn open_frame(number: u16, publisher: u128, next: u64) -> Box<[u8]> {
     let out_of_band = alloc::format!("warren-publisher={publisher:032x};next={next}");
     let open = channel::Open {

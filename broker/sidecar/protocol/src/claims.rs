@@ -1,7 +1,10 @@
-//! The deliveries of a channel that the sidecar claims after a reconnect, so that the application can finish them.
+//! Tracks a channel's in-flight deliveries so that they can be resumed after a reconnect instead of
+//! being redelivered.
 //!
-//! A delivery is kept from its arrival until the broker has committed the settlement that removes its message. A message that
-//! the application returns is forgotten at once, because another consumer may get it.
+//! The sidecar resumes deliveries by sending a *claim* (`claim.request`, a Warren extension to
+//! AMQP). A delivery is tracked from its arrival until the broker commits the settlement (ack, nack
+//! or reject) that removes the message. A message that the application requeues is forgotten
+//! immediately, because another consumer may receive it.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
@@ -9,20 +12,21 @@ use alloc::vec::Vec;
 
 use warren_amqp::{ToServer, basic, claim};
 
-/// The deliveries of one channel, by the tags that the application knows.
+/// The resumable deliveries of one channel, keyed by the delivery tags that the application sees.
 #[derive(Debug, Default)]
 pub(crate) struct Claims {
-    /// Deliveries whose settlement the broker has not got.
+    /// Deliveries for which no settlement has been sent on the current broker connection.
     held: BTreeMap<u64, Delivery>,
-    /// Deliveries whose settlement was sent, and may not be committed.
+    /// Deliveries whose settlement has been sent but is not known to be committed.
     sent: Vec<(u64, Delivery)>,
-    /// The first entries of `sent`, which the unanswered `claim.sync` covers.
+    /// Number of leading entries in `sent` that the in-flight `claim.sync` covers.
     syncing: usize,
-    /// Each `claim.request` without an answer.
+    /// The `claim.request`s awaiting a reply, oldest first.
     requested: VecDeque<Claim>,
-    /// The queues of the tokens whose messages the application will not settle. A claim without them returns them at once.
+    /// Tokens whose messages the application will never settle, each with its queue. Leaving those
+    /// messages out of a claim makes the broker requeue them immediately.
     abandoned: BTreeMap<u64, Arc<str>>,
-    /// The last `claim.identity`, until the method that it belongs to.
+    /// The last `claim.identity`, held until the method that it describes arrives.
     pub(crate) identity: Option<claim::Identity>,
 }
 
@@ -31,9 +35,10 @@ struct Delivery {
     queue: Arc<str>,
     token: u64,
     sequence: u64,
-    /// Its tag on the current connection to the broker. `None` until the broker has granted the claim.
+    /// Delivery tag on the current broker connection. After a reconnect, `None` until the delivery
+    /// is resumed.
     broker_tag: Option<u64>,
-    /// The settlement with which the application has removed the message.
+    /// Set once the application has settled the delivery in a way that removes the message.
     settlement: Option<Settlement>,
 }
 
@@ -45,7 +50,7 @@ pub(crate) enum Settlement {
     Reject { requeue: bool },
 }
 
-/// The deliveries of one token.
+/// The deliveries to resume with one token.
 #[derive(Debug)]
 pub(crate) struct Claim {
     pub(crate) queue: Arc<str>,
@@ -56,17 +61,17 @@ pub(crate) struct Claim {
 /// The result of [`Claims::granted`].
 #[derive(Debug, Default)]
 pub(crate) struct Granted {
-    /// Settlements that have waited for the claim, with the broker's tags.
+    /// Settlements that were waiting for the claim to be granted, with the broker's new tags.
     pub(crate) settlements: Vec<(u64, Settlement)>,
-    /// Number of messages that the application still works on, and that the broker has not granted.
+    /// Number of messages that the application is still processing but that could not be resumed.
     pub(crate) refused: usize,
-    /// The token that the answer has replaced. The broker resolves it to the new one, so a second claim with it would requeue
-    /// the granted messages.
+    /// The token that the reply superseded. The broker treats it as an alias of the new token, so a
+    /// second claim with it would requeue the messages that were just resumed.
     pub(crate) replaced_token: Option<u64>,
 }
 
 impl Settlement {
-    /// Returns the method for a tag of the broker. `basic.reject` has no flag `multiple`.
+    /// Builds the method for one of the broker's delivery tags. `basic.reject` ignores `multiple`.
     pub(crate) fn method(self, delivery_tag: u64, multiple: bool) -> ToServer<'static> {
         match self {
             Self::Ack => ToServer::BasicAck(basic::Ack {
@@ -94,12 +99,12 @@ impl Settlement {
 }
 
 impl Claims {
-    /// Number of deliveries.
+    /// Number of tracked deliveries.
     pub(crate) fn len(&self) -> usize {
         self.held.len() + self.sent.len()
     }
 
-    /// Adds a delivery that the application knows as `tag`.
+    /// Starts tracking a delivery that the application knows as `tag`.
     pub(crate) fn add(
         &mut self,
         tag: u64,
@@ -117,10 +122,14 @@ impl Claims {
         self.held.insert(tag, delivery);
     }
 
-    /// Records that the application has settled the deliveries from `first` to `last`. Returns the broker's tags of those up to
-    /// `lost_tags`, which it has granted after a reconnect. The caller settles them one by one, because their order has changed.
+    /// Records that the application has settled the deliveries in `first..=last`.
     ///
-    /// A settlement `in_transaction` is never repeated, because it would then take effect without its commit.
+    /// Returns the broker's tags for those that were resumed after a reconnect (tags up to
+    /// `lost_tags`). The caller must settle them individually, because resuming changes their
+    /// order.
+    ///
+    /// A settlement made `in_transaction` is never replayed, because it would take effect without
+    /// the `tx.commit`.
     pub(crate) fn settle(
         &mut self,
         first: u64,
@@ -149,12 +158,12 @@ impl Claims {
         claimed
     }
 
-    /// Returns true if a settlement of the application may not be committed.
+    /// Returns true if any settlement is not yet known to be committed.
     pub(crate) fn has_uncommitted(&self) -> bool {
         !self.sent.is_empty() || self.held.values().any(|it| it.settlement.is_some())
     }
 
-    /// Number of sent settlements that no `claim.sync` covers.
+    /// Number of sent settlements that no `claim.sync` covers yet.
     pub(crate) fn unsynced(&self) -> usize {
         self.sent.len() - self.syncing
     }
@@ -169,30 +178,33 @@ impl Claims {
         self.sent = self.sent.split_off(core::mem::take(&mut self.syncing));
     }
 
-    /// Forgets the deliveries that the application has not settled, because it will not do so any more.
+    /// Forgets unsettled deliveries, for when the application is never going to settle them.
     pub(crate) fn forget_unsettled(&mut self) {
         self.held.retain(|_, it| it.settlement.is_some());
     }
 
-    /// Like [`Self::forget_unsettled`], for a channel whose end the broker may not have learned.
+    /// Like [`Self::forget_unsettled`], but keeps the tokens in case the broker never learns that
+    /// the channel closed.
     pub(crate) fn abandon_unsettled(&mut self) {
         for (_, delivery) in self.held.extract_if(.., |_, it| it.settlement.is_none()) {
             self.abandoned.insert(delivery.token, delivery.queue);
         }
     }
 
-    /// Records that the application has ended a consumer together with its channel or connection. A new leader would otherwise wait for its claim.
+    /// Records that a consumer went away with its channel or connection. Otherwise a new leader
+    /// would wait for the consumer to resume.
     pub(crate) fn abandon(&mut self, token: u64, queue: Arc<str>) {
         self.abandoned.insert(token, queue);
     }
 
-    /// Records that the broker gets a request that returns all messages of the channel, including those of unanswered claims.
+    /// Forgets held deliveries and pending claims. Call this when sending a request that requeues
+    /// all of the channel's messages.
     pub(crate) fn forget_returned(&mut self) {
         self.held.clear();
         self.requested.clear();
     }
 
-    /// Records the end of the connection to the broker. Sent settlements have to be repeated.
+    /// Handles the loss of the broker connection. Uncommitted settlements will have to be replayed.
     pub(crate) fn broker_lost(&mut self) {
         self.held.extend(core::mem::take(&mut self.sent));
         for delivery in self.held.values_mut() {
@@ -203,7 +215,7 @@ impl Claims {
         self.identity = None;
     }
 
-    /// Returns the deliveries to claim, by token.
+    /// Returns the deliveries to resume, grouped by token.
     pub(crate) fn by_token(&self) -> BTreeMap<u64, Claim> {
         let mut claims = BTreeMap::new();
         for (token, queue) in &self.abandoned {
@@ -225,7 +237,8 @@ impl Claims {
         claims
     }
 
-    /// Begins the claim of up to `count` of these deliveries, and forgets the others. Returns the field `sequences`.
+    /// Starts a claim for up to `count` of these deliveries and forgets the rest. Returns the
+    /// encoded `sequences` field for `claim.request`.
     pub(crate) fn request(&mut self, mut claim: Claim, count: usize) -> Vec<u8> {
         self.forget(&claim.tags.split_off(count.min(claim.tags.len())));
         let deliveries = claim.tags.iter().filter_map(|tag| self.held.get(tag));
@@ -236,20 +249,20 @@ impl Claims {
         sequences
     }
 
-    /// Forgets deliveries that cannot be claimed.
+    /// Forgets deliveries that cannot be resumed.
     pub(crate) fn forget(&mut self, tags: &[u64]) {
         for tag in tags {
             self.held.remove(tag);
         }
     }
 
-    /// Handles the answer to the oldest claim.
+    /// Handles the broker's reply to the oldest pending claim.
     pub(crate) fn granted(&mut self, answer: &claim::RequestOk<'_>) -> Granted {
         let mut granted = Granted::default();
         let Some(claim) = self.requested.pop_front() else {
             return granted;
         };
-        // A refused claim has the token 0.
+        // Token 0 means that the broker rejected the claim.
         if answer.token != 0 {
             granted.replaced_token = Some(claim.token);
             if let Some(queue) = self.abandoned.remove(&claim.token) {
@@ -266,7 +279,7 @@ impl Claims {
             let broker_tag = next_tag;
             next_tag = next_tag.wrapping_add(1);
             let Some(mut delivery) = delivery else {
-                // The application has returned the message since the claim was sent.
+                // The application requeued the message while the claim was in flight.
                 let requeue = Settlement::Nack { requeue: true };
                 granted.settlements.push((broker_tag, requeue));
                 continue;

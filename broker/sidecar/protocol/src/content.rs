@@ -1,4 +1,4 @@
-//! Messages whose frames arrive one by one. Both sides may send frames of other channels in between.
+//! Reassembles messages from their frames, which may be interleaved with frames for other channels.
 
 use alloc::vec::Vec;
 
@@ -6,17 +6,17 @@ use warren_amqp::{Frame, ReplyCode, decode_frame};
 
 use crate::error::Refusal;
 
-/// Size up to which frames share a part.
+/// Frames are coalesced into parts of up to this size.
 const PART_BYTES: usize = 64 << 10;
 
-/// The frames of an incomplete message.
+/// The frames of a partially received message.
 #[derive(Debug)]
 pub(crate) struct Assembly {
-    /// Method, header and body frames as received. The first part contains method and header. Memory for a whole message
-    /// would have to be reserved, or copied while it grows.
+    /// Method, header and body frames as received. The first part contains the method and the
+    /// header. A single buffer would have to be either allocated up front or copied as it grows.
     parts: Vec<Vec<u8>>,
     len: usize,
-    /// Missing bytes of the body. `None` before the header.
+    /// Body bytes still to come, or `None` until the header has arrived.
     missing: Option<u64>,
 }
 
@@ -30,7 +30,7 @@ impl Assembly {
         }
     }
 
-    /// Adds a header or body frame. `raw` contains its bytes. Returns true if the message is
+    /// Adds a header or body frame, whose encoded bytes are `raw`. Returns true once the message is
     /// complete.
     pub(crate) fn push(
         &mut self,
@@ -61,7 +61,7 @@ impl Assembly {
         Ok(missing == 0)
     }
 
-    /// Bytes of the received frames.
+    /// Total size of the received frames in bytes.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -72,7 +72,7 @@ impl Assembly {
     }
 }
 
-/// Returns the error for a header or body frame without its method.
+/// Returns the error for a header or body frame that arrives when a method was expected.
 pub(crate) fn unexpected_content() -> Refusal {
     let text = "expected method frame, got non method frame instead";
     Refusal::new(ReplyCode::UnexpectedFrame, text)
@@ -82,7 +82,7 @@ pub(crate) fn unexpected_content() -> Refusal {
 /// `message_bytes`.
 fn checked_body_size(header: &[u8], message_bytes: u64) -> Result<u64, Refusal> {
     let size = body_size(header)
-        .ok_or_else(|| Refusal::new(ReplyCode::FrameError, "the content header is cut short"))?;
+        .ok_or_else(|| Refusal::new(ReplyCode::FrameError, "the content header is truncated"))?;
     if size > message_bytes {
         let text = alloc::format!("message size {size} is larger than max size {message_bytes}");
         return Err(Refusal::new(ReplyCode::PreconditionFailed, text));
@@ -95,10 +95,10 @@ fn body_size(header: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(*header.get(4..)?.first_chunk()?))
 }
 
-/// Returns the length of the header and body frames at the start of `buffer`.
+/// Returns the total length of the header and body frames at the start of `buffer`.
 ///
-/// Returns `None` if they are incomplete, invalid, larger than `message_bytes`, or mixed with other
-/// frames. The caller then uses [`Assembly`].
+/// Returns `None` if they are incomplete, invalid, larger than `message_bytes`, or interleaved with
+/// other frames. The caller then falls back to [`Assembly`].
 pub(crate) fn content_len(
     buffer: &[u8],
     channel: u16,

@@ -1,8 +1,8 @@
-//! Exchanges, queues and bindings of a connection that the broker can lose.
+//! Records the exchanges, queues and bindings that a connection must redeclare after an outage.
 //!
-//! The broker deletes exclusive queues when their connection ends, and objects that are not durable
-//! when it restarts. Objects that delete themselves or expire may be gone after an outage, too. The
-//! sidecar does not declare other objects again, because an administrator may have deleted them.
+//! The broker deletes exclusive queues when their connection closes, and non-durable objects when
+//! it restarts. Auto-delete and expiring objects may be gone after an outage too. Other objects are
+//! never redeclared, because an administrator may have deleted them on purpose.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,8 @@ use warren_amqp::{ReplyCode, ToServer, exchange, queue};
 use crate::error::Refusal;
 use crate::limits::DECLARATION_BYTES;
 
-/// Declarations to restore, as frames for channel 0. The restoration changes the channel.
+/// Declarations to restore, stored as frames for channel 0. The channel number is patched when they
+/// are replayed.
 #[derive(Debug, Default)]
 pub(crate) struct Declarations {
     exchanges: BTreeMap<String, Box<[u8]>>,
@@ -25,17 +26,16 @@ pub(crate) struct Declarations {
 }
 
 impl Declarations {
-    /// Returns all frames in the order of their dependencies.
+    /// Returns all frames in dependency order.
     pub(crate) fn frames(&self) -> impl Iterator<Item = &[u8]> {
         let named = self.exchanges.values().chain(self.queues.values());
         named.chain(&self.bindings).map(|frame| &**frame)
     }
 
-    /// Applies a request that the broker has answered with success. `queue` is the name from
-    /// `queue.declare-ok`.
+    /// Records a request that succeeded at the broker. `queue` is the name from `queue.declare-ok`.
     ///
     /// # Errors
-    /// The declarations exceed [`DECLARATION_BYTES`].
+    /// Fails if the declarations exceed [`DECLARATION_BYTES`].
     pub(crate) fn apply(&mut self, request: &ToServer<'_>, queue: &str) -> Result<(), Refusal> {
         match *request {
             ToServer::ExchangeDeclare(declare)
@@ -95,19 +95,19 @@ impl Declarations {
         })
     }
 
-    /// Bytes of all frames.
+    /// Total size of the stored frames in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Returns true if the broker deletes the queue after its last consumer, and no other connection can
-    /// consume from it.
+    /// Returns true if the queue is both auto-delete and exclusive, so that it disappears with this
+    /// connection's last consumer.
     pub(crate) fn ends_with_consumers(&self, name: &str) -> bool {
         let declared = self.queues.get(name).and_then(|frame| decode(frame));
         matches!(declared, Some(ToServer::QueueDeclare(queue)) if queue.exclusive && queue.auto_delete)
     }
 
-    /// Removes a queue that does not exist any more.
+    /// Forgets a deleted queue and its bindings.
     pub(crate) fn forget_queue(&mut self, name: &str) {
         let removed = self.queues.remove(name);
         self.forget_bytes(removed);
@@ -155,18 +155,18 @@ impl Declarations {
 
 pub(crate) fn too_many_declarations() -> Refusal {
     let text = alloc::format!(
-        "the exchanges, queues, bindings and consumers of this pod exceed {DECLARATION_BYTES} bytes in the sidecar; declare them durable"
+        "this pod's temporary exchanges, queues and bindings and its consumers exceed the sidecar's limit of {DECLARATION_BYTES} bytes; use durable exchanges and queues"
     );
     Refusal::new(ReplyCode::ResourceError, text)
 }
 
-/// Returns true if the broker may delete the queue without a request of this connection.
+/// Returns true if the queue can disappear without anyone explicitly deleting it.
 fn can_be_lost(declare: &queue::Declare<'_>) -> bool {
     let expires = || matches!(declare.arguments.get("x-expires"), Ok(Some(_)));
     !declare.passive && (!declare.durable || declare.exclusive || declare.auto_delete || expires())
 }
 
-/// Returns the request that created the binding.
+/// Returns the `queue.bind` that this request undoes.
 fn queue_binding<'a>(unbind: &queue::Unbind<'a>) -> ToServer<'a> {
     ToServer::QueueBind(queue::Bind {
         queue: unbind.queue,
@@ -177,7 +177,7 @@ fn queue_binding<'a>(unbind: &queue::Unbind<'a>) -> ToServer<'a> {
     })
 }
 
-/// Returns the request that created the binding.
+/// Returns the `exchange.bind` that this request undoes.
 fn exchange_binding<'a>(unbind: &exchange::Unbind<'a>) -> ToServer<'a> {
     ToServer::ExchangeBind(exchange::Bind {
         destination: unbind.destination,
@@ -199,7 +199,7 @@ pub(crate) fn decode(frame: &[u8]) -> Option<ToServer<'_>> {
     ToServer::decode(payload(frame)?).ok()
 }
 
-/// Returns the payload of a frame, which has seven bytes before it and one byte after it.
+/// Returns a frame's payload, without the 7-byte header and the frame-end byte.
 pub(crate) fn payload(frame: &[u8]) -> Option<&[u8]> {
     frame.get(7..frame.len().checked_sub(1)?)
 }

@@ -1,16 +1,16 @@
-//! Errors that end a channel or a connection.
+//! Errors that close a channel or a connection.
 
 use alloc::string::{String, ToString};
 
 use warren_amqp::frame::FrameError;
 use warren_amqp::{DecodeError, ReplyCode, TableError, channel, connection};
 
-/// A reply code with a text for the application or for the log.
+/// An AMQP error: a reply code, and a text to log or send to the application.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Refusal {
     pub(crate) code: ReplyCode,
     pub(crate) text: String,
-    /// Class and method that have caused the error, or zeros.
+    /// Class and method ID of the method that caused the error, or zeros.
     pub(crate) method_id: (u16, u16),
 }
 
@@ -23,13 +23,13 @@ impl Refusal {
         }
     }
 
-    /// Adds the method that has caused the error.
+    /// Sets the method that caused the error.
     pub(crate) fn caused_by(self, method_id: (u16, u16)) -> Self {
         Self { method_id, ..self }
     }
 
-    /// Returns the text for `connection.close` or `channel.close`, which starts with the name of the
-    /// code, as in RabbitMQ.
+    /// Returns the reply text for `connection.close` or `channel.close`, prefixed with the code's
+    /// name as in RabbitMQ.
     pub(crate) fn reply_text(&self) -> String {
         alloc::format!("{} - {}", self.code, self.text)
     }

@@ -1,17 +1,17 @@
-//! The AMQP state machine of the sidecar.
+//! The sidecar's AMQP state machine, which hides broker outages from applications.
 //!
 //! ```text
 //! application ──AMQP on loopback──▶ Connection ──AMQP over TLS──▶ broker
 //!                               keeps what the broker has not confirmed
 //! ```
 //!
-//! A [`Connection`] belongs to one connection of an application and outlives its connections to the
-//! broker. After a reconnect it opens the channels again, restores declarations, prefetch limits and
-//! consumers, and repeats all requests and publishes without an answer. The broker applies each
-//! publish once, because every channel has a publisher ID and numbers its publishes.
-//! The consumers also claim the messages that the application still holds, so that the broker does not deliver them again.
+//! A [`Connection`] represents one application connection and outlives its connections to the
+//! broker. After a reconnect it reopens the channels, restores declarations, prefetch limits and
+//! consumers, and replays all pending requests and publishes. The broker deduplicates replayed
+//! publishes using each channel's publisher ID and publish numbers. Consumers also resume the
+//! deliveries that the application still holds, so that the broker doesn't redeliver them.
 //!
-//! The crate does no IO, reads no clock and draws no random numbers.
+//! The crate is sans-IO: the caller supplies the bytes, the time and the random seed.
 //!
 //! # Modules
 //!
@@ -19,10 +19,10 @@
 //!
 //! | modules | contain |
 //! | --- | --- |
-//! | `connection` | the state of a connection and its inputs: the frames of either side, handshakes, publishes, requests, deliveries, settlements, and the frames after a reconnect |
-//! | `channel` | the state of a channel, with unanswered publishes and requests |
-//! | `claims`, `declarations`, `content`, `send_queue` | deliveries to claim after a reconnect; exchanges, queues and bindings that the broker can lose; messages that arrive in several frames; output for a socket |
-//! | `error` | the reasons for which the sidecar closes a channel or a connection |
+//! | `connection` | the state machine: frame dispatch, handshakes, publishes, requests, deliveries, settlements and reconnects |
+//! | `channel` | per-channel state, including pending publishes and requests |
+//! | `claims`, `declarations`, `content`, `send_queue` | deliveries to resume; exchanges, queues and bindings to redeclare; message reassembly; socket output buffers |
+//! | `error` | errors that close a channel or a connection |
 //! | [`limits`] | sizes and timeouts |
 
 #![no_std]

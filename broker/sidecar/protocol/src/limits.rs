@@ -1,68 +1,74 @@
-//! All limits of the sidecar. Times are in milliseconds.
+//! The sidecar's size limits and timeouts. Times are in milliseconds unless the name says
+//! otherwise.
 
 use warren_amqp::limits::FRAME_MAX_DEFAULT;
 
 pub use warren_amqp::limits::CHANNEL_MAX;
 
-/// Frame size for both sides in bytes.
+/// Maximum frame size on both sides, in bytes.
 pub const FRAME_MAX: u32 = FRAME_MAX_DEFAULT;
 
 /// Heartbeat interval that the sidecar proposes to applications, in seconds, as in RabbitMQ.
 pub const APPLICATION_HEARTBEAT_SECS: u16 = 60;
 
-/// Heartbeat interval to the broker, in seconds. The sidecar replaces a silent connection after three intervals at the earliest.
-/// That must be less than the 10 seconds for which a new leader waits for claims.
+/// Heartbeat interval on broker connections, in seconds. Replacing an unresponsive connection takes
+/// at least three intervals, which must be less than the 10 seconds that a new leader waits for
+/// consumers to resume.
 pub const BROKER_HEARTBEAT_SECS: u16 = 3;
 
-/// Time for which the sidecar keeps a silent connection while no broker answers a new one. It is twice the longest
+/// How long to keep an unresponsive connection if no broker answers a new one: twice the longest
 /// election timeout.
 pub const BROKER_SILENCE_MILLIS: u64 = 60_000;
 
-/// Time for an application from its connect to `connection.open`.
+/// How long an application has to send `connection.open` after connecting.
 pub const HANDSHAKE_MILLIS: u64 = 10_000;
 
-/// Time after which an application gets `connection.open-ok` although the broker has not accepted it yet.
-/// Client libraries limit the time of the handshake, pika to 15 seconds.
+/// How long to wait for the broker before sending the application `connection.open-ok` anyway.
+/// Client libraries time out the handshake (pika after 15 seconds).
 pub const OPEN_MILLIS: u64 = 2_000;
 
 /// Default for [`crate::Settings::accept_millis`].
 pub const ACCEPT_MILLIS: u64 = 60_000;
 
-/// Time after an outage in which other applications can declare the queues and exchanges that an
-/// application uses.
+/// How long to wait after an outage for other applications to redeclare the queues and exchanges
+/// that this one uses.
 pub const DECLARED_MILLIS: u64 = 15_000;
 
-/// Default for [`crate::Settings::message_bytes`], the default of the broker.
+/// Default for [`crate::Settings::message_bytes`], matching the broker's default.
 pub const MESSAGE_BYTES: u64 = 16 << 20;
 
-/// Unconfirmed publishes of a channel. The broker remembers the outcome of this number of publishes,
-/// so an application that has more of them waits.
+/// Maximum unconfirmed publishes per channel. The broker only remembers the outcome of this many
+/// for deduplication, so the application has to wait once it reaches the limit.
 pub const UNCONFIRMED_PUBLISHES: usize = 8_192;
 
-/// Deliveries of a connection that the sidecar can claim after a reconnect. The broker delivers further ones again.
+/// Maximum deliveries per connection that can be resumed after a reconnect. Any beyond that are
+/// redelivered.
 pub const CLAIMABLE_DELIVERIES: usize = 8_192;
 
-/// Time after a settlement at which the sidecar asks the broker for its commit.
+/// How long to batch settlements before sending `claim.sync`.
 pub const SYNC_MILLIS: u64 = 100;
 
-/// Settlements for whose commit the sidecar asks at once.
+/// Number of settlements that triggers an immediate `claim.sync`.
 pub(crate) const SYNC_SETTLEMENTS: usize = 1_024;
 
-/// Unsent output to one side. Above it, the sidecar stops reading from the other side.
+/// High-water mark for unsent output to one side. Above it, the sidecar stops reading from the
+/// other side.
 pub const OUTPUT_BYTES: usize = 64 << 10;
 
-/// Unsent output to an application that has to wait for confirms. It covers the deliveries that the broker
-/// sends before the confirms.
+/// Higher output limit for an application that is waiting for confirms. It leaves room for the
+/// deliveries that the broker sent ahead of those confirms.
 pub const HELD_OUTPUT_BYTES: usize = 8 << 20;
 
-/// Memory for exchanges, queues, bindings and consumers that a reconnect restores. All connections share it.
+/// Memory limit, shared by all connections, for the exchanges, queues, bindings and consumers to
+/// restore after a reconnect.
 pub const DECLARATION_BYTES: usize = 8 << 20;
 
-/// Time in which an application has to send more of an incomplete message, while others wait for its memory.
+/// How long an application may stall in the middle of a message while other connections are waiting
+/// for memory.
 pub(crate) const TURN_MILLIS: u64 = 10_000;
 
-/// Estimated memory of a consumer in bytes.
+/// Estimated memory usage of a consumer in bytes.
 pub(crate) const CONSUMER_BYTES: usize = 512;
 
-/// Estimated memory of a request or publish besides its frames, in bytes.
+/// Estimated overhead of a pending request or publish on top of its frames, in bytes.
 pub(crate) const ENTRY_BYTES: usize = 64;

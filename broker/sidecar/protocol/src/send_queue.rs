@@ -1,4 +1,4 @@
-//! Output that waits for a socket.
+//! A queue of bytes waiting to be written to a socket.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -7,36 +7,38 @@ use bytes::Bytes;
 
 use crate::limits::OUTPUT_BYTES;
 
-/// Frames for one side, in their order. Large messages are not copied, because a publish also stays in memory until the
-/// broker confirms it.
+/// Outgoing frames for one socket, in order. Large messages are shared rather than copied, because
+/// a publish is also kept in memory until the broker confirms it.
 #[derive(Debug, Default)]
 pub struct SendQueue {
-    /// Large messages, and the frames before them.
+    /// Large messages, and the frames queued before them.
     parts: VecDeque<Bytes>,
     parts_len: usize,
-    /// Frames behind `parts`.
+    /// Frames queued after `parts`.
     end: Vec<u8>,
-    /// Removed bytes of the first part, or of `end` if there is none. They stay in memory until the whole part is removed.
+    /// Bytes already consumed from the first part, or from `end` if there are no parts. They stay
+    /// in memory until the whole part has been consumed.
     removed: usize,
 }
 
 impl SendQueue {
-    /// Returns the number of bytes.
+    /// Returns the number of bytes left to send.
     pub fn len(&self) -> usize {
         self.used_memory() - self.removed
     }
 
-    /// Returns the memory of all bytes, including removed ones.
+    /// Returns the number of bytes held in memory, including those that were removed but not yet
+    /// freed.
     pub fn used_memory(&self) -> usize {
         self.parts_len + self.end.len()
     }
 
-    /// Returns true if all bytes were removed.
+    /// Returns true if there is nothing left to send.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Returns the first bytes, or none if the queue is empty.
+    /// Returns the next contiguous bytes to send, or an empty slice if the queue is empty.
     pub fn first(&self) -> &[u8] {
         let part = self.parts.front().map_or(&*self.end, |part| part);
         &part[self.removed..]
@@ -54,7 +56,8 @@ impl SendQueue {
         } else if self.removed == self.end.len() {
             self.clear();
         } else if self.removed >= OUTPUT_BYTES {
-            // For a side that is always slightly behind, the queue would never become empty.
+            // Compact the buffer, because it never drains completely if the reader is always
+            // slightly behind.
             self.end.drain(..self.removed);
             self.removed = 0;
         }
@@ -71,7 +74,7 @@ impl SendQueue {
         }
     }
 
-    /// Returns the buffer for further frames.
+    /// Returns the buffer to append new frames to.
     pub(crate) fn end(&mut self) -> &mut Vec<u8> {
         &mut self.end
     }
@@ -90,10 +93,10 @@ impl SendQueue {
     }
 }
 
-/// Size of a message that is not copied.
+/// Messages of at least this size are shared instead of copied.
 const SHARED_BYTES: usize = 16 << 10;
 
-/// Capacity that an empty queue keeps.
+/// Largest allocation that an empty queue holds on to.
 const KEPT_BYTES: usize = 4 << 10;
 
 #[cfg(test)]

@@ -1,13 +1,14 @@
-//! Builds an intact checkpoint from copies that are damaged in different sections.
+//! Rebuilds a checkpoint from copies that are corrupt in different sections.
 
 use super::{END_LEN, HEAD_LEN_MIN, MAGIC, SNAPSHOT_HEADER_LEN, chained, checksum_of, end};
 use crate::segment::{u32_at, u64_at};
 
-/// Takes each section of a checkpoint from a copy in which it matches its checksum. The sections are the head, and the header
-/// and the payload of each snapshot. Returns `None` if a section is damaged in all copies.
+/// Assembles a checkpoint by taking each section (the head, and each snapshot's header and payload)
+/// from a copy in which its checksum is valid. Returns `None` if some section is corrupt in every
+/// copy.
 pub(super) fn combine(copies: &[Vec<u8>]) -> Option<Vec<u8>> {
-    // After a crash, the copies can be two different checkpoints. The checksum of each header includes the one before it, so
-    // only sections of the same checkpoint fit a head.
+    // After a crash, the copies may hold two different checkpoints. They can't get mixed, because
+    // each header's checksum is chained to the previous one.
     copies
         .iter()
         .filter_map(|copy| intact_head(copy))
@@ -24,7 +25,7 @@ fn intact_head(copy: &[u8]) -> Option<&[u8]> {
     is_intact.then_some(head)
 }
 
-/// Returns the checkpoint that begins with `head`.
+/// Assembles the checkpoint that starts with `head` from the intact sections of `copies`.
 fn complete(head: &[u8], copies: &[Vec<u8>]) -> Option<Vec<u8>> {
     let file_len = usize::try_from(u64_at(head, 16)).ok()?;
     let mut combined = head.to_vec();

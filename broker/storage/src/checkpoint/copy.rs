@@ -1,8 +1,8 @@
-//! The second copy of the checkpoint.
+//! A redundant copy of the checkpoint, for single-node brokers.
 //!
-//! A node without others writes each checkpoint twice, because the log cannot be read without one. The
-//! copy follows the checkpoint, and segments are deleted only after both are durable. So the log can
-//! always start from either of them.
+//! The log can't be opened without its checkpoint, and a single node has no peer to fetch one from,
+//! so it writes each checkpoint twice. The copy is written second, and segments are deleted only
+//! once both files are durable, so recovery can always start from either.
 
 use std::io::{self, ErrorKind};
 
@@ -16,19 +16,20 @@ use crate::error::{LogError, OpenError};
 /// Name of the copy in the log directory.
 pub const COPY_NAME: &str = "checkpoint.copy";
 
-/// Number of bytes that are copied between two syncs.
+/// Bytes copied between syncs.
 const STEP: usize = 1 << 20;
 
-/// Reads the checkpoint. If one of both files is damaged or missing, replaces it by the other one. If both are
-/// damaged, replaces them by their intact sections.
+/// Reads the checkpoint, repairing it if necessary. If one of the two files is corrupt or missing,
+/// it is restored from the other. If both are corrupt, they are rebuilt from their intact sections.
 ///
 /// # Errors
-/// The same section is damaged in both files, another version wrote the checkpoint, or the disk fails.
+/// The same section is corrupt in both files, another version wrote the checkpoint, or a disk
+/// operation fails.
 pub(crate) fn read<D: Disk>(disk: &D) -> Result<RestoredCheckpoint, OpenError> {
     let copy = verify(disk, COPY_NAME);
     match checkpoint::read(disk) {
         Ok(restored) => {
-            // A crash between the two writes of a checkpoint leaves an intact copy of the previous one.
+            // The copy may be intact but stale, after a crash between the two writes.
             if !copy.is_ok_and(|copy| copy.number == restored.head.number) {
                 replace_copy(disk)?;
             }
@@ -43,7 +44,8 @@ pub(crate) fn read<D: Disk>(disk: &D) -> Result<RestoredCheckpoint, OpenError> {
                 return Err(error);
             };
             write_new(disk, &bytes).map_err(LogError::io("write", UNFINISHED_NAME))?;
-            // Both damaged files stay until the result is verified, because they are the only source of the snapshots.
+            // Verify the result before replacing the corrupt files: they are the only source of the
+            // snapshots.
             verify(disk, UNFINISHED_NAME)?;
             disk.rename(UNFINISHED_NAME, FILE_NAME)
                 .and_then(|()| disk.sync_dir())
@@ -55,7 +57,7 @@ pub(crate) fn read<D: Disk>(disk: &D) -> Result<RestoredCheckpoint, OpenError> {
     }
 }
 
-/// Returns a checkpoint from the intact parts of both files.
+/// Rebuilds the checkpoint from the intact sections of both files.
 fn combined<D: Disk>(disk: &D) -> Option<Vec<u8>> {
     let contents: Vec<Vec<u8>> = [FILE_NAME, COPY_NAME]
         .into_iter()
@@ -64,7 +66,8 @@ fn combined<D: Disk>(disk: &D) -> Option<Vec<u8>> {
     combine(&contents)
 }
 
-/// Returns all bytes of a file, with zeros for its bad sectors. `None`: the file is missing or unreadable.
+/// Reads a whole file, substituting zeros for bad sectors. Returns `None` if the file is missing or
+/// unreadable.
 fn read_damaged<D: Disk>(disk: &D, name: &str) -> Option<Vec<u8>> {
     let file = disk.open(name).ok()?;
     let len = disk.len(&file).ok()?;
@@ -95,12 +98,13 @@ pub(crate) fn verify<D: Disk>(disk: &D, name: &str) -> Result<Head, OpenError> {
     Ok(reader.head)
 }
 
-/// Replaces the second copy by the checkpoint. Without space for it, the log has none until the next checkpoint.
+/// Refreshes the redundant copy from the checkpoint. If the disk is full, the log goes without a
+/// copy until the next checkpoint.
 fn replace_copy<D: Disk>(disk: &D) -> Result<(), LogError> {
     match replace(disk, FILE_NAME, COPY_NAME) {
         Err(LogError::Io { source, .. }) if is_no_space(&source) => {
             for name in [UNFINISHED_NAME, COPY_NAME] {
-                // A remaining file does not prevent the next start.
+                // Best effort: a leftover file does not prevent the next start.
                 let _ = disk.remove(name);
             }
             Ok(())
@@ -109,7 +113,7 @@ fn replace_copy<D: Disk>(disk: &D) -> Result<(), LogError> {
     }
 }
 
-/// Replaces the file `to` by a copy of `from`.
+/// Atomically replaces the file `to` with a copy of `from`.
 fn replace<D: Disk>(disk: &D, from: &str, to: &str) -> Result<(), LogError> {
     copy(disk, from)
         .and_then(|()| disk.rename(UNFINISHED_NAME, to))

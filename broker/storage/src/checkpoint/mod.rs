@@ -1,8 +1,9 @@
-//! The checkpoint, which allows the log to delete older segments, and its file format.
+//! Checkpoints and their file format. A checkpoint stores a snapshot of every shard, which allows
+//! the log to delete older segments.
 //!
-//! The log writes a new checkpoint as `checkpoint.new`, syncs it, renames it to `checkpoint` and
-//! syncs the directory. So the file `checkpoint` was always synced completely. If it is damaged and has
-//! no second copy, opening the log fails. All integers are little-endian.
+//! A checkpoint is written to `checkpoint.new`, synced, and renamed to `checkpoint`, and then the
+//! directory is synced. A crash therefore never leaves `checkpoint` partly written. If it is
+//! corrupt and there is no redundant copy, the log fails to open. All integers are little-endian.
 //!
 //! ```text
 //! head, 96 bytes, 12 for each retained segment and 16 for each of the terms
@@ -39,7 +40,7 @@
 //!     12  crc             u32      crc32c of the crc of the head or header before, then of the 12 bytes before
 //! ```
 //!
-//! Every checksum includes the previous one, which detects a mixture of two checkpoints.
+//! The checksums are chained, so a file that mixes sections of two checkpoints is detected.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -74,14 +75,14 @@ pub struct Snapshot {
     pub shard: u16,
     /// The shard's last record in the snapshot.
     pub last: RecordId,
-    /// The serialized state, which this package does not interpret.
+    /// The serialized state, opaque to this crate.
     pub payload: Bytes,
 }
 
 /// Content of a new checkpoint, for [`Retention::checkpoint`](crate::Retention::checkpoint).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckpointPlan {
-    /// Position at which the next start begins to read records. It must come from
+    /// Where the next recovery starts replaying records. Must come from
     /// [`Batch::end`](crate::Batch::end) or [`Log::end`](crate::Log::end).
     pub replay_from: LogEnd,
     /// Snapshots of all shards, taken at `replay_from` or later.
@@ -96,7 +97,7 @@ pub struct CheckpointPlan {
 pub struct Checkpoint {
     /// Number of the checkpoint, counted from 1.
     pub number: u64,
-    /// Position at which opening the log begins to read records.
+    /// Where recovery starts replaying records.
     pub replay_from: LogEnd,
     /// Length of the checkpoint's file, in bytes.
     pub len: u64,
@@ -120,7 +121,7 @@ pub struct Retained {
     pub segment: u32,
     /// Length of the file, in bytes.
     pub len: u32,
-    /// Number of live bytes in it, from the plan.
+    /// Live bytes in the segment, as given in [`CheckpointPlan::live`].
     pub live: u64,
 }
 
@@ -139,8 +140,8 @@ const RECORD_ID_LEN: usize = 16;
 const SNAPSHOT_HEADER_LEN: usize = 40;
 const END_LEN: usize = 16;
 
-/// Number of bytes written between two syncs. A sync of the log then waits for 1 MiB at most, and
-/// not for a whole checkpoint.
+/// Bytes written between syncs, so that a concurrent log sync waits behind at most 1 MiB rather
+/// than a whole checkpoint.
 const STEP: usize = 1 << 20;
 
 /// Head of a checkpoint file.
@@ -152,14 +153,15 @@ pub(crate) struct Head {
     /// The last record before `replay_from`.
     pub(crate) previous: RecordId,
     pub(crate) replay_epoch: u64,
-    /// The first segment that remains for followers. Older ones than the replay position may be
-    /// absent. `None`: there were no followers.
+    /// The first segment kept for lagging followers, or `None` if there were no followers. Recovery
+    /// tolerates the absence of segments that are kept only for followers.
     pub(crate) kept_from: Option<u32>,
     /// Epochs of the older segments with live records, by sequence number.
     pub(crate) retained: BTreeMap<u32, u64>,
-    /// Number of further segments with live records, without which the log was opened.
+    /// Number of segments with live records that were lost, and so are not listed in `retained`.
     pub(crate) lost_segments: u32,
-    /// The [terms](crate::segment::Segment::terms) of the remaining records before `replay_from`, by the places at which they begin.
+    /// The [terms](crate::segment::Segment::terms) of the kept records before `replay_from`, keyed
+    /// by where each term starts in each segment.
     pub(crate) terms: BTreeMap<LogPoint, u64>,
 }
 
@@ -171,7 +173,7 @@ impl Head {
             + self.terms.len() * TERM_LEN
     }
 
-    /// Returns whether a segment remains after this checkpoint.
+    /// Returns whether this checkpoint keeps segment `seq`.
     pub(crate) fn keeps(&self, seq: u32) -> bool {
         let first = self.kept_from.unwrap_or(self.replay_from.segment);
         seq >= first || self.retained.contains_key(&seq)
@@ -226,8 +228,8 @@ impl Head {
         bytes
     }
 
-    /// Returns whether the checkpoint retains only segments before its replay position, and the
-    /// position is between two records.
+    /// Returns whether the replay position is aligned, and no retained segment, term or `kept_from`
+    /// lies beyond it.
     fn is_valid(&self) -> bool {
         let LogPoint { segment, offset } = self.replay_from;
         if offset < SEGMENT_HEADER_LEN || !offset.is_multiple_of(8) {
@@ -243,7 +245,8 @@ impl Head {
     }
 }
 
-/// Writes a checkpoint to `file` and syncs it. The file must have `head.file_len(snapshots)` bytes.
+/// Writes a checkpoint to `file` and syncs it. The file must be `head.file_len(snapshots)` bytes
+/// long.
 pub(crate) fn write<D: Disk>(
     disk: &D,
     file: &D::File,
@@ -363,7 +366,7 @@ mod tests {
         }
     }
 
-    /// An independent program created the expected bytes from the description of the format.
+    /// The expected bytes were generated by an independent program from the format description.
     #[test]
     fn checkpoint_has_the_documented_format() {
         let expected = [

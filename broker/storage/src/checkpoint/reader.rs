@@ -14,7 +14,8 @@ use crate::disk::{Files, is_bad_sector};
 use crate::error::{LogError, OpenError};
 use crate::segment::{LogPoint, record_id_at, u32_at, u64_at, u128_at};
 
-/// Maximum index of the last record before the replay position. No log reaches it.
+/// Sanity limit for the index of the last record before the replay position. No real log gets this
+/// far.
 const INDEX_MAX: u64 = u64::MAX / 2;
 
 /// A checkpoint that was read from disk.
@@ -71,7 +72,7 @@ impl<'a, F: Files> CheckpointReader<'a, F> {
         Self::open_file(files, FILE_NAME)
     }
 
-    /// Opens a checkpoint with another name.
+    /// Like [`open`](Self::open), but reads the checkpoint from the file `name`.
     pub(crate) fn open_file(files: &'a F, name: &str) -> Result<Self, OpenError> {
         let file = files.open(name).map_err(LogError::io("open", FILE_NAME))?;
         let len = files.len(&file).map_err(LogError::io("read", FILE_NAME))?;
@@ -102,7 +103,7 @@ impl<'a, F: Files> CheckpointReader<'a, F> {
         if self.source.rest() <= END_LEN as u64 {
             let marker = self.source.take(END_LEN as u64)?;
             if marker != end(self.count, self.crc).as_slice() {
-                return Err(corrupt(at, "it does not end with a valid end marker"));
+                return Err(corrupt(at, "the end marker is missing or invalid"));
             }
             return Ok(None);
         }
@@ -170,22 +171,25 @@ fn read_head<F: Files>(source: &mut FileSource<'_, F>) -> Result<(Head, u32), Op
     if bytes[..8] != MAGIC {
         return Err(corrupt(
             0,
-            "it does not start with the checkpoint's magic number",
+            "the file does not start with the checkpoint magic number",
         ));
     }
     let head_len = u64::from(u32_at(&bytes, 12));
     let Some(rest) = head_len.checked_sub(HEAD_LEN_MIN as u64) else {
-        return Err(corrupt(12, "its head is too short"));
+        return Err(corrupt(12, "the checkpoint header is too short"));
     };
     bytes.extend_from_slice(&source.take(rest)?);
     let (body, crc) = bytes.split_at(bytes.len() - 4);
     if crc32c::crc32c(body).to_le_bytes() != crc {
-        return Err(corrupt(0, "its head does not match its checksum"));
+        return Err(corrupt(
+            0,
+            "the checkpoint header does not match its checksum",
+        ));
     }
     let version = u32_at(body, 8);
     if version != VERSION {
         let reason = format!(
-            "it was written in format version {version}, but this binary supports version {VERSION}"
+            "the file uses format version {version}, but this binary supports version {VERSION}"
         );
         return Err(OpenError::Version {
             file: FILE_NAME.to_owned(),
@@ -195,14 +199,14 @@ fn read_head<F: Files>(source: &mut FileSource<'_, F>) -> Result<(Head, u32), Op
     let file_len = u64_at(body, 16);
     if file_len != source.len {
         let reason = format!(
-            "it is {} bytes long, but its head contains the length {file_len}",
+            "the file is {} bytes long, but its header says {file_len}",
             source.len
         );
         return Err(corrupt(source.len.min(file_len), &reason));
     }
     match decode_head(body) {
         Some(head) => Ok((head, checksum_of(&bytes))),
-        None => Err(corrupt(0, "its head contains invalid values")),
+        None => Err(corrupt(0, "the checkpoint header contains invalid values")),
     }
 }
 
@@ -270,7 +274,7 @@ impl<F: Files> FileSource<'_, F> {
 
     fn take(&mut self, count: u64) -> Result<Bytes, OpenError> {
         if count > self.rest() {
-            return Err(corrupt(self.len, "it is truncated"));
+            return Err(corrupt(self.len, "the file is truncated"));
         }
         let mut bytes = BytesMut::zeroed(count as usize);
         self.files
@@ -280,10 +284,11 @@ impl<F: Files> FileSource<'_, F> {
         Ok(bytes.freeze())
     }
 
-    /// A sector that the disk cannot read is damage, which the second copy or another node can repair.
+    /// Reports a bad sector as corruption, so that it gets repaired from the redundant copy or
+    /// another node.
     fn read_error(&self, error: io::Error) -> OpenError {
         if is_bad_sector(&error) {
-            return corrupt(self.offset, "the disk cannot read it");
+            return corrupt(self.offset, "the disk reported a read error (bad sector)");
         }
         LogError::io("read", FILE_NAME)(error).into()
     }

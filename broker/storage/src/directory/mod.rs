@@ -30,40 +30,42 @@ pub(crate) struct Directory<D: Disk> {
     pub(crate) disk: D,
     /// See [`Options::lost_parts`].
     pub(crate) lost_parts: Vec<DamagedPart>,
-    /// True if each checkpoint has a [second copy](crate::checkpoint::copy).
+    /// Whether to write a [redundant copy](crate::checkpoint::copy) of each checkpoint.
     pub(crate) has_checkpoint_copy: bool,
     /// Open segments by sequence number. The log writes to the last one.
     segments: RwLock<BTreeMap<u32, Arc<Segment<D::File>>>>,
-    /// The segments that recovery has found, in ascending order.
+    /// The segments that existed when recovery finished, in ascending order.
     opened_segments: Vec<u32>,
     spares: Mutex<Spares>,
-    /// Locked while a spare file is filled.
+    /// Held while a spare file is being prepared.
     filling: Mutex<()>,
     /// Length of a spare file, in bytes.
     spare_len: u32,
     /// Minimum free space on the volume after a new file is created, in bytes.
     reserve: u64,
-    /// Further free space in bytes, for one segment.
+    /// Additional free space reserved for one segment, in bytes. 0 if disabled or currently
+    /// released.
     spare_segment: AtomicU64,
-    /// Locked while a checkpoint is written, because only one can be written at a time.
+    /// Held while a checkpoint is written, and by anything that must not race with segment
+    /// deletion.
     checkpoints: Mutex<Checkpoints>,
     /// Number of the first segment that the next checkpoint keeps for followers.
     kept_from: Mutex<Option<u32>>,
     /// Length of the last checkpoint's file, in bytes.
     checkpoint_len: AtomicU64,
     ends: Mutex<Ends>,
-    /// Set when the log closes. It stops the filling of a spare file.
+    /// Set when the log closes, to cancel the zero-filling of a spare file.
     closing: AtomicBool,
 }
 
-/// The ends of the log for other threads.
+/// The log's write and sync progress, published for other threads.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Ends {
-    /// The end of the written records. Copies may contain them before they are synced.
+    /// End of the written records. These may be replicated before they are synced.
     pub(crate) written: LogEnd,
     /// The last synced record.
     pub(crate) synced: RecordId,
-    /// The last point from which a checkpoint may replay.
+    /// The latest replay position that a checkpoint may use.
     pub(crate) replay: LogPoint,
 }
 
@@ -76,12 +78,13 @@ pub(crate) struct Checkpoints {
 }
 
 impl<D: Disk> Directory<D> {
-    /// Lists the directory, deletes unfinished files and keeps some spare files. Also
-    /// returns the names of all files that it found.
+    /// Opens the directory, deleting unfinished files and surplus spare files. Also returns the
+    /// names of all files found.
     pub(crate) fn open(disk: D, options: &Options) -> Result<(Self, Vec<String>), LogError> {
-        let mut names = disk
-            .list()
-            .map_err(LogError::io("list the files of", "the log directory"))?;
+        let mut names = disk.list().map_err(LogError::io(
+            "list the files of",
+            "the message log directory",
+        ))?;
         names.sort_unstable();
         let spares = Spares::find(&disk, &names, options.segment_len)?;
         let directory = Self {
@@ -126,12 +129,13 @@ impl<D: Disk> Directory<D> {
             .collect()
     }
 
-    /// Notes the segments with which the log opens.
+    /// Records which segments exist at the end of recovery, for `has_opened_without`.
     pub(crate) fn note_opened_segments(&mut self) {
         self.opened_segments = self.segments().iter().map(|segment| segment.seq).collect();
     }
 
-    /// Returns whether the log has opened without this segment, but with a later one.
+    /// Returns whether segment `seq` was already missing when the log was opened, although a later
+    /// one existed.
     pub(crate) fn has_opened_without(&self, seq: u32) -> bool {
         let has_later = self.opened_segments.last().is_some_and(|last| *last > seq);
         has_later && !self.opened_segments.contains(&seq)
@@ -168,22 +172,22 @@ impl<D: Disk> Directory<D> {
         checkpoints.last = Some(checkpoint);
     }
 
-    /// Makes a new, changed or removed name durable.
+    /// Syncs the directory to make the creation, rename or removal of `name` durable.
     pub(crate) fn sync_name(&self, name: &str) -> Result<(), LogError> {
         self.disk
             .sync_dir()
             .map_err(LogError::io("sync the directory of", name))
     }
 
-    /// Removes a file. The caller may have to make this durable.
+    /// Removes a file without syncing the directory.
     pub(crate) fn remove(&self, name: &str) -> Result<(), LogError> {
         self.disk
             .remove(name)
             .map_err(LogError::io("remove the file", name))
     }
 
-    /// Deletes the unfinished file and returns the error for `source`. If the deletion fails too,
-    /// the next start deletes the file.
+    /// Cleans up after a failed file creation, and converts `source` to a [`LogError`]. If the
+    /// unfinished file can't be deleted now, the next start deletes it.
     pub(crate) fn creation_error(
         &self,
         unfinished: &str,

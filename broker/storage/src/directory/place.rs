@@ -1,4 +1,4 @@
-//! Finds records by their ids.
+//! Locates records by term and index.
 
 use std::sync::Arc;
 
@@ -9,14 +9,15 @@ use crate::disk::Disk;
 use crate::error::{LogError, OpenError};
 use crate::segment::{Kind, LogEnd, LogPoint, SEGMENT_HEADER_LEN, Segment, SegmentReader};
 
-/// The place of a record.
+/// Where a record is stored.
 pub(crate) struct Place<F> {
     pub(crate) id: RecordId,
     pub(crate) segment: Arc<Segment<F>>,
     /// Start and end of the record in the segment.
     pub(crate) start: u32,
     pub(crate) end: u32,
-    /// `None`: the record is damaged, or it is in a deleted segment and the place is the start of the next one.
+    /// `None` if the record is corrupt, or if it precedes `segment` and this place marks the
+    /// segment's start.
     pub(crate) kind: Option<Kind>,
     /// The record before this one.
     pub(crate) previous: RecordId,
@@ -34,7 +35,7 @@ impl<F> Place<F> {
         }
     }
 
-    /// Returns the location behind the record.
+    /// Returns the location just after the record.
     pub(crate) fn point(&self) -> LogPoint {
         LogPoint {
             segment: self.segment.seq,
@@ -44,7 +45,8 @@ impl<F> Place<F> {
 }
 
 impl<D: Disk> Directory<D> {
-    /// Returns the segments that followers can copy: the last ones without a gap, oldest first.
+    /// Returns the newest gap-free run of segments, oldest first. Followers can catch up from
+    /// these.
     pub(crate) fn continuous_segments(&self) -> Vec<Arc<Segment<D::File>>> {
         let mut segments = self.segments();
         let gap = segments
@@ -56,8 +58,8 @@ impl<D: Disk> Directory<D> {
         segments
     }
 
-    /// Returns the terms of the records in the continuous segments, up to record `last`. Reads only
-    /// segments with several terms.
+    /// Returns the terms of the records in the newest gap-free run of segments, up to `last`. Only
+    /// segments in which the term changes are read.
     pub(crate) fn terms_until(&self, last: RecordId) -> Result<LogTerms, LogError> {
         let mut segments = self.continuous_segments();
         segments.retain(|segment| segment.previous.index <= last.index);
@@ -71,12 +73,13 @@ impl<D: Disk> Directory<D> {
                     terms.extend(place.id);
                     place.id.index >= end.index
                 })?;
-                // It can be a seal.
+                // The search stops at a seal without passing it to the callback.
                 terms.extend(place.id);
             } else {
                 terms.extend(end);
             }
-            // A damaged record before the checkpoint hides where the next term begins. It must not prevent the start.
+            // A corrupt record before the checkpoint hides where the next term starts. Forget the
+            // earlier terms rather than fail to start.
             if terms.end() != end {
                 terms = LogTerms::new(end);
             }
@@ -84,8 +87,8 @@ impl<D: Disk> Directory<D> {
         Ok(terms)
     }
 
-    /// Finds a record in the continuous segments. For the last record before them, returns the
-    /// start of the first one.
+    /// Finds `record` in the newest gap-free run of segments. If it is the record just before that
+    /// run, returns the start of the first segment.
     pub(crate) fn find(&self, record: RecordId) -> Result<Option<Place<D::File>>, LogError> {
         let segments = self.continuous_segments();
         let containing = segments
@@ -126,8 +129,9 @@ impl<D: Disk> Directory<D> {
         self.search(segment, behind_all)
     }
 
-    /// Returns the first record that is not before `record`, or the last one of the segment. Continues behind damaged
-    /// records, because a log that has lost some must still send the later ones to its followers.
+    /// Returns the first record whose index is at least that of `record`, or else the segment's
+    /// last record. Skips corrupt records, because a log that has lost some must still replicate
+    /// the later ones.
     fn search(
         &self,
         segment: &Arc<Segment<D::File>>,
@@ -144,7 +148,8 @@ impl<D: Disk> Directory<D> {
             let mut segment_reader = SegmentReader::new(&self.disk, segment);
             let (end, id) = match readable(segment_reader.next_header(place.end + 8))? {
                 Some((offset, next)) => {
-                    // The term of a damaged record is unknown. Callers have compared `record` with the terms of the log.
+                    // A corrupt record's term is unknown. We can assume that of `record`, which
+                    // callers have checked against the log's terms.
                     let id = RecordId {
                         term: record.term.min(next.id.term),
                         index: next.id.index.saturating_sub(1),
@@ -167,7 +172,8 @@ impl<D: Disk> Directory<D> {
         }
     }
 
-    /// Returns the first record from `place` on for which `is_found` returns true, or the last one before an unreadable one.
+    /// Scans forward from `place` until `is_found` returns true. Stops early at a seal or at the
+    /// last readable record.
     fn last_until(
         &self,
         mut place: Place<D::File>,
@@ -191,8 +197,8 @@ impl<D: Disk> Directory<D> {
         Ok(place)
     }
 
-    /// If the record is a seal, returns the end of the log before it and before all seals that
-    /// precede it directly.
+    /// If `place` is a seal, returns the end of the log before it and before any seals that
+    /// directly precede it.
     pub(crate) fn before_seal(&self, place: &Place<D::File>) -> Result<Option<LogEnd>, LogError> {
         let mut before = None;
         let mut earlier;
@@ -221,7 +227,7 @@ fn readable<T>(header: Result<Option<T>, OpenError>) -> Result<Option<T>, LogErr
     match header {
         Ok(header) => Ok(header),
         Err(OpenError::Disk(error)) => Err(error),
-        // This binary has not written such a record.
+        // Treat a record of an unknown kind as unreadable.
         Err(_) => Ok(None),
     }
 }

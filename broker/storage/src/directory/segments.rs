@@ -1,4 +1,4 @@
-//! Creates, shortens and deletes the files of segments.
+//! Creates, truncates and deletes segment files.
 
 use std::io::{self};
 use std::sync::{Arc, PoisonError};
@@ -9,13 +9,13 @@ use crate::disk::{Disk, write_synced};
 use crate::error::LogError;
 use crate::segment::{Segment, SegmentHeader, file_name};
 
-/// Number of bytes that are copied between two syncs.
+/// Bytes copied between syncs.
 const STEP: usize = 1 << 20;
 
 impl<D: Disk> Directory<D> {
-    /// Creates a durable, empty segment from a spare file or a new file. The file gets its `wal`
-    /// name last, so that every `wal` file has a complete header. If there is no space, the directory
-    /// does not change.
+    /// Durably creates an empty segment from a spare or new file. The file is renamed to `wal-*`
+    /// last, so every segment file has a complete header. If the disk is full, no segment is
+    /// created.
     pub(crate) fn create_segment(
         &self,
         header: &SegmentHeader,
@@ -38,8 +38,8 @@ impl<D: Disk> Directory<D> {
         Ok(self.insert(segment))
     }
 
-    /// Deletes the segments for which `needed` returns false, and returns their number. Segments
-    /// without readers become spare files, up to a limit.
+    /// Deletes the segments for which `needed` returns false, and returns how many there were.
+    /// Files that no reader has open are recycled as spares, up to a limit.
     pub(crate) fn delete_segments(&self, needed: impl Fn(u32) -> bool) -> Result<u32, LogError> {
         let deleted: Vec<_> = {
             let mut segments = self
@@ -55,19 +55,20 @@ impl<D: Disk> Directory<D> {
         for segment in deleted {
             self.recycle_or_delete(segment)?;
         }
-        // The directory needs no sync. If a crash restores the name of a deleted segment, the next
-        // start ignores that file, because the checkpoint does not list it.
+        // No directory sync is needed. If a crash brings back a deleted segment, recovery ignores
+        // it because the checkpoint doesn't list it.
         Ok(count)
     }
 
-    /// Deletes all segments after `seq`, the last one first. Their files do not become spare files:
-    /// the leader may have a segment with the same number and epoch, in which their records are
-    /// valid.
+    /// Deletes all segments after `seq`, newest first. The files are not recycled: the leader may
+    /// have a segment with the same number and epoch, in which the old records would pass their
+    /// checksums.
     pub(crate) fn delete_segments_after(&self, seq: u32) -> Result<(), LogError> {
         let segments = self.segments();
         for segment in segments.iter().rev().take_while(|last| last.seq > seq) {
             let name = file_name(segment.seq);
-            // Each removal is durable before the next one, because recovery treats a gap between segments as damage.
+            // Make each removal durable before the next, because recovery treats a gap between
+            // segments as corruption.
             self.remove(&name)?;
             self.sync_name(&name)?;
             self.segments
@@ -78,8 +79,8 @@ impl<D: Disk> Directory<D> {
         Ok(())
     }
 
-    /// Replaces a segment's file by a copy of its first `end` bytes. The rest of the copy has
-    /// zeros. If there is no space, the directory does not change.
+    /// Truncates a segment by replacing its file with a copy that is zeroed from `end` on. If the
+    /// disk is full, the segment is left unchanged.
     pub(crate) fn shorten_segment(
         &self,
         segment: &Segment<D::File>,
@@ -95,7 +96,7 @@ impl<D: Disk> Directory<D> {
                 Ok(file)
             })
             .map_err(|source| {
-                self.creation_error(&unfinished, "shorten the segment", &name, source)
+                self.creation_error(&unfinished, "truncate the segment", &name, source)
             })?;
         self.sync_name(&name)?;
         Ok(self.insert(segment.shortened(file, end)))

@@ -1,4 +1,4 @@
-//! Spare files, which become the next segments, and the free space that new files have to leave.
+//! Preallocates spare files for future segments, and enforces the free-space reserve.
 
 use std::io::{self, IoSlice};
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,11 +11,11 @@ use crate::disk::{Disk, Space, is_no_space};
 use crate::error::LogError;
 use crate::segment::{Segment, file_name};
 
-/// Prepared files without data, for the next segments.
+/// Preallocated or recycled files, ready to become segments.
 #[derive(Default)]
 pub(super) struct Spares {
     ready: Vec<Spare>,
-    /// Number in the next new file's name.
+    /// Counter for unique file names.
     next: u64,
 }
 
@@ -27,7 +27,7 @@ struct Spare {
     filled: u32,
 }
 
-/// A file that has no `wal` name yet.
+/// A file that is about to become a segment, still under its temporary name.
 pub(super) struct UnfinishedFile<F> {
     pub(super) name: String,
     pub(super) file: F,
@@ -35,38 +35,40 @@ pub(super) struct UnfinishedFile<F> {
     pub(super) filled: u32,
 }
 
-/// Preparation of a spare file.
+/// How to prepare a spare file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Preparation {
-    /// Fills the file with zeros, so that later syncs take less time.
+    /// Zero-fill the file, which makes later syncs faster.
     Fill,
-    /// Only reserves the space. While the log grows quickly, zeros would take half of the disk's throughput.
+    /// Only allocate the space. Used while the log grows quickly, when zero-filling would consume
+    /// half of the disk's throughput.
     Reserve,
 }
 
-/// Maximum number of spare files. The log deletes further ones to free their space.
+/// Maximum number of spare files. Surplus files are deleted to free space.
 const SPARES_MAX: usize = 2;
 
-/// Length of the largest file that the log thread fills with zeros.
+/// Largest file that the log thread zero-fills inline when no spare is ready.
 const ZEROED_MAX: u32 = 1 << 20;
 
-/// Number of bytes that are filled with zeros between two syncs. A sync of the log may have to wait for them.
+/// Bytes to zero-fill between syncs. A concurrent log sync may have to wait behind this much.
 pub(crate) const FILL_STEP: u32 = 128 << 10;
 
-/// Pause after each step of a spare file, as a multiple of the step's duration. Without pauses, syncs of the log took
-/// eight times as long while a spare file was filled.
+/// Pause after each zero-fill step, as a multiple of the step's duration. Without pauses, log syncs
+/// took eight times as long while a spare file was being filled.
 const FILL_PAUSE: u32 = 3;
 
-/// Longest such pause. A step can include a stall of the disk, and closing the log waits for the end of the pause.
+/// Upper limit for the pause between zero-fill steps. A disk stall can make a step arbitrarily
+/// long, and closing the log waits for the pause to end.
 const FILL_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Number of zeros in one write call. The page cache stores the data of one call as one folio, and
-/// later writes and syncs take longer in a larger folio. A single record's write took 10 µs with 1
-/// MiB and takes 5 µs with 64 KiB.
+/// The zeros for one write call. The page cache stores each call's data as one folio, and larger
+/// folios slow down later writes and syncs: writing a single record took 10 µs with 1 MiB, and 5 µs
+/// with 64 KiB.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 impl<D: Disk> Directory<D> {
-    /// Space on the volume. Spare files are included.
+    /// Returns the space on the volume, counting spare files as available.
     pub(crate) fn space(&self) -> io::Result<Space> {
         let spares = self
             .spares()
@@ -81,7 +83,7 @@ impl<D: Disk> Directory<D> {
         })
     }
 
-    /// Returns an unfinished file for a segment: a spare file or a new one.
+    /// Returns a file for a new segment, preferring a spare.
     pub(super) fn unfinished_file(&self, len: u32) -> Result<UnfinishedFile<D::File>, LogError> {
         if let Some(spare) = self.take_spare(len) {
             return self.open_spare(spare);
@@ -110,8 +112,8 @@ impl<D: Disk> Directory<D> {
         })
     }
 
-    /// Creates a file for a segment while the log waits. Only short files are zero-filled, because
-    /// that makes their syncs faster and takes little time.
+    /// Creates a segment file while the log thread waits. Zero-filling speeds up later syncs, but
+    /// is only quick enough for small files.
     fn new_file(&self, len: u32) -> Result<UnfinishedFile<D::File>, LogError> {
         let name = self.unfinished_name();
         while !self.leaves_reserve(len) {
@@ -138,9 +140,9 @@ impl<D: Disk> Directory<D> {
         Ok((file, len))
     }
 
-    /// Returns whether a new file of `len` bytes leaves space for the next checkpoint. Without a
-    /// checkpoint the log could not delete any segments. The next checkpoint may be twice as large
-    /// as the last one.
+    /// Returns whether a new file of `len` bytes would leave enough space for the next checkpoint,
+    /// without which the log could never delete a segment. Allows for a checkpoint twice the size
+    /// of the last one.
     fn leaves_reserve(&self, len: u32) -> bool {
         let next_checkpoint = 2 * self.checkpoint_len.load(Relaxed);
         let needed = self
@@ -150,12 +152,12 @@ impl<D: Disk> Directory<D> {
             .saturating_add(len.into());
         match self.disk.space() {
             Ok(space) => space.available >= needed,
-            // Only the attempt can show whether there is enough space.
+            // Free space is unknown, so just try.
             Err(_) => true,
         }
     }
 
-    /// Permits or forbids the use of the space for one more segment.
+    /// Releases the space reserved for one extra segment, or reserves it again.
     pub(crate) fn use_spare_segment(&self, is_permitted: bool) {
         let bytes = if is_permitted { 0 } else { self.spare_len };
         self.spare_segment.store(u64::from(bytes), Relaxed);
@@ -169,8 +171,8 @@ impl<D: Disk> Directory<D> {
         self.disk.remove(&spare.name).is_ok()
     }
 
-    /// Creates a spare file if there is none. `pause` is called while the file is filled, and should wait for the given
-    /// time.
+    /// Creates a spare file unless one is ready. `pause` is called between zero-fill steps, and
+    /// should sleep for the given duration.
     pub(crate) fn prepare_spare(
         &self,
         preparation: Preparation,
@@ -213,7 +215,8 @@ impl<D: Disk> Directory<D> {
         self.closing.store(true, Relaxed);
     }
 
-    /// Creates a file with the attributes of `spare`.
+    /// Creates the file `name` with the length of `spare`, and zero-fills its first `spare.filled`
+    /// bytes.
     fn create_filled(&self, name: &str, spare: &Spare, pause: impl Fn(Duration)) -> io::Result<()> {
         let file = self.disk.create(name, u64::from(spare.len))?;
         for offset in (0..spare.filled).step_by(FILL_STEP as usize) {
@@ -244,12 +247,12 @@ impl<D: Disk> Directory<D> {
         Ok(())
     }
 
-    /// Returns a new name for a file that the next start deletes.
+    /// Returns a unique temporary file name. Files with such names are deleted on the next start.
     pub(crate) fn unfinished_name(&self) -> String {
         format!("new-{}", self.spares().next_number())
     }
 
-    /// Creates a file that may take the space of spare files and the reserve for checkpoints.
+    /// Creates a file, dipping into the checkpoint reserve and deleting spare files if necessary.
     pub(crate) fn create_with_reserve(&self, name: &str, len: u64) -> io::Result<D::File> {
         loop {
             match self.disk.create(name, len) {
@@ -262,14 +265,16 @@ impl<D: Disk> Directory<D> {
     pub(super) fn recycle_or_delete(&self, segment: Arc<Segment<D::File>>) -> Result<(), LogError> {
         let name = file_name(segment.seq);
         let len = segment.len;
-        // A reader that still has the segment open must not read the data of the file's next use.
+        // Don't recycle a file that a reader still has open, or it would see the next segment's
+        // data.
         let has_readers = Arc::into_inner(segment).is_none();
         let has_enough_spares = self.spares().ready.len() >= SPARES_MAX;
         if has_readers {
             return self.remove(&name);
         }
         if has_enough_spares || len != self.spare_len {
-            // An inspection would take a shortened segment for a damaged one.
+            // `discard` shrinks the file in steps. Rename it first, so that a concurrent inspection
+            // doesn't report a truncated segment.
             let unfinished = self.unfinished_name();
             return self
                 .disk
@@ -306,8 +311,8 @@ fn no_space_error() -> io::Error {
 }
 
 impl Spares {
-    /// Keeps up to [`SPARES_MAX`] spare files of `len` bytes among the files with these `names`. Deletes the other spare files,
-    /// and all unfinished files.
+    /// Adopts up to [`SPARES_MAX`] spare files of `len` bytes from `names`. Deletes all other spare
+    /// files and all unfinished files.
     pub(super) fn find(disk: &impl Disk, names: &[String], len: u32) -> Result<Self, LogError> {
         let mut spares = Self::default();
         for name in names {
@@ -337,7 +342,7 @@ impl Spares {
     }
 }
 
-/// Named `spare-<number>-<len>`, with the length in bytes and both numbers in decimal.
+/// Spare files are named `spare-<number>-<len>`, both in decimal, with the length in bytes.
 impl Spare {
     fn name(number: u64, len: u32) -> String {
         format!("spare-{number}-{len}")

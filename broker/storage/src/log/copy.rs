@@ -1,5 +1,5 @@
-//! The log of a follower: it copies the leader's records, and removes records that the leader does
-//! not have.
+//! The follower side of replication: appending the leader's records, and truncating conflicting
+//! ones.
 
 use bytes::{Bytes, BytesMut};
 use warren_consensus::{Members, RecordId};
@@ -18,11 +18,11 @@ use crate::segment::{
 use crate::synced_end::SyncedEnd;
 
 impl<D: Disk> Log<D> {
-    /// Appends records of the leader's log at the same place. They are durable after
-    /// [`sync`](Self::sync). Verifies the piece completely, and may write to the disk.
+    /// Verifies a piece of the leader's log and appends its records at the same offsets. May write
+    /// to disk, but the records are durable only after [`sync`](Self::sync).
     ///
     /// # Errors
-    /// After [`CopyError::Refused`] the log did not change. After [`LogError::NoSpace`] it may have
+    /// After [`CopyError::Refused`] the log is unchanged. After [`LogError::NoSpace`] it may have
     /// synced earlier records, and the caller may retry.
     pub fn append_copy(&mut self, piece: Piece) -> Result<(), CopyError> {
         if self.failed {
@@ -49,45 +49,49 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Removes all records after `last` and syncs this. Then no removed record can return after a
-    /// power cut. `last` must be in [`terms`](Self::terms), and not before the checkpoint's replay
+    /// Durably truncates the log after `last`, so that no removed record can reappear after a power
+    /// cut. `last` must be in [`terms`](Self::terms), and not before the checkpoint's replay
     /// position.
     ///
     /// # Errors
-    /// After [`CopyError::Refused`] the log did not change. After [`LogError::NoSpace`] the log may
-    /// have lost some of the records, and the caller may retry.
+    /// After [`CopyError::Refused`] the log is unchanged. After [`LogError::NoSpace`] it may be
+    /// partly truncated, and the caller may retry.
     pub fn cut(&mut self, last: RecordId) -> Result<(), CopyError> {
         if self.failed {
             return Err(LogError::Stopped.into());
         }
         let directory = self.directory.clone();
-        // The lock keeps a new checkpoint from moving the replay position behind `last` during the cut.
+        // Hold the lock so that no checkpoint moves the replay position past `last` while we
+        // truncate.
         let checkpoints = directory.checkpoints();
         self.sync()?;
         let place = match self.directory.find(last)? {
             Some(place) if self.terms().contains(last) => place,
             _ => {
                 let reason =
-                    format!("it does not contain record {last}, after which it should end");
+                    format!("cannot truncate after record {last}, which is not in this node's log");
                 return Err(CopyError::refused(reason));
             }
         };
         if let Some(checkpoint) = checkpoints.last
             && place.point() < checkpoint.replay_from.point
         {
-            let reason = format!("its checkpoint contains records after {last}");
+            let reason = format!(
+                "cannot truncate after record {last}, because this node's checkpoint covers later records"
+            );
             return Err(CopyError::refused(reason));
         }
         Ok(self.unless_failed(|log| log.cut_at(last, place))?)
     }
 
-    /// Ends [`Options::accepts_loss`](crate::Options::accepts_loss) for later replays, because other nodes have copies now.
+    /// Turns off [`Options::accepts_loss`](crate::Options::accepts_loss) for future replays. Call
+    /// this once the log has replicas to repair from.
     pub fn refuse_loss(&mut self) {
         self.options.accepts_loss = false;
     }
 
-    /// Syncs the log and visits its content again, as [`open`](Self::open) does. A follower needs
-    /// this when it becomes the leader.
+    /// Syncs the log and replays its snapshots and records, as [`open`](Self::open) does. Used when
+    /// a follower becomes the leader.
     pub fn replay(&mut self, visit: impl FnMut(Recovered)) -> Result<(), OpenError> {
         self.sync()?;
         let replayed = recovery::replay_open_log(&self.directory, &self.options, visit)?;
@@ -98,7 +102,7 @@ impl<D: Disk> Log<D> {
                 file: file_name(self.segment.seq),
                 offset: u64::from(self.tail),
                 reason: format!(
-                    "the log contains record {last}, but only record {found} is readable"
+                    "the log should end with record {last}, but is only readable up to record {found}"
                 ),
             });
         }
@@ -106,14 +110,14 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Checks that a piece continues this log. Returns the header if the piece begins a segment,
-    /// and the reason if it does not continue the log.
+    /// Checks that `piece` continues this log. Returns the segment header if the piece starts a
+    /// segment.
     fn check_place(&self, piece: &Piece) -> Result<Option<SegmentHeader>, String> {
         let last = self.last();
         let previous = piece.previous;
         if previous != last {
             return Err(format!(
-                "the records follow record {previous}, but the log ends with record {last}"
+                "the received records follow record {previous}, but this node's log ends with record {last}"
             ));
         }
         let end = self.point(self.tail);
@@ -123,7 +127,7 @@ impl<D: Disk> Log<D> {
                 return Ok(None);
             }
             return Err(format!(
-                "the records begin at {:?}, but the log ends at {end:?}",
+                "the received records start at {:?}, but this node's log ends at {end:?}",
                 piece.start
             ));
         };
@@ -135,15 +139,14 @@ impl<D: Disk> Log<D> {
         };
         if piece.start != start {
             return Err(format!(
-                "the records begin at {:?}, but their segment at {start:?}",
+                "the received records start at {:?}, but their segment starts at {start:?}",
                 piece.start
             ));
         }
         Ok(Some(header))
     }
 
-    /// Checks that a new segment with this header continues the log. Returns the reason if it does
-    /// not.
+    /// Checks that a segment with this header would continue the log.
     fn check_header(&self, header: &SegmentHeader) -> Result<(), String> {
         let is_empty = self.tail == SEGMENT_HEADER_LEN;
         let mut expected = SegmentHeader {
@@ -156,7 +159,8 @@ impl<D: Disk> Log<D> {
             seq = self.segment.seq.checked_add(1);
             expected.prev_epoch = self.segment.epoch;
         } else {
-            // Another leader may have begun the same segment.
+            // Our empty last segment may come from another leader, in which case it can be
+            // replaced.
             seq = is_empty.then_some(self.segment.seq);
             expected.prev_epoch = self.segment.prev_epoch;
         }
@@ -169,7 +173,7 @@ impl<D: Disk> Log<D> {
             ));
         }
         if is_empty && !self.is_current_segment(header) && self.is_replayed_from(header.seq) {
-            return Err("its checkpoint begins in a different segment".to_owned());
+            return Err("the received segment would replace the one that this node's checkpoint replays from".to_owned());
         }
         Ok(())
     }
@@ -191,8 +195,8 @@ impl<D: Disk> Log<D> {
             .is_some_and(|checkpoint| checkpoint.replay_from.point.segment == seq)
     }
 
-    /// Stages verified records. Their headers get the synced end of this log. The leader's one
-    /// would be wrong after a power cut on this node.
+    /// Stages verified records, rewriting `synced_upto` in each header. The leader's value would
+    /// mislead recovery after a power cut on this node.
     fn stage_copies(&mut self, headers: &[RecordHeader], records: Bytes) {
         let len = records.len() as u32;
         let mut records = BytesMut::from(records);
@@ -216,7 +220,8 @@ impl<D: Disk> Log<D> {
     }
 
     fn cut_at(&mut self, last: RecordId, place: Place<D::File>) -> Result<(), LogError> {
-        // The synced end moves first. After a crash during the cut, recovery would otherwise report the removed records as lost.
+        // Lower the synced end first. Otherwise, after a crash during truncation, recovery would
+        // report the removed records as lost.
         if let Some(file) = &self.synced_end {
             let end = SyncedEnd {
                 end: LogEnd {
@@ -240,13 +245,13 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Continues after this record, which is the last one on the disk.
+    /// Resumes appending after `place`, which must be the last record on disk.
     fn end_with(&mut self, place: Place<D::File>) -> Result<(), LogError> {
         let before_seal = self.directory.before_seal(&place)?;
         self.records.cut(place.id, place.kind, before_seal);
         self.term = self.last().term.max(1);
         self.segment = place.segment;
-        // The file may be a copy with reserved space.
+        // The file may be a truncated copy whose remainder is not zero-filled.
         self.filled = place.end;
         self.tail = place.end;
         self.written = place.end;
@@ -259,17 +264,19 @@ impl<D: Disk> Log<D> {
 
 fn decode_header(bytes: &[u8]) -> Result<SegmentHeader, String> {
     let Some(copy) = bytes.first_chunk() else {
-        return Err(format!("a segment's header has {} bytes", bytes.len()));
+        return Err(format!(
+            "the received segment header is too short ({} bytes)",
+            bytes.len()
+        ));
     };
     match SegmentHeader::decode(copy) {
         Ok(header) if header.encode() == bytes => Ok(header),
-        Ok(_) => Err("a segment is invalid: the copies of its header differ".to_owned()),
-        Err(error) => Err(format!("a segment is invalid: {error}")),
+        Ok(_) => Err("the two copies of the received segment header differ".to_owned()),
+        Err(error) => Err(format!("the received segment is invalid: {error}")),
     }
 }
 
-/// Verifies the records of a piece in a segment of `segment_len` bytes. Returns their headers, or
-/// the reason why they are invalid.
+/// Verifies the records of a piece for a segment of `segment_len` bytes, and returns their headers.
 fn check_records(piece: &Piece, salt: Salt, segment_len: u32) -> Result<Vec<RecordHeader>, String> {
     let mut headers: Vec<RecordHeader> = Vec::new();
     let mut last = piece.previous;
@@ -285,11 +292,11 @@ fn check_records(piece: &Piece, salt: Salt, segment_len: u32) -> Result<Vec<Reco
         headers.push(header);
     }
     if len != piece.records.len() as u64 || headers.is_empty() {
-        return Err(format!("the record after {last} is damaged or incomplete"));
+        return Err(format!("the record after {last} is corrupt or incomplete"));
     }
     if last != piece.last || members != piece.members {
         return Err(format!(
-            "the records up to {last} differ from their description"
+            "the records up to {last} do not match the metadata sent with them"
         ));
     }
     let mut end = u64::from(piece.start.offset) + len;
@@ -297,17 +304,17 @@ fn check_records(piece: &Piece, salt: Salt, segment_len: u32) -> Result<Vec<Reco
         .last()
         .is_some_and(|last| last.tag.kind == Kind::Seal);
     if !is_sealed {
-        // The segment still needs a seal at its end.
+        // Leave room for the seal.
         end += u64::from(RECORD_HEADER_LEN);
     }
     if end > segment_len.into() {
-        return Err(format!("record {last} exceeds its segment"));
+        return Err(format!("record {last} does not fit in its segment"));
     }
     Ok(headers)
 }
 
-/// Verifies a record. `last` is the record before it, and `before` its header if both are in one
-/// piece.
+/// Verifies one record. `last` is the preceding record's ID, and `before` is that record's header
+/// if it is in the same piece.
 fn check_record(
     header: &RecordHeader,
     payload: &[u8],
@@ -323,7 +330,10 @@ fn check_record(
     };
     let ends_piece = matches!(before.tag.kind, Kind::Seal | Kind::Members);
     if ends_piece || before.id.term != header.id.term {
-        return Err(format!("records {last} and {} are in one piece", header.id));
+        return Err(format!(
+            "records {last} and {} must not be sent in the same batch",
+            header.id
+        ));
     }
     Ok(())
 }

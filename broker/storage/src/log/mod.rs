@@ -1,5 +1,5 @@
-//! The log as its single owner uses it: append, sync, and start the next segment.
-//! [`writer`](crate::writer) runs it on a thread.
+//! The write side of the log: appending, syncing and rolling over to a new segment. The API is
+//! blocking; [`writer`](crate::writer) runs it on a dedicated thread.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,7 +30,8 @@ pub use record::{Record, RecordError};
 use record::{Content, checksum};
 use staged::{STAGED_MAX, Staged};
 
-/// The log of a node, with a single owner. Appended records are durable after [`sync`](Self::sync).
+/// The write handle to a node's message log. Appended records are durable after
+/// [`sync`](Self::sync).
 pub struct Log<D: Disk> {
     directory: Arc<Directory<D>>,
     options: Options,
@@ -41,15 +42,15 @@ pub struct Log<D: Disk> {
     written: u32,
     /// End of the synced bytes.
     synced: u32,
-    /// End of the part without reserved space. See [`Segment::filled`].
+    /// End of the zero-filled part of the segment. See [`Segment::filled`].
     filled: u32,
-    /// The time at which this process began to write to the segment.
+    /// When this process started writing to the current segment.
     began: Instant,
-    /// The preparation for the next segment.
+    /// How to prepare the next segment's file.
     preparation: Preparation,
     staged: Staged,
     records: RecordSequence,
-    /// `None`: the volume had no space for the file.
+    /// `None` if the file couldn't be created because the volume was full or read-only.
     synced_end: Option<SyncedEndFile<D::File>>,
     /// Term of the next record.
     term: u64,
@@ -61,12 +62,11 @@ pub struct Log<D: Disk> {
 impl<D: Disk> Log<D> {
     /// Opens the log in a directory, or creates one in an empty directory.
     ///
-    /// Calls `visit` with the snapshots of the last checkpoint, and then with every record after
-    /// the checkpoint, in the order of appending. Use them only if this function returns `Ok`,
-    /// because they may not be synced before. See [`recovery`] for the rules.
+    /// Calls `visit` with the snapshots of the last checkpoint, then with every later record in log
+    /// order. Don't act on them until this function returns `Ok`, because they may not be durable
+    /// before then. See [`recovery`] for the rules.
     ///
-    /// A payload shares its memory (up to 1 MiB) with other payloads. Copy payloads that you keep
-    /// for long.
+    /// Payloads share read buffers of up to 1 MiB, so copy any that you keep for long.
     pub fn open(
         disk: D,
         options: Options,
@@ -98,11 +98,11 @@ impl<D: Disk> Log<D> {
         Ok(log)
     }
 
-    /// Begins `term` as its leader: further records belong to it. The first one should be
-    /// [`Record::first_of_term`]. `term` must be higher than that of the last record.
+    /// Starts appending records in `term`, as its leader. `term` must be higher than the last
+    /// record's, and the first record should be [`Record::first_of_term`].
     ///
-    /// A seal before the first record belongs to the new term, too. Another leader may have written a
-    /// record with this index in the old one.
+    /// If a seal is needed before that first record, it gets the new term too, because the old
+    /// leader may have written a different record at that index.
     pub fn begin_term(&mut self, term: u64) {
         self.term = term;
     }
@@ -119,8 +119,8 @@ impl<D: Disk> Log<D> {
         self.records.last()
     }
 
-    /// Returns the end of the synced records, from which replay can start. All appended records
-    /// must be synced.
+    /// Returns the end of the log, for use as a checkpoint's replay position. All appended records
+    /// must have been synced.
     pub fn end(&self) -> LogEnd {
         debug_assert_eq!(self.synced, self.tail, "a record is not synced");
         self.records.end(self.point(self.synced))
@@ -179,10 +179,9 @@ impl<D: Disk> Log<D> {
         self.unless_failed(Self::sync_segment)
     }
 
-    /// Appends a mark, which records that all earlier records are synced. With a mark, the next
-    /// start can distinguish damage to the last records from an interrupted write. Call this when
-    /// the log is idle. It does nothing if there are unsynced records, or no records since the last
-    /// mark.
+    /// Appends a mark: an empty record that proves all earlier records were synced, so that
+    /// recovery can tell corruption in the last batch from a torn write. Call this when the log is
+    /// idle. Does nothing if there are unsynced records, or no records since the last mark.
     pub fn mark(&mut self) -> Result<(), LogError> {
         if !self.wants_mark() {
             return Ok(());
@@ -193,8 +192,9 @@ impl<D: Disk> Log<D> {
         })
     }
 
-    /// Fills the next part of a segment whose space is only reserved, so that later syncs take less time. Call this while
-    /// no record waits. Returns at once if the log grows quickly or has unsynced records.
+    /// Zero-fills the next chunk of a segment that was only preallocated, to speed up later syncs.
+    /// Call this when no records are waiting. Does nothing if the log is growing quickly or has
+    /// unsynced records.
     pub fn fill(&mut self) -> Result<(), LogError> {
         let start = self.filled.max(self.tail.next_multiple_of(4096));
         let is_complete = start >= self.segment.len || self.records.is_sealed();
@@ -206,19 +206,20 @@ impl<D: Disk> Log<D> {
             let len = FILL_STEP.min(log.segment.len - start);
             log.directory
                 .fill(&log.segment.file, start, len)
-                .map_err(LogError::io("fill", &file_name(log.segment.seq)))?;
+                .map_err(LogError::io("zero-fill", &file_name(log.segment.seq)))?;
             log.filled = start + len;
             Ok(())
         })
     }
 
-    /// Returns the growth of the log in this segment, in bytes per second.
+    /// Returns the average write rate in the current segment, in bytes per second.
     fn growth(&self) -> u128 {
         let millis = self.began.elapsed().as_millis().max(1);
         u128::from(self.tail) * 1_000 / millis
     }
 
-    /// Returns the preparation for the next segment. It depends on the growth of the log in the last one.
+    /// Returns how to prepare the next segment's file, based on the write rate in the previous
+    /// segment.
     pub(crate) fn preparation(&self) -> Preparation {
         self.preparation
     }
@@ -242,8 +243,8 @@ impl<D: Disk> Log<D> {
         self.segment.seq
     }
 
-    /// Returns the space for records in this segment, in bytes. The space for a seal is not
-    /// included.
+    /// Returns the bytes left for records in the current segment, after reserving room for the
+    /// seal.
     fn room(&self) -> u32 {
         self.segment
             .len
@@ -335,7 +336,8 @@ impl<D: Disk> Log<D> {
             .sync_data(&self.segment.file)
             .map_err(LogError::io("sync", &file_name(self.segment.seq)))?;
         self.synced = self.tail;
-        // This follows the sync, because the file must never name a record that a power cut can remove.
+        // Update `synced-end` only after the sync: it must never name a record that a power cut
+        // could lose.
         if let Some(file) = &self.synced_end {
             file.raise(&self.directory.disk, self.synced_end())?;
         }
@@ -343,7 +345,7 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Returns the end of the log, in which all records are synced.
+    /// Returns the value for the `synced-end` file. All records must have been synced.
     fn synced_end(&self) -> SyncedEnd {
         SyncedEnd {
             end: LogEnd {
@@ -359,7 +361,7 @@ impl<D: Disk> Log<D> {
         if !self.records.is_sealed() && len > self.room() {
             self.seal()?;
         }
-        // The seal can also be from an earlier call, which had no space for the next segment.
+        // The segment may also have been sealed by an earlier call that ran out of disk space.
         if self.records.is_sealed() {
             self.start_next_segment(len)?;
         }
@@ -369,7 +371,8 @@ impl<D: Disk> Log<D> {
     /// Finishes the segment.
     fn seal(&mut self) -> Result<(), LogError> {
         self.stage(Tag::of_node(Kind::Seal), &[], 0, 0);
-        // Recovery relies on this sync: if the next segment exists, an invalid record in this one is damage.
+        // Recovery relies on this sync: once the next segment exists, any invalid record in this
+        // one is corruption.
         self.sync_segment()
     }
 
@@ -400,7 +403,7 @@ impl<D: Disk> Log<D> {
         self.synced = self.tail;
         self.filled = self.segment.filled;
         self.records.begin_segment();
-        // The volume had no space for this file before, but has just had space for a segment.
+        // Retry creating `synced-end`, now that the volume has had room for a segment.
         if self.synced_end.is_none() {
             self.synced_end = SyncedEndFile::open(&self.directory.disk, self.synced_end())?;
         }
@@ -420,13 +423,14 @@ impl<D: Disk> Log<D> {
     }
 }
 
-/// Bytes per second from which new segments are not filled with zeros. That would take half of the disk's throughput.
+/// Write rate in bytes per second at which new segments are no longer zero-filled, since that would
+/// consume half of the disk's throughput.
 const RESERVED_GROWTH: u128 = 48 << 20;
 
-/// Bytes per second below which [`Log::fill`] fills the rest of a segment.
+/// Write rate in bytes per second below which [`Log::fill`] zero-fills the rest of a segment.
 const FILLED_GROWTH: u128 = 8 << 20;
 
-/// Time that the log writes to a segment before [`Log::fill`] relies on its growth.
+/// How long to measure a segment's write rate before [`Log::fill`] trusts it.
 const RATE_TIME: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
@@ -452,7 +456,7 @@ mod tests {
         log.sync().unwrap();
     }
 
-    /// A log that has written to its segment for a minute.
+    /// Pretends that the log has been writing to its current segment for a minute.
     fn slow(log: &mut Log<FaultyDisk>) {
         log.began = Instant::now().checked_sub(RATE_TIME * 60).unwrap();
     }

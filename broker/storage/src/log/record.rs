@@ -1,4 +1,4 @@
-//! A record that waits to be appended.
+//! Builds records for appending to the log.
 
 use std::sync::Arc;
 
@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use crate::segment::{Kind, MAX_PAYLOAD_LEN, Position, RECORD_HEADER_LEN, Tag, padded};
 
-/// A record to append. [`new`](Self::new) computes the checksum, so that the calling thread does
-/// this work and not the log thread. The log computes that of a [placed](Self::placed) record.
+/// A record to append. [`new`](Self::new) computes the checksum up front, which keeps that work off
+/// the log thread. The checksum of a [placed](Self::placed) record is computed when it is appended.
 #[derive(Debug, Clone)]
 pub struct Record {
     pub(crate) tag: Tag,
@@ -15,7 +15,7 @@ pub struct Record {
     pub(super) content: Content,
 }
 
-/// Whether the payload of a record depends on its position.
+/// A record's payload: either fixed, or built once its position is known.
 #[derive(Clone)]
 pub(super) enum Content {
     Final { payload: Vec<Bytes>, crc: u32 },
@@ -35,13 +35,13 @@ impl std::fmt::Debug for Content {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
     /// The payload exceeds [`MAX_PAYLOAD_LEN`].
-    #[error("a record of {len} bytes exceeds the log's limit of {MAX_PAYLOAD_LEN} bytes")]
+    #[error("a record of {len} bytes exceeds the message log's limit of {MAX_PAYLOAD_LEN} bytes")]
     TooLong {
         /// Length of the payload in bytes.
         len: usize,
     },
     /// Only the log itself writes records of this kind.
-    #[error("only the log itself may write records of kind {kind:?}")]
+    #[error("cannot append a record of kind {kind:?}: it is reserved for internal use")]
     Internal {
         /// The requested kind.
         kind: Kind,
@@ -57,9 +57,10 @@ impl Record {
         Self::with_content(tag, len, Content::Final { payload, crc })
     }
 
-    /// Creates a record whose payload of `len` bytes depends on its position. The log calls `place` with that position and
-    /// its [stamp](crate::StampedRange::stamp) when it appends the record.
-    /// [Parts of such a payload](crate::LogReader::read_part) can have checks that fail at other positions.
+    /// Creates a record whose payload of `len` bytes depends on its position. When appending the
+    /// record, the log calls `place` with the position and its [stamp](crate::StampedRange::stamp).
+    /// This lets [parts of the payload](crate::LogReader::read_part) carry their own
+    /// position-dependent checksums.
     pub fn placed(
         tag: Tag,
         len: usize,

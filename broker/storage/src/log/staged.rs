@@ -1,4 +1,4 @@
-//! The buffer for records that the log has appended and not written yet.
+//! Buffers appended records until they are written to the file.
 
 use std::io::IoSlice;
 
@@ -6,15 +6,15 @@ use bytes::Bytes;
 
 use crate::segment::padded;
 
-/// Number of staged bytes that triggers a write before the next sync. This limits the memory, and
-/// the disk starts earlier.
+/// Number of staged bytes that triggers an early write. This bounds memory use and gets the disk
+/// started before the sync.
 pub(super) const STAGED_MAX: usize = 4 << 20;
 
 /// Maximum length of payload parts that are copied into one buffer. Larger parts are written
 /// without a copy.
 const COPIED_MAX: usize = 4096;
 
-/// Bytes for copies that stay allocated after small batches.
+/// Minimum capacity that the copy buffer shrinks to between batches, in bytes.
 const KEPT_MIN: usize = 1 << 20;
 
 const ZEROS: [u8; 4096] = [0; 4096];
@@ -28,7 +28,7 @@ pub(super) struct Staged {
 }
 
 enum Part {
-    /// The next bytes of `copied`. The value is their number.
+    /// The next so many bytes of `copied`.
     Copied(usize),
     Shared(Bytes),
 }
@@ -60,9 +60,9 @@ impl Staged {
         }
     }
 
-    /// Returns the slices to write, with zeros up to the end of the last page. The kernel would
-    /// have to read a partly written page from the disk first. `end` is the end of the staged
-    /// records in the segment.
+    /// Returns the slices to write, zero-padded to a page boundary so that the kernel doesn't have
+    /// to read the last page from disk first. `end` is the segment offset where the staged records
+    /// end.
     pub(super) fn slices(&self, end: u32) -> Vec<IoSlice<'_>> {
         let mut copied = self.copied.as_slice();
         let mut slices = Vec::with_capacity(self.parts.len() + 1);

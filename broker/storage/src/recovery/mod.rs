@@ -1,35 +1,35 @@
-//! Reads the log directory when the log is opened, also after a crash.
+//! Recovers the log from its directory on every start, whether or not it shut down cleanly.
 //!
-//! Recovery reads the [`checkpoint`] first, if there is one. It was synced before it got its name,
-//! so a crash cannot damage it. On a node without others, a second copy replaces a damaged
-//! checkpoint. Otherwise the damage is an error.
+//! Recovery first reads the [`checkpoint`], if there is one. A crash can't corrupt it, because it
+//! is synced before being renamed into place. A single node repairs a corrupt checkpoint from its
+//! redundant copy; otherwise corruption is an error.
 //!
-//! Recovery does not read the records of segments before the checkpoint's `replay_from`. The segments
-//! that the checkpoint retains must exist, with the epochs that it lists. It can also keep older
-//! segments for followers, which may be absent. Other old segments remain if the process crashed
-//! while it deleted them; recovery deletes them at its end.
+//! Records before the checkpoint's `replay_from` are not replayed. Segments that the checkpoint
+//! retains must exist and have the epochs it lists, while those kept only for followers may be
+//! absent. Any other old segments are leftovers from a crash, and are deleted at the end of
+//! recovery.
 //!
 //! From `replay_from` on, or from segment 0 without a checkpoint, no segment may be missing, and
 //! each must contain its predecessor's epoch.
 //!
-//! Recovery reads these segments and their records in order, up to the first invalid record:
-//! - If another segment follows, the invalid record was synced, and opening fails with
+//! These segments are replayed in order, up to the first invalid record:
+//! - If another segment follows, the record had been synced, so opening fails with
 //!   [`OpenError::Corrupt`].
-//! - In the last segment, opening fails if the `synced_upto` of a later valid record shows that the
-//!   invalid record was synced, or if the [synced end](crate::synced_end) is behind it.
-//! - Otherwise the invalid record was never synced, nor reported as synced, and recovery discards
-//!   it. It also erases later valid records, which were not synced either. Otherwise they could
-//!   become valid again when the log reaches their offset.
+//! - In the last segment, opening also fails if the [synced end](crate::synced_end) or the
+//!   `synced_upto` of a later valid record proves that the record had been synced.
+//! - Otherwise it is a torn write that was never reported as synced, and is discarded. Any valid
+//!   records after it are unsynced too. They are erased, so that they can't reappear when the log
+//!   grows back to their offset.
 //!
-//! With [`Options::accepts_loss`], recovery skips damage and reports it, instead of failing: records,
-//! the rest of a segment, or whole segments.
+//! With [`Options::accepts_loss`], recovery reports and skips corrupt data instead of failing. That
+//! may be single records, the rest of a segment, or whole segments.
 //!
-//! After a process was killed, its last writes and file names may be only in the page cache. So
-//! recovery syncs the directory and the last segment before it succeeds.
+//! If the process was killed, its last writes and renames may exist only in the page cache, so
+//! recovery syncs the directory and the last segment before returning.
 //!
-//! After a power cut the synced end can be old. Recovery then cannot detect damage in the last synced
-//! batch, unless another record follows it. [`Log::mark`](crate::Log::mark) writes such a record when the
-//! log is idle.
+//! After a power cut the synced end may be out of date. Corruption in the last synced batch is then
+//! detectable only if another record follows it, which is why an idle log appends a
+//! [`Log::mark`](crate::Log::mark).
 
 use std::sync::Arc;
 
@@ -78,23 +78,23 @@ pub enum Recovered {
         /// The payload.
         payload: Bytes,
     },
-    /// Synced records that the disk does not return any more. See
+    /// Synced records that are corrupt or missing. See
     /// [`Options::accepts_loss`](crate::Options::accepts_loss).
     Damaged {
-        /// Kind and shard of the record. `None`: its header is damaged, too, and further records can be
-        /// lost with it.
+        /// Kind and shard of the record. `None` if the header is corrupt too, in which case several
+        /// records may be lost.
         tag: Option<Tag>,
-        /// Place of the payload, or of all lost records.
+        /// Position of the payload, or of the whole lost range if there is no header.
         position: Position,
         /// The [stamp](crate::StampedRange::stamp) of the record. 0 if there is no header.
         stamp: u32,
-        /// The bytes that the disk returns for the payload. Empty if there is no header.
+        /// The corrupt payload as read from disk. Empty if there is no header.
         payload: Bytes,
     },
 }
 
 impl Recovered {
-    /// Returns the report of `len` bytes in a segment that contain no readable header.
+    /// Describes a lost range of `len` bytes with no readable record header.
     pub(crate) fn lost(segment: u32, offset: u32, len: u32) -> Self {
         Self::Damaged {
             tag: None,
@@ -134,7 +134,8 @@ pub(crate) fn recover<D: Disk>(
 ) -> Result<RecoveredLog<D>, OpenError> {
     let (directory, names) = Directory::open(disk, options)?;
     let found = read_directory(directory, &names, options, visit)?;
-    // The copy would become outdated. While the log does not open, it may be the only intact one.
+    // The redundant copy would go stale from here on. Delete it only after recovery succeeds, since
+    // until then it may be the only intact checkpoint.
     if !options.accepts_loss && names.iter().any(|name| name == COPY_NAME) {
         found.directory.remove(COPY_NAME)?;
     }
@@ -148,12 +149,12 @@ fn read_directory<D: Disk>(
     options: &Options,
     mut visit: impl FnMut(Recovered),
 ) -> Result<RecoveredLog<D>, OpenError> {
-    // A killed process may have left file names that are not durable yet. All later steps rely on
-    // them.
+    // A killed process may have left directory entries that are not durable yet, and everything
+    // below relies on them.
     directory
         .disk
         .sync_dir()
-        .map_err(LogError::io("sync", "the log directory"))?;
+        .map_err(LogError::io("sync", "the message log directory"))?;
     let sequence = sequence_numbers(names);
     let synced = SyncedEnd::read(&directory.disk)?;
     let has_original = names.iter().any(|name| name == checkpoint::FILE_NAME);
@@ -173,7 +174,8 @@ fn read_directory<D: Disk>(
                 }
                 return create_log(directory, options);
             }
-            // Only the checkpoint lists the messages in these segments.
+            // Earlier segments were deleted, so there must have been a checkpoint, and we can't
+            // recover without it.
             Some(first) if *first > 0 => return Err(missing_checkpoint(*first)),
             Some(_) => {}
         }
@@ -183,7 +185,7 @@ fn read_directory<D: Disk>(
     let first = sequence.partition_point(|seq| *seq < head.replay_from.segment);
     let (older, replayed) = sequence.split_at(first);
     let found = replay(directory, options, Some(&head), replayed, synced, visit)?;
-    // This comes last, so that a log which does not open keeps all its segments.
+    // Do this last, so that a failed recovery deletes no segments.
     delete_obsolete_segments(&found.directory, older)?;
     Ok(found)
 }
@@ -266,7 +268,8 @@ fn open_older_segments<D: Disk>(
         if !head.keeps(*seq) || head.retained.contains_key(seq) {
             continue;
         }
-        // Followers can also copy a checkpoint, so the log does not need these segments.
+        // Errors are harmless here: a follower that needs this segment can be sent the checkpoint
+        // instead.
         if let Ok((header, file)) = open_segment(directory, *seq, options) {
             directory.insert(Segment::new(&header, file));
         }
@@ -291,7 +294,7 @@ fn open_retained_segment<D: Disk>(
     Ok(())
 }
 
-/// Reports a segment that cannot be read, or returns the error if the log must not lose records.
+/// Reports a corrupt or missing segment to `visit` if loss is accepted. Otherwise returns `error`.
 fn report_lost_segment(
     options: &Options,
     segment: u32,
@@ -319,8 +322,8 @@ fn delete_obsolete_segments<D: Disk>(
     Ok(())
 }
 
-/// Reads all records from the checkpoint on, or all records without one. `sequence` has the
-/// segments from there on.
+/// Replays the records after the checkpoint, or all records if there is none. `sequence` lists the
+/// segments to replay.
 fn replay<D: Disk>(
     directory: Directory<D>,
     options: &Options,
@@ -362,7 +365,7 @@ fn replay<D: Disk>(
     prepare_last_segment(directory, end, replayed)
 }
 
-/// Gives the open segments the terms of their records before the replay position.
+/// Restores each open segment's terms before the replay position from the checkpoint.
 fn restore_terms<D: Disk>(directory: &Directory<D>, head: &Head) {
     for (start, term) in &head.terms {
         if let Some(segment) = directory.segment(start.segment) {
@@ -405,7 +408,8 @@ fn open_replayed_segments<D: Disk>(
     Ok(())
 }
 
-/// Checks that the last segment has its whole length. Without its last records, the log would look like an older one.
+/// Checks that the last segment's file is not truncated, which would make the log look like an
+/// older, intact one.
 fn check_length<D: Disk>(directory: &Directory<D>) -> Result<(), OpenError> {
     let Some(last) = directory.segments().pop() else {
         return Ok(());
@@ -417,7 +421,7 @@ fn check_length<D: Disk>(directory: &Directory<D>) -> Result<(), OpenError> {
     if len >= last.len.into() {
         return Ok(());
     }
-    let reason = format!("the file ends here, but must have {} bytes", last.len);
+    let reason = format!("the file is truncated: expected {} bytes", last.len);
     Err(corrupt(last.seq, len as u32, reason))
 }
 
@@ -430,20 +434,20 @@ fn earlier_terms<D: Disk>(
         return Ok(LogTerms::default());
     };
     let previous = head.previous;
-    // Only followers need them, and reading them takes time.
+    // Earlier terms are slow to read and only needed for followers.
     match head.kept_from {
         Some(_) => directory.terms_until(previous),
         None => Ok(LogTerms::new(previous)),
     }
 }
 
-/// Visits the content of a log that is open and synced. Returns the records that it has visited.
+/// Replays the snapshots and records of a log that is already open and synced.
 pub(crate) fn replay_open_log<D: Disk>(
     directory: &Directory<D>,
     options: &Options,
     mut visit: impl FnMut(Recovered),
 ) -> Result<Replayed, OpenError> {
-    // No other thread may delete segments meanwhile.
+    // Hold the lock so that no checkpoint deletes segments during the replay.
     let checkpoints = directory.checkpoints();
     let mut start = ORIGIN;
     let mut previous = RecordId::default();
@@ -470,7 +474,7 @@ pub(crate) fn replay_open_log<D: Disk>(
     Ok(replayed)
 }
 
-/// Returns the segments that the checkpoint needs, and without which the log has opened.
+/// Returns the segments that the checkpoint retains but recovery could not open.
 fn lost_segments<D: Disk>(directory: &Directory<D>, head: &Head) -> Vec<u32> {
     let retained = head.retained.keys().copied();
     retained
@@ -478,9 +482,10 @@ fn lost_segments<D: Disk>(directory: &Directory<D>, head: &Head) -> Vec<u32> {
         .collect()
 }
 
-/// Returns whether an open log has all segments of its checkpoint, and can read all later records.
+/// Returns whether all segments that the checkpoint retains are present, and all records after it
+/// are readable.
 pub(crate) fn is_replayable<D: Disk>(directory: &Directory<D>) -> Result<bool, OpenError> {
-    // No other thread may delete segments meanwhile.
+    // Hold the lock so that no checkpoint deletes segments during the replay.
     let checkpoints = directory.checkpoints();
     let start = match checkpoints.last {
         Some(checkpoint) => {
@@ -501,7 +506,8 @@ pub(crate) fn is_replayable<D: Disk>(directory: &Directory<D>) -> Result<bool, O
     Ok(replayed.records.last().index >= last.index)
 }
 
-/// Checks that no segment from `first` on is missing. Returns the newest segment that the log had.
+/// Checks that no segment from `first` on is missing. Returns the newest segment known to have
+/// existed.
 fn check_complete(
     options: &Options,
     first: u32,
@@ -540,7 +546,7 @@ fn check_epoch(seq: u32, found: u64, expected: u64) -> Result<(), OpenError> {
     if found == expected {
         return Ok(());
     }
-    let reason = "it belongs to another log, because its epoch does not match";
+    let reason = "the segment belongs to another log (epoch mismatch)";
     Err(corrupt(seq, 0, reason))
 }
 
@@ -552,7 +558,8 @@ fn corrupt(seq: u32, offset: u32, reason: impl Into<String>) -> OpenError {
     }
 }
 
-/// Begins a new segment behind the `lost` one. Snapshots can contain places in that one, so its number is not used again.
+/// Starts a new segment after the `lost` one. The lost number is not reused, because snapshots may
+/// still hold positions in that segment.
 fn begin_after_lost_segment<D: Disk>(
     directory: &Directory<D>,
     options: &Options,
@@ -602,7 +609,8 @@ fn prepare_last_segment<D: Disk>(
     })
 }
 
-/// Checks the owner of a file. A foreign file among own ones is damage, and not a wrong volume.
+/// Checks that a file belongs to this cluster. If it doesn't but other files do, reports corruption
+/// rather than a wrong volume.
 fn check_cluster<D: Disk>(
     disk: &D,
     file: &str,
@@ -617,7 +625,7 @@ fn check_cluster<D: Disk>(
         return Err(OpenError::Corrupt {
             file: file.to_owned(),
             offset: 0,
-            reason: format!("unlike other files of the log, it belongs to cluster {found:032x}"),
+            reason: format!("the file belongs to cluster {found:032x}, unlike the other log files"),
         });
     }
     Err(OpenError::Foreign {

@@ -1,4 +1,4 @@
-//! Reads the records of a log that is opened, and skips damaged ones if the log accepts their loss.
+//! Replays records during recovery, skipping corrupt ones where loss is accepted.
 
 use std::io::IoSlice;
 use std::ops::Range;
@@ -40,7 +40,7 @@ pub(super) fn visit_records<D: Disk>(
                 if !replayed.accepts_loss && !replayed.has_lost_seal {
                     return Err(error);
                 }
-                // The header of this segment names the last one of the lost records.
+                // Resume from this segment's header, which names the last lost record.
                 replayed.skip_to(segment.previous);
             }
             end.offset = SEGMENT_HEADER_LEN;
@@ -49,7 +49,7 @@ pub(super) fn visit_records<D: Disk>(
             return Err(OpenError::Corrupt {
                 file: checkpoint::FILE_NAME.to_owned(),
                 offset: 0,
-                reason: format!("its replay position is after the end of {file}"),
+                reason: format!("the replay position is after the end of {file}"),
             });
         }
         end = LogPoint {
@@ -60,7 +60,7 @@ pub(super) fn visit_records<D: Disk>(
     Ok(end)
 }
 
-/// Checks that the last record is a seal, because another segment follows `end`.
+/// Checks that the segment ending at `end` is sealed, as it must be when another segment follows.
 fn check_finished(end: LogPoint, replayed: &Replayed) -> Result<(), OpenError> {
     if replayed.records.is_sealed() {
         return Ok(());
@@ -76,7 +76,7 @@ fn check_continued<F>(segment: &Segment<F>, replayed: &Replayed) -> Result<(), O
         .map_err(|reason| corrupt(segment.seq, 0, reason))
 }
 
-/// The records that were read.
+/// The state of a replay.
 pub(crate) struct Replayed {
     pub(crate) records: RecordSequence,
     /// Length of the records in bytes.
@@ -85,18 +85,18 @@ pub(crate) struct Replayed {
     pub(super) accepts_loss: bool,
     /// See [`Options::lost_parts`](crate::Options::lost_parts).
     pub(super) lost_parts: Vec<DamagedPart>,
-    /// The log was synced at least up to here.
+    /// The log is known to have been synced at least this far.
     synced: SyncedEnd,
-    /// True if the log is open, so that it ends at `synced`.
+    /// Whether the log is already open, in which case `synced` is its exact end.
     is_open: bool,
     /// True if the rest of the current segment was skipped.
     has_lost_seal: bool,
-    /// The records behind the end of the log, if recovery has read them.
+    /// Unsynced records past the end of the log, cached if recovery has already scanned for them.
     pub(super) unsynced: Option<LaterRecords>,
 }
 
 impl Replayed {
-    /// Creates the state before the first record. `earlier` has the records before it.
+    /// Starts a replay. `earlier` holds the terms of the records before the replay position.
     pub(super) fn new(earlier: LogTerms, synced: SyncedEnd) -> Self {
         Self {
             records: RecordSequence::new(earlier),
@@ -110,7 +110,7 @@ impl Replayed {
         }
     }
 
-    /// Creates the state for a log that is open. `previous`: the last record that is not replayed.
+    /// Starts a replay of an open log, after the record `previous`.
     pub(super) fn of_open_log<D: Disk>(directory: &Directory<D>, previous: RecordId) -> Self {
         let written = SyncedEnd {
             end: directory.ends().written,
@@ -122,17 +122,18 @@ impl Replayed {
         }
     }
 
-    /// Returns whether the log may continue without the damaged record at `point`.
+    /// Returns whether the log may continue without the corrupt record at `point`.
     fn may_skip(&self, point: LogPoint) -> bool {
         self.accepts_loss || self.lost_parts.iter().any(|part| part.contains(point))
     }
 
-    /// Continues behind lost records, of which `last` is the last one.
+    /// Skips lost records, resuming after `last`.
     pub(super) fn skip_to(&mut self, last: RecordId) {
         self.records = RecordSequence::new(LogTerms::new(last));
     }
 
-    /// Notes the term of `bytes` in their segment. An open log knows it already, and does not trust the disk instead.
+    /// Records the term of `bytes` in `segment`. Does nothing for an open log, whose in-memory
+    /// terms are more trustworthy than the disk.
     fn note_term<F>(&self, segment: &Segment<F>, bytes: Range<u32>, term: u64) {
         if !self.is_open {
             segment.note_term(bytes, term);
@@ -181,7 +182,7 @@ fn scan<D: Disk>(
                 term = next.map_or(UNKNOWN_TERM, |next| next.previous.term);
             }
             if !has_header && term != term_before {
-                // The later term begins somewhere in the lost records.
+                // The term changed somewhere within the lost records.
                 term = UNKNOWN_TERM;
             }
             replayed.note_term(segment, point.offset..end, term);
@@ -212,7 +213,7 @@ fn payload_position(record: LogPoint, header: &RecordHeader) -> Position {
     }
 }
 
-/// Returns whether the log has synced more bytes than the first `offset` ones of a segment.
+/// Returns whether the data at `offset` is known to have been synced.
 fn was_synced<D: Disk>(
     directory: &Directory<D>,
     segment: &Segment<D::File>,
@@ -240,18 +241,18 @@ fn was_synced<D: Disk>(
     Ok(was_synced)
 }
 
-/// Damaged records that were synced, in a log that accepts their loss.
+/// A run of synced but corrupt records that recovery is allowed to skip.
 struct Damage {
-    /// Offset of the first damaged record.
+    /// Offset of the first corrupt record.
     start: u32,
-    /// The header and the changed payload, if the header is readable.
+    /// The header and the corrupt payload, if the header is readable.
     record: Option<(RecordHeader, Bytes)>,
-    /// The next readable record. `None`: there is none in this segment.
+    /// The next readable record in this segment. Only looked up if the header is unreadable.
     next: Option<(u32, RecordHeader)>,
 }
 
 impl Damage {
-    /// Returns the damage at `start`.
+    /// Determines the extent of the corruption at `start`.
     fn find<F: Files>(
         segment_reader: &mut SegmentReader<'_, F>,
         start: u32,
@@ -271,7 +272,7 @@ impl Damage {
         })
     }
 
-    /// Reports the damage, and returns the offset behind it.
+    /// Reports the corruption to `visit`, and returns the offset just past it.
     fn skip<F>(
         self,
         segment: &Segment<F>,
@@ -298,14 +299,15 @@ impl Damage {
         Ok(end)
     }
 
-    /// Continues at the next place whose record is known, and returns its offset.
+    /// Skips to the next offset at which the record ID is known, and returns that offset.
     fn skip_without_header<F>(&self, segment: &Segment<F>, replayed: &mut Replayed) -> u32 {
         let next_offset = self.next.map_or(segment.len, |(offset, _)| offset);
         let SyncedEnd { end, is_sealed } = replayed.synced;
         let contains_synced_end = end.point.segment == segment.seq
             && (self.start + 1..=next_offset).contains(&end.point.offset);
         if contains_synced_end {
-            // New records then get neither the ids nor the places of lost ones.
+            // Resume at the synced end, so that new records reuse neither the IDs nor the offsets
+            // of lost ones.
             replayed.skip_to(end.last);
             if is_sealed {
                 replayed.records.add_lost_seal();
@@ -323,12 +325,12 @@ impl Damage {
     }
 }
 
-/// Valid records behind an invalid one.
+/// The valid records found after an invalid one.
 pub(super) struct LaterRecords {
     offsets: Vec<u32>,
-    /// The highest end of the synced part that one of them contains.
+    /// The highest `synced_upto` among these records.
     pub(super) synced_upto: u32,
-    /// Offset of that record.
+    /// Offset of the record with the highest `synced_upto`.
     witness: u32,
     /// The bytes of the invalid record's header.
     header: RecordHeaderBytes,
@@ -358,8 +360,8 @@ pub(super) fn later_records<F: Files>(
     Ok(later)
 }
 
-/// Erases all records after `tail` in the last segment. Fails if one of them shows that the bytes
-/// at `tail` were synced.
+/// Erases all records after `tail` in the last segment. Fails if one of them proves that the data
+/// at `tail` had been synced.
 pub(super) fn erase_unsynced_records<D: Disk>(
     disk: &D,
     segment: &Segment<D::File>,
@@ -374,8 +376,8 @@ pub(super) fn erase_unsynced_records<D: Disk>(
         return Err(corrupt(segment.seq, tail, reason));
     }
     let zeros = [0; RECORD_HEADER_LEN as usize];
-    // The next record is written to `tail`. A power cut during that write could complete a header of which only a part
-    // is on the disk.
+    // Also erase a torn header at `tail`. The next record goes there, and a power cut during that
+    // write could complete the old header.
     let has_part = segment.contains(tail, RECORD_HEADER_LEN.into()) && later.header != zeros;
     for offset in later.offsets.iter().chain(has_part.then_some(&tail)) {
         disk.write_at(

@@ -1,4 +1,4 @@
-//! Opens the files of segments, and repairs their headers.
+//! Opens segment files and repairs their headers. Also reads logs that fail recovery.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::synced_end::SyncedEnd;
 /// Offsets of the two copies of a segment's header.
 const COPY_OFFSETS: [u64; 2] = [0, HEADER_COPY_LEN as u64];
 
-/// The end of a log that was not opened.
+/// Placeholder for the end of a log that has not been recovered.
 pub(crate) const UNKNOWN_END: LogPoint = LogPoint {
     segment: u32::MAX,
     offset: u32::MAX,
@@ -37,14 +37,15 @@ pub(crate) fn sequence_numbers(names: &[String]) -> Vec<u32> {
     sequence
 }
 
-/// Returns the id of the cluster that owns a log, or `None` if there is no readable segment.
+/// Returns the ID of the cluster that owns a log, or `None` if there is no readable segment.
 ///
 /// # Errors
-/// The disk fails.
+/// A disk operation fails.
 pub fn owner_of_log<D: Disk>(disk: &D) -> Result<Option<u128>, LogError> {
-    let names = disk
-        .list()
-        .map_err(LogError::io("list the files of", "the log directory"))?;
+    let names = disk.list().map_err(LogError::io(
+        "list the files of",
+        "the message log directory",
+    ))?;
     for seq in sequence_numbers(&names) {
         match read_header(disk, seq) {
             Ok((header, _)) => return Ok(Some(header.cluster_id)),
@@ -57,9 +58,10 @@ pub fn owner_of_log<D: Disk>(disk: &D) -> Result<Option<u128>, LogError> {
 
 /// Returns whether a segment or the checkpoint belongs to this cluster.
 pub(super) fn has_file_of<D: Disk>(disk: &D, cluster_id: u128) -> Result<bool, LogError> {
-    let names = disk
-        .list()
-        .map_err(LogError::io("list the files of", "the log directory"))?;
+    let names = disk.list().map_err(LogError::io(
+        "list the files of",
+        "the message log directory",
+    ))?;
     if CheckpointReader::open(disk).is_ok_and(|reader| reader.head.cluster_id == cluster_id) {
         return Ok(true);
     }
@@ -73,16 +75,17 @@ fn owner_of_segment<D: Disk>(disk: &D, seq: u32) -> Option<u128> {
     Some(header.cluster_id)
 }
 
-/// Returns the last record of a log that cannot be opened: the last readable one, or the [last synced](crate::synced_end) one
-/// if that is later. Returns `None` if the last segment is missing, too short, has no readable header, or may belong to
-/// another cluster.
+/// Returns the last record of a log that fails to open: the last readable one, or the
+/// [last synced](crate::synced_end) one if that is later. Returns `None` if the last segment is
+/// missing or truncated, has no readable header, or may belong to another cluster.
 ///
 /// # Errors
-/// The disk fails.
+/// A disk operation fails.
 pub fn last_readable_record<D: Disk>(disk: &D) -> Result<Option<RecordId>, LogError> {
-    let names = disk
-        .list()
-        .map_err(LogError::io("list the files of", "the log directory"))?;
+    let names = disk.list().map_err(LogError::io(
+        "list the files of",
+        "the message log directory",
+    ))?;
     let mut sequence = sequence_numbers(&names);
     let Some(seq) = sequence.pop() else {
         return Ok(None);
@@ -108,7 +111,7 @@ pub fn last_readable_record<D: Disk>(disk: &D) -> Result<Option<RecordId>, LogEr
     let len = disk
         .len(&segment.file)
         .map_err(LogError::io("read the length of", &file_name(seq)))?;
-    // The missing part of the file can have contained any number of records.
+    // The missing part of the file could have held any number of records.
     if len < segment.len.into() {
         return Ok(None);
     }
@@ -123,10 +126,12 @@ pub fn last_readable_record<D: Disk>(disk: &D) -> Result<Option<RecordId>, LogEr
     Ok(Some(last))
 }
 
-/// Returns the last readable record of the last segment, or `None` if that is a seal, so that another segment is missing.
+/// Returns the last readable record in the last segment, or `None` if it is a seal, since a later
+/// segment may then be missing.
 ///
-/// Like recovery, the search ends at an invalid record that was never synced. If a synced record is damaged, later invalid
-/// records may be damaged, too. The search then continues to the last header.
+/// Like recovery, the scan stops at an invalid record that was never synced. Once it finds a
+/// corrupt synced record, later invalid records may be corrupt too, so it continues to the last
+/// readable header.
 fn last_of_segment<D: Disk>(
     disk: &D,
     segment: &Segment<D::File>,
@@ -151,11 +156,12 @@ fn last_of_segment<D: Disk>(
     Ok(last)
 }
 
-/// Returns a reader for the segments of a log that gets no further records, even if its recovery fails. Other nodes can
-/// request [intact records](LogReader::intact_records) from it.
+/// Opens a log's segments without running recovery, so that even a corrupt log can serve
+/// [intact records](LogReader::intact_records) to its peers. Nothing may append to the log in the
+/// meantime.
 ///
 /// # Errors
-/// The disk fails.
+/// A disk operation fails.
 pub fn reader_of_segments<D: Disk>(disk: D, options: &Options) -> Result<LogReader<D>, LogError> {
     let (directory, names) = Directory::open(disk, options)?;
     for seq in sequence_numbers(&names) {
@@ -167,7 +173,7 @@ pub fn reader_of_segments<D: Disk>(disk: D, options: &Options) -> Result<LogRead
             Err(_) => {}
         }
     }
-    // The end is unknown, so only checksums and ids show which records exist.
+    // The end is unknown, so only checksums and IDs show which records exist.
     directory.ends().written.point = UNKNOWN_END;
     Ok(LogReader::new(Arc::new(directory)))
 }
@@ -183,14 +189,14 @@ pub(super) fn open_segment<D: Disk>(
     Ok((header, file))
 }
 
-/// Writes `header` over each copy in the file that differs from it.
+/// Overwrites each copy of the segment header that differs from `header`.
 pub(crate) fn repair_header<D: Disk>(
     disk: &D,
     file: &D::File,
     header: &SegmentHeader,
 ) -> Result<(), LogError> {
     let intact = header.encode_copy();
-    // The first copy is synced before the second one is written, so a power cut can tear only one.
+    // Sync each copy before writing the next, so that a power cut can tear at most one.
     for offset in differing_copies(disk, file, header)? {
         write_synced(disk, file, &intact, offset)
             .map_err(LogError::io("repair", &file_name(header.seq)))?;
@@ -198,7 +204,7 @@ pub(crate) fn repair_header<D: Disk>(
     Ok(())
 }
 
-/// Returns the offsets of the copies in the file that differ from `header`.
+/// Returns the offsets of the header copies that differ from `header`.
 pub(crate) fn differing_copies<F: Files>(
     files: &F,
     file: &F::File,
@@ -222,7 +228,7 @@ pub(crate) fn read_header<F: Files>(
     read_header_of(files, &file_name(seq), seq)
 }
 
-/// As [`read_header`], for a segment whose file has another name.
+/// Like [`read_header`], but reads segment `seq` from the file `name`.
 pub(crate) fn read_header_of<F: Files>(
     files: &F,
     name: &str,
@@ -234,7 +240,9 @@ pub(crate) fn read_header_of<F: Files>(
     for offset in COPY_OFFSETS {
         match SegmentHeader::decode(&read_copy(files, &file, name, offset)?) {
             Ok(header) if header.seq == seq => return Ok((header, file)),
-            Ok(header) => reason = format!("its header is from {}", file_name(header.seq)),
+            Ok(header) => {
+                reason = format!("the segment header belongs to {}", file_name(header.seq))
+            }
             Err(error @ HeaderError::Version(_)) => other_version = Some(error),
             Err(error @ HeaderError::Length(_)) => reason = error.to_string(),
             Err(HeaderError::Checksum) => {}

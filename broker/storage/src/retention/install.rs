@@ -1,4 +1,4 @@
-//! Installs the checkpoint of the leader in the log of a follower.
+//! Installs the leader's checkpoint on a follower.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -13,16 +13,17 @@ use crate::disk::{Disk, write_synced};
 use crate::error::{CopyError, LogError, OpenError};
 use crate::reader::LogReader;
 
-/// Number of bytes that are written between two syncs.
+/// Bytes written between syncs.
 const STEP: usize = 1 << 20;
 
 impl<D: Disk> LogReader<D> {
-    /// For a [reader of segments](crate::reader_of_segments), returns a handle that [installs](Retention::install) the
-    /// checkpoint of another node. Returns `None` if the log needs none, because its own one is intact or it has never had
-    /// one. `last`: the [last readable record](crate::last_readable_record).
+    /// Returns a handle to [install](Retention::install) a peer's checkpoint in a log opened with
+    /// [`reader_of_segments`](crate::reader_of_segments). Returns `None` if the local checkpoint is
+    /// intact or there never was one. `last` is the log's
+    /// [last readable record](crate::last_readable_record).
     ///
     /// # Errors
-    /// The disk fails.
+    /// A disk operation fails.
     pub fn checkpoint_installer(
         &self,
         cluster_id: u128,
@@ -34,7 +35,8 @@ impl<D: Disk> LogReader<D> {
             Err(OpenError::Disk(LogError::Io { source, .. }))
                 if source.kind() == io::ErrorKind::NotFound =>
             {
-                // Only a checkpoint deletes the first segment, so such a log has had one.
+                // Only a checkpoint deletes segment 0, so if that is gone, the checkpoint has been
+                // lost.
                 directory
                     .continuous_segments()
                     .first()
@@ -52,15 +54,15 @@ impl<D: Disk> LogReader<D> {
 }
 
 impl<D: Disk> Retention<D> {
-    /// Installs a checkpoint of the leader, which has `len` bytes. Then deletes the same segments
-    /// as the leader. Returns the checkpoint.
+    /// Installs a checkpoint of `len` bytes from the leader, then deletes the same segments as the
+    /// leader did.
     ///
-    /// The snapshots can contain records up to `last`, so the log must have synced this record
-    /// before. Verifies the checkpoint completely, with 1 MiB of it in memory.
+    /// The snapshots may cover records up to `last`, so the log must already have synced that
+    /// record. The whole checkpoint is verified, 1 MiB at a time.
     ///
     /// # Errors
-    /// After [`CopyError::Refused`], [`CopyError::Read`] and [`LogError::NoSpace`] the log did not
-    /// change. After any other error the process should exit, as after an error of the log.
+    /// After [`CopyError::Refused`], [`CopyError::Read`] and [`LogError::NoSpace`] the log is
+    /// unchanged. Any other error is fatal, and the process should exit.
     pub fn install(
         &self,
         bytes: impl Read,
@@ -70,8 +72,8 @@ impl<D: Disk> Retention<D> {
         self.install_after(bytes, len, last, || ())
     }
 
-    /// As [`Self::install`], but calls `wait` when the whole checkpoint is on the disk. The log can still sync `last` during
-    /// this call.
+    /// Like [`Self::install`], but calls `wait` once the checkpoint has been received. The log
+    /// doesn't need to have synced `last` until `wait` returns.
     ///
     /// # Errors
     /// See [`Self::install`].
@@ -147,7 +149,7 @@ impl<D: Disk> Retention<D> {
         let synced = self.directory.ends().synced;
         if synced.index < last.index || self.directory.find(last)?.is_none() {
             return Err(CopyError::refused(format!(
-                "the checkpoint needs record {last}, and record {synced} is synced"
+                "the checkpoint needs record {last}, but this node's log is synced up to record {synced}"
             )));
         }
         if head.cluster_id != self.cluster_id {
@@ -156,11 +158,11 @@ impl<D: Disk> Retention<D> {
                 head.cluster_id
             )));
         }
-        // The own checkpoint may have deleted segments that an older one needs.
+        // Our own checkpoint may have deleted segments that an older one needs.
         if let Some(own) = checkpoints.last
             && own.replay_from.point > replay_from
         {
-            let reason = "the checkpoint is older than its own one";
+            let reason = "the received checkpoint is older than this node's checkpoint";
             return Err(CopyError::refused(reason));
         }
         if !self.has_segments(head)? {
@@ -207,7 +209,7 @@ impl<D: Disk> Retention<D> {
             .disk
             .rename(received, name)
             .map_err(LogError::io("rename the file", received))?;
-        // The new name has to be durable before the segments of the old checkpoint are deleted.
+        // The rename must be durable before we delete segments that the old checkpoint needs.
         self.directory.sync_name(name)?;
         let checkpoint = head.checkpoint(len);
         self.directory.set_checkpoint(checkpoints, checkpoint);
@@ -220,7 +222,7 @@ fn refuse_damaged(error: OpenError) -> CopyError {
     match error {
         OpenError::Disk(error) => error.into(),
         OpenError::Corrupt { offset, reason, .. } => {
-            let reason = format!("the checkpoint is damaged at byte {offset}: {reason}");
+            let reason = format!("the received checkpoint is corrupt at byte {offset}: {reason}");
             CopyError::refused(reason)
         }
         error => CopyError::refused(error.to_string()),

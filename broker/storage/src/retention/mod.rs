@@ -1,9 +1,9 @@
 //! Writes checkpoints and deletes the segments that are no longer needed.
 //!
-//! The order of the steps protects the data. A new checkpoint is written and synced before it
-//! replaces the old one, and the rename is synced before any segment is deleted. So after a crash
-//! the directory has one complete checkpoint and all segments that it needs. Some obsolete segments
-//! may remain, which the next start deletes.
+//! Crash safety depends on the order of steps: a new checkpoint is synced before it replaces the
+//! old one, and the rename is synced before any segment is deleted. A crash therefore leaves one
+//! complete checkpoint and every segment it needs. Any obsolete segments are deleted on the next
+//! start.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -22,8 +22,8 @@ use crate::segment::{LogPoint, SEGMENT_HEADER_LEN, file_name};
 
 mod install;
 
-/// Deletes segments of the log, from any thread, while the log is being written. The caller decides
-/// which segments are needed, because a segment contains records of all shards.
+/// Writes checkpoints and deletes segments, from any thread, while the log is being written.
+/// Segments mix records from all shards, so the caller decides which are still needed.
 pub struct Retention<D: Disk> {
     directory: Arc<Directory<D>>,
     cluster_id: u128,
@@ -50,7 +50,7 @@ impl<D: Disk> Retention<D> {
         &self.directory
     }
 
-    /// Returns the id of the cluster that owns the log.
+    /// Returns the ID of the cluster that owns the log.
     pub fn cluster_id(&self) -> u128 {
         self.cluster_id
     }
@@ -73,13 +73,13 @@ impl<D: Disk> Retention<D> {
             .sum()
     }
 
-    /// Returns the space on the log's volume. Spare segment files are included.
+    /// Returns the space on the log's volume, counting spare files as available.
     pub fn space(&self) -> io::Result<Space> {
         self.directory.space()
     }
 
-    /// Returns the last record before those that followers can copy. It changes with each
-    /// checkpoint, after which [`Node::trimmed`](warren_consensus::Node::trimmed) needs it.
+    /// Returns the record just before the oldest one that can still be replicated to followers.
+    /// Pass it to [`Node::trimmed`](warren_consensus::Node::trimmed) after each checkpoint.
     pub fn oldest(&self) -> RecordId {
         let segments = self.directory.continuous_segments();
         match segments.first() {
@@ -88,11 +88,11 @@ impl<D: Disk> Retention<D> {
         }
     }
 
-    /// Verifies the checkpoint and its second copy, and replaces a damaged one by the other. Returns false
-    /// if the log has no intact checkpoint any more, so that it needs a new one soon.
+    /// Verifies the checkpoint and its redundant copy, repairing either from the other. Returns
+    /// false if no intact checkpoint is left, in which case the caller should write a new one soon.
     ///
     /// # Errors
-    /// The disk fails.
+    /// A disk operation fails.
     pub fn check_checkpoint(&self) -> Result<bool, LogError> {
         let checkpoints = self.directory.checkpoints();
         let Some(last) = checkpoints.last else {
@@ -103,21 +103,21 @@ impl<D: Disk> Retention<D> {
         if self.directory.has_checkpoint_copy
             && (checked.is_err() || checkpoint::copy::verify(disk, COPY_NAME).is_err())
         {
-            // Only the repair needs the whole checkpoint in memory.
+            // Only a repair loads the whole checkpoint into memory.
             checked = checkpoint::copy::read(disk).map(|restored| restored.head);
         }
         match checked {
-            // After a lost write, the file can be an earlier checkpoint with valid checksums.
+            // If the disk lost a write, the file may be an older checkpoint with valid checksums.
             Ok(head) => Ok(head.checkpoint(last.len) == last),
             Err(OpenError::Disk(error)) => Err(error),
             Err(_) => Ok(false),
         }
     }
 
-    /// Returns the names of the segments that another program has deleted or replaced. The log can use them until it is
-    /// closed. Waits for the disk.
+    /// Returns the names of segment files that another program has deleted or replaced. The log can
+    /// keep using them through its open handles until it is closed. Blocks on the disk.
     pub fn missing_files(&self) -> Vec<String> {
-        // Checkpoints and cuts hold this lock while they delete or replace files.
+        // Checkpoints and truncation hold this lock while they delete or replace files.
         let _checkpoints = self.directory.checkpoints();
         let mut missing = Vec::new();
         for segment in self.directory.segments() {
@@ -129,18 +129,19 @@ impl<D: Disk> Retention<D> {
         missing
     }
 
-    /// Permits the log to use the space of its [spare segment](crate::Options::has_spare_segment), or forbids it
-    /// again. A checkpoint can free space, but in a cluster it waits until the log has written its content.
+    /// Releases the space reserved for the [spare segment](crate::Options::has_spare_segment), or
+    /// reserves it again. This avoids a deadlock on a full disk: a checkpoint would free space, but
+    /// in a cluster it first waits for the log to write the records it covers.
     pub fn use_spare_segment(&self, is_permitted: bool) {
         self.directory.use_spare_segment(is_permitted);
     }
 
-    /// Keeps the segments that followers need to continue after the records with the indexes `last`. They remain
-    /// after the next checkpoint, also on the nodes that install it. Call this before each checkpoint. A second
-    /// call replaces the first one.
+    /// Makes the next checkpoint keep the segments that followers need to catch up, both here and
+    /// on nodes that install it. `last` holds each follower's last record index. Call this before
+    /// every checkpoint; each call replaces the previous one.
     ///
-    /// Keeps no segments for a follower that needs more than `bytes_max` bytes, or a deleted segment. Returns
-    /// false if there is such a follower.
+    /// Returns false if a follower needs more than `bytes_max` bytes or a deleted segment. Nothing
+    /// is kept for such a follower.
     pub fn keep_after(&self, last: &[u64], bytes_max: u64) -> bool {
         let mut followers = last.to_vec();
         let mut kept_from = u32::MAX;
@@ -169,9 +170,8 @@ impl<D: Disk> Retention<D> {
     ///
     /// # Errors
     /// After [`LogError::NoSpace`] and [`LogError::Plan`] the log is unchanged, and a later
-    /// checkpoint may succeed. After any other error the process should exit, as after an error of
-    /// the log. A crash leaves either the old checkpoint or the new one, with all segments that it
-    /// needs.
+    /// checkpoint may succeed. Any other error is fatal, and the process should exit. A crash
+    /// leaves either the old checkpoint or the new one, with all the segments it needs.
     pub fn checkpoint(&self, plan: CheckpointPlan) -> Result<Reclaimed, LogError> {
         let mut checkpoints = self.directory.checkpoints();
         if checkpoints.failed {
@@ -198,7 +198,7 @@ impl<D: Disk> Retention<D> {
                 return Err(error);
             }
         }
-        // The copy comes before the deletion, because the previous copy needs segments that this checkpoint deletes.
+        // Update the redundant copy before deleting segments that the previous copy needs.
         self.write_copy(&head, len, &plan.snapshots)?;
         let checkpoint = head.checkpoint(len);
         self.directory.set_checkpoint(checkpoints, checkpoint);
@@ -224,7 +224,8 @@ impl<D: Disk> Retention<D> {
         for (seq, _) in plan.live.range(..replay_from.segment) {
             let Some(segment) = self.directory.segment(*seq) else {
                 if self.directory.has_opened_without(*seq) {
-                    // The segment was lost, perhaps before this node had others. The queues remove its messages when they should deliver them.
+                    // The segment was lost, perhaps before this node had peers. Queues drop the
+                    // affected messages when they come up for delivery.
                     lost_segments += 1;
                     continue;
                 }
@@ -256,7 +257,7 @@ impl<D: Disk> Retention<D> {
         Ok(head)
     }
 
-    /// Checks that a checkpoint after `last` may replay from this position.
+    /// Checks that `position` is a valid replay position for the checkpoint that follows `last`.
     fn check_replay_position(
         &self,
         position: LogPoint,
@@ -264,7 +265,7 @@ impl<D: Disk> Retention<D> {
     ) -> Result<(), LogError> {
         let is_aligned = position.offset.is_multiple_of(8);
         let reason = if position.offset < SEGMENT_HEADER_LEN || !is_aligned {
-            format!("{position:?} is not between two records")
+            format!("{position:?} is not at a record boundary")
         } else if position > self.directory.ends().replay {
             format!("{position:?} is not synced yet")
         } else if let Some(last) = last.map(|last| last.replay_from.point)
@@ -277,14 +278,14 @@ impl<D: Disk> Retention<D> {
         Err(LogError::Plan { reason })
     }
 
-    /// Writes the [second copy](crate::checkpoint::copy) of a checkpoint. Without space for it, the log
-    /// has none until the next checkpoint.
+    /// Writes the [redundant copy](crate::checkpoint::copy) of a checkpoint. If the disk is full,
+    /// the log goes without one until the next checkpoint.
     fn write_copy(&self, head: &Head, len: u64, snapshots: &[Snapshot]) -> Result<(), LogError> {
         if !self.directory.has_checkpoint_copy {
             return Ok(());
         }
         match self.write_file(COPY_NAME, head, len, snapshots) {
-            // The last copy needs segments that this checkpoint deletes.
+            // Remove the previous copy, because it needs segments that are about to be deleted.
             Err(LogError::NoSpace { .. }) => match self.directory.disk.remove(COPY_NAME) {
                 Err(error) if error.kind() != ErrorKind::NotFound => {
                     Err(LogError::io("remove the file", COPY_NAME)(error))

@@ -15,17 +15,18 @@ pub(crate) struct Segment<F> {
     pub(crate) len: u32,
     pub(crate) epoch: u64,
     pub(crate) salt: Salt,
-    /// Epoch of the segment before.
+    /// Epoch of the previous segment.
     pub(crate) prev_epoch: u64,
     /// The last record before the segment.
     pub(crate) previous: RecordId,
     cluster_id: u128,
-    /// End of the part that was written before the segment began. The rest is only reserved. A sync takes longer there,
-    /// because the file system also has to store that the space is in use.
+    /// End of the part that had been zero-filled or written before the segment was started. The
+    /// rest is only preallocated, and syncs there are slower because the file system must also
+    /// persist its extent metadata.
     pub(crate) filled: u32,
     pub(crate) file: F,
-    /// The file [for random reads](crate::Disk::open_for_random_reads), from the first such read on. Sequential readers use `file`,
-    /// where the system reads ahead.
+    /// A second handle [without read-ahead](crate::Disk::open_for_random_reads), opened on the
+    /// first random read. Sequential readers use `file`.
     pub(crate) random_file: OnceLock<Option<F>>,
     terms: RwLock<SegmentTerms>,
 }
@@ -47,7 +48,7 @@ impl<F> Segment<F> {
         }
     }
 
-    /// Returns this segment with another `file`, which contains its first `end` bytes.
+    /// Returns this segment truncated to `end` bytes of data, backed by the replacement `file`.
     pub(crate) fn shortened(&self, file: F, end: u32) -> Self {
         let mut terms = self.terms().clone();
         terms.cut(end);
@@ -63,19 +64,20 @@ impl<F> Segment<F> {
         self.terms.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes that the segment ends with `bytes`, which belong to `term`.
+    /// Records that `bytes`, the new end of the segment, were written in `term`.
     pub(crate) fn note_term(&self, bytes: Range<u32>, term: u64) {
         let mut terms = self.terms.write().unwrap_or_else(PoisonError::into_inner);
         terms.add(bytes, term);
     }
 
-    /// Notes the term of a lost record that another node has supplied.
+    /// Records the term of a lost record that was repaired from a peer.
     pub(crate) fn restore_term(&self, bytes: Range<u32>, term: u64) {
         let mut terms = self.terms.write().unwrap_or_else(PoisonError::into_inner);
         terms.restore(bytes, term);
     }
 
-    /// Returns whether the log knows that the record at `offset` belongs to another term than `found`.
+    /// Returns whether the log expects a different term at `offset` than that of `found`, which
+    /// reveals a lost write.
     pub(crate) fn is_stale(&self, offset: u32, found: RecordId) -> bool {
         self.terms()
             .at(offset)
@@ -107,7 +109,7 @@ impl<F> Segment<F> {
         }
     }
 
-    /// Returns whether this segment is the next one after `before`.
+    /// Returns whether this segment directly follows `before` in the same log.
     pub(crate) fn continues(&self, before: &Self) -> bool {
         before.seq.checked_add(1) == Some(self.seq) && self.prev_epoch == before.epoch
     }

@@ -1,11 +1,11 @@
 //! The file format of the log.
 //!
-//! A log is a directory of segment files `wal-<seq>` and a [`checkpoint`](crate::checkpoint). `seq`
-//! has eight hexadecimal digits and counts up. The log may have deleted any segment before the
-//! checkpoint. All segments after it exist, or all from segment 0 if there is no checkpoint.
-//! `spare-<n>-<len>` are prepared files for new segments; `new-<n>` and `checkpoint.new` are
-//! unfinished files. None of them contains data that is needed. [`synced-end`](crate::synced_end) names
-//! the last synced record. All integers are little-endian.
+//! A log is a directory of segment files named `wal-<seq>`, plus a
+//! [`checkpoint`](crate::checkpoint). `seq` is an increasing number of eight hexadecimal digits.
+//! Segments before the checkpoint may have been deleted, but there are no gaps after it (or after
+//! segment 0, without a checkpoint). `spare-<n>-<len>` are preallocated files for future segments,
+//! and `new-<n>` and `checkpoint.new` are temporary files; none of these hold data that is needed.
+//! [`synced-end`](crate::synced_end) names the last synced record. All integers are little-endian.
 //!
 //! ```text
 //! segment header, 8192 bytes: two equal blocks of 4096 bytes
@@ -38,19 +38,19 @@
 //!     32  index        u64      number of the record in the log, from 1
 //! ```
 //!
-//! Reasons for this format:
-//! - Disks lose whole blocks of 4096 bytes. Without its header, no record of a segment can be verified,
-//!   so the header has a copy in a second block.
-//! - A record never spans two segments. If a record does not fit, the log writes a `Seal` record,
-//!   syncs the segment, and then gives the next segment's file its name. So if `wal-<seq + 1>`
-//!   exists, everything in `wal-<seq>` up to the seal was synced. If the record is longer than a
-//!   usual segment, the next segment is longer, too.
-//! - `crc_header` depends on the segment, its epoch and the offset. So the log does not mistake
-//!   other bytes for a record: data from an earlier use of a recycled file, a block that the disk
-//!   wrote to the wrong place, or a copy of a record inside a message.
-//! - `synced_upto` distinguishes damage from an interrupted write. If a later valid record shows
-//!   that an invalid record was synced, the data is damaged, and opening the log fails. Otherwise
-//!   the invalid record was never synced, and the log discards it.
+//! Design notes:
+//! - Disks lose whole 4096-byte blocks, and no record can be verified without the segment header,
+//!   so the header is duplicated in a second block.
+//! - A record never spans segments. If one doesn't fit, the log writes a `Seal` record, syncs the
+//!   segment, and only then renames the next segment into place. So if `wal-<seq + 1>` exists,
+//!   everything in `wal-<seq>` up to the seal was synced. An oversized record gets an oversized
+//!   segment.
+//! - `crc_header` covers the segment number, epoch and offset, so the log can't mistake other bytes
+//!   for a record: stale data in a recycled file, a misdirected write, or a copy of a record inside
+//!   a message body.
+//! - `synced_upto` distinguishes corruption from a torn write. If a later valid record proves that
+//!   an invalid record had been synced, the log is corrupt and fails to open. Otherwise the invalid
+//!   record is discarded as unsynced.
 
 use bytes::BufMut;
 use warren_consensus::RecordId;
@@ -102,13 +102,13 @@ pub enum Kind {
     /// The last record of a full segment. Only the log itself writes it.
     Seal = 7,
     /// An empty record with a current `synced_upto`, written without a sync when the log becomes
-    /// idle. Recovery can then detect damage in the last synced batch. Only the log itself writes
-    /// it.
+    /// idle. Recovery can then detect corruption in the last synced batch. Only the log itself
+    /// writes it.
     Mark = 8,
     /// The first record of a leader's term, which is empty.
     Term = 9,
-    /// The members of the cluster from this record on, as
-    /// [`Members::encode`](warren_consensus::Members::encode) returns them.
+    /// A membership change, encoded by [`Members::encode`](warren_consensus::Members::encode). It
+    /// applies from this record on.
     Members = 10,
 }
 
@@ -137,7 +137,7 @@ impl Kind {
 pub struct Tag {
     /// Kind of the record.
     pub kind: Kind,
-    /// Shard that the record belongs to. 0 for records of the node.
+    /// The shard that the record belongs to, or 0 for node-level records.
     pub shard: u16,
 }
 
@@ -170,18 +170,18 @@ pub struct LogPoint {
     pub offset: u32,
 }
 
-/// The end of a part of the log.
+/// The end of a prefix of the log, as both a location and a record ID.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogEnd {
-    /// The location behind the last record.
+    /// The location just after the last record.
     pub point: LogPoint,
     /// The last record.
     pub last: RecordId,
 }
 
 impl Position {
-    /// Returns the location of `len` bytes, starting `start` bytes after the start of this one.
-    /// Returns `None` if they exceed it.
+    /// Returns the sub-range of `len` bytes at relative offset `start`, or `None` if it is out of
+    /// bounds.
     pub fn part(self, start: u32, len: u32) -> Option<Self> {
         let end = start.checked_add(len)?;
         let offset = self.offset.checked_add(start)?;
@@ -235,18 +235,16 @@ pub(crate) struct SegmentHeader {
 /// Errors in a segment's header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HeaderError {
-    #[error("its header's checksum does not match")]
+    #[error("the segment header does not match its checksum")]
     Checksum,
-    #[error(
-        "it was written in format version {0}, but this binary supports version {SEGMENT_VERSION}"
-    )]
+    #[error("the file uses format version {0}, but this binary supports version {SEGMENT_VERSION}")]
     Version(u32),
-    #[error("its header contains the invalid segment length {0}")]
+    #[error("the segment header contains an invalid segment length: {0}")]
     Length(u32),
 }
 
 impl SegmentHeader {
-    /// Returns both copies.
+    /// Encodes both copies of the header.
     pub(crate) fn encode(&self) -> Vec<u8> {
         self.encode_copy().repeat(2)
     }
@@ -277,7 +275,7 @@ impl SegmentHeader {
             return Err(HeaderError::Checksum);
         }
         let version = u32_at(body, 8);
-        // Earlier versions have their checksum at another place.
+        // Check for older versions first, because they store the checksum at a different offset.
         if (1..SEGMENT_VERSION).contains(&version) {
             return Err(HeaderError::Version(version));
         }
@@ -310,7 +308,7 @@ pub(crate) fn check_previous(previous: RecordId, last: RecordId) -> Result<(), S
         return Ok(());
     }
     Err(format!(
-        "it begins after record {previous}, but the segment before it ends with record {last}"
+        "the segment starts after record {previous}, but the previous segment ends with record {last}"
     ))
 }
 
@@ -339,7 +337,8 @@ pub(crate) struct RecordHeader {
     pub(crate) id: RecordId,
     pub(crate) len: u32,
     pub(crate) crc_payload: u32,
-    /// In bytes, always a multiple of 8.
+    /// How far the segment had been synced when this record was written. In bytes, always a
+    /// multiple of 8.
     pub(crate) synced_upto: u32,
 }
 
@@ -366,7 +365,9 @@ impl RecordHeader {
         if is_next && next.term >= last.term {
             return Ok(());
         }
-        Err(format!("record {next} follows record {last}"))
+        Err(format!(
+            "records are out of order: record {next} follows record {last}"
+        ))
     }
 
     pub(crate) fn encode(&self, salt: Salt, offset: u32) -> RecordHeaderBytes {
@@ -413,9 +414,9 @@ impl RecordHeader {
 pub(crate) struct RecordHeaders<'a> {
     bytes: &'a [u8],
     salt: Salt,
-    /// Offset of the first byte in the segment.
+    /// Segment offset at which `bytes` starts.
     offset: u32,
-    /// End of the last record in `bytes`.
+    /// Read position within `bytes`.
     at: usize,
 }
 
@@ -526,7 +527,7 @@ mod tests {
         }
     }
 
-    /// An independent program created the expected bytes from the description of the format.
+    /// The expected bytes were generated by an independent program from the format description.
     #[test]
     fn record_header_has_the_documented_format() {
         let expected = [

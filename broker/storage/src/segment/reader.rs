@@ -1,4 +1,4 @@
-//! Reads the records of a segment in large steps.
+//! Buffered, sequential reading of a segment's records.
 
 use std::io;
 
@@ -43,7 +43,7 @@ impl<'a, F: Files> SegmentReader<'a, F> {
             Decoded::Unknown => {
                 return Err(OpenError::Version {
                     file: file_name(self.segment.seq),
-                    reason: format!("a record of an unknown kind at byte {offset}"),
+                    reason: format!("unknown record kind at byte {offset}"),
                 });
             }
         };

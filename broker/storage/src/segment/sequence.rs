@@ -1,16 +1,18 @@
-//! The order of the log's records, up to its end.
+//! Tracks the terms and the tail of the log's record sequence.
 
 use warren_consensus::{LogTerms, RecordId};
 
 use crate::segment::{Kind, LogEnd, LogPoint};
 
-/// The known records of a log. It changes with each record that the log appends, copies or reads.
+/// What the log knows about its records, updated for each one that is appended, replicated or
+/// replayed.
 #[derive(Debug, Clone)]
 pub(crate) struct RecordSequence {
     terms: LogTerms,
-    /// Kind of the last record in the current segment. `None`: the segment has no known records.
+    /// Kind of the last record in the current segment, or `None` if the segment has no known
+    /// records.
     last_kind: Option<Kind>,
-    /// The end before the last seal, if no record follows the seal.
+    /// If the log ends with one or more seals, the end of the log before them.
     before_seal: Option<LogEnd>,
 }
 
@@ -53,7 +55,7 @@ impl RecordSequence {
         self.terms.extend(id);
     }
 
-    /// Notes that the last record is a seal that cannot be read any more.
+    /// Treats the segment as sealed although the seal itself is unreadable.
     pub(crate) fn add_lost_seal(&mut self) {
         self.last_kind = Some(Kind::Seal);
     }
@@ -63,7 +65,7 @@ impl RecordSequence {
         self.last_kind = None;
     }
 
-    /// Removes all records after `last`. `kind` and `before_seal` belong to this record.
+    /// Truncates the sequence after `last`. `kind` and `before_seal` describe that record.
     pub(crate) fn cut(&mut self, last: RecordId, kind: Option<Kind>, before_seal: Option<LogEnd>) {
         self.terms.cut(last);
         self.last_kind = kind;
@@ -72,9 +74,9 @@ impl RecordSequence {
 
     /// Returns the end from which replay can start, if the last record ends at `point`.
     ///
-    /// The end is before a seal that no other record follows. Replay must read the seal to know
-    /// that the segment is full. The next segment can be absent or different in other copies of the
-    /// log.
+    /// A trailing seal is excluded, because replay must read the seal to learn that the segment is
+    /// full. Starting in the next segment is not an option: it may be absent or different on other
+    /// nodes.
     pub(crate) fn end(&self, point: LogPoint) -> LogEnd {
         self.before_seal.unwrap_or_else(|| LogEnd {
             point,

@@ -1,16 +1,17 @@
-//! The terms of a segment's records, by their offsets.
+//! Maps offsets in a segment to Raft terms, in order to detect lost writes.
 //!
-//! A disk that loses a write returns earlier bytes. If a follower has replaced records of a former leader, these bytes are
-//! records with valid checksums at their own places. Only their term shows that they are stale. So the log knows the term
-//! of each place without reading it: it notes the term when it appends, copies or recovers a record, and the checkpoint
-//! stores the terms of the records that recovery does not read.
+//! A disk that loses a write returns the previous bytes. If a follower has overwritten a former
+//! leader's records, those bytes are records with valid checksums, and only their term reveals that
+//! they are stale. The log therefore tracks the expected term at every offset as it appends,
+//! replicates or recovers records. The checkpoint stores the terms of records that recovery doesn't
+//! replay.
 
 use std::ops::Range;
 
 use crate::random::mix;
 use crate::segment::Position;
 
-/// The term of bytes whose records were lost between two terms. Real terms begin with 1.
+/// Marks lost records whose term can't be determined. Real terms start at 1.
 pub(crate) const UNKNOWN_TERM: u64 = 0;
 
 /// The known terms of one segment.
@@ -23,7 +24,7 @@ pub(crate) struct SegmentTerms {
 }
 
 impl SegmentTerms {
-    /// Notes that the segment ends with `bytes`, which belong to `term`.
+    /// Records that `bytes`, the new end of the segment, were written in `term`.
     pub(crate) fn add(&mut self, bytes: Range<u32>, term: u64) {
         self.cut(bytes.start);
         if self.starts.last().is_none_or(|(_, last)| *last != term) {
@@ -32,7 +33,7 @@ impl SegmentTerms {
         self.end = bytes.end;
     }
 
-    /// Notes the term of a lost record that another node has supplied.
+    /// Records the term of a lost record that was repaired from a peer.
     pub(crate) fn restore(&mut self, bytes: Range<u32>, term: u64) {
         if bytes.end > self.end || self.at(bytes.start).is_some() {
             return;
@@ -54,12 +55,12 @@ impl SegmentTerms {
         self.end = self.end.min(end);
     }
 
-    /// Returns the offset at which each term begins, with this term.
+    /// Returns the start offset and number of each term.
     pub(crate) fn starts(&self) -> &[(u32, u64)] {
         &self.starts
     }
 
-    /// Returns the term at `offset` with all its bytes, if it is known.
+    /// Returns the term at `offset` and the byte range that it covers, if known.
     pub(crate) fn at(&self, offset: u32) -> Option<(u64, Range<u32>)> {
         let next = self.starts.partition_point(|(start, _)| *start <= offset);
         let (start, term) = self.starts[next.checked_sub(1)?];
@@ -79,10 +80,11 @@ pub(crate) fn stamp(epoch: u64, term: u64) -> u32 {
 /// The records of one term in one segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StampedRange {
-    /// A hash of the term and of the segment's random epoch. All nodes, backups and restores have the same one. A checksum
-    /// that includes it fails for bytes that another leader or another log has written to the same place.
+    /// A hash of the term and the segment's random epoch, identical on all nodes and in backups. A
+    /// checksum that includes the stamp rejects bytes that another leader or another log wrote at
+    /// the same offset.
     pub stamp: u32,
-    /// The bytes of the records that the log has so far.
+    /// The range that these records cover so far.
     pub position: Position,
 }
 

@@ -1,4 +1,4 @@
-//! Writing and restoring checkpoints, deleting segments, and rejecting invalid plans and damaged
+//! Writing and restoring checkpoints, deleting segments, and rejecting invalid plans and corrupt
 //! files.
 
 use std::io::ErrorKind;
@@ -175,9 +175,9 @@ fn plan_that_would_lose_records_is_rejected() {
         ),
         (
             plan(at(segment, offset + 4), &[]),
-            "is not between two records",
+            "is not at a record boundary",
         ),
-        (plan(at(segment, 64), &[]), "is not between two records"),
+        (plan(at(segment, 64), &[]), "is not at a record boundary"),
         (plan(end, &[(2, 10)]), "live segment 2 was already deleted"),
     ];
     let changes = disk.changes();
@@ -261,7 +261,7 @@ fn unfinished_deletion_is_completed_when_opening() {
     );
 }
 
-/// Opens a damaged directory and returns the error message.
+/// Opens a corrupt directory and returns the error message.
 fn corruption_error(disk: &FaultyDisk) -> String {
     let names = disk.names();
     match open_with(disk, small(SEGMENT_LEN, 78)) {
@@ -353,7 +353,7 @@ fn every_flipped_bit_of_a_checkpoint_is_rejected() {
         disk.set_contents("checkpoint", &flipped);
         let text = corruption_error(&disk);
         assert!(
-            text.contains("the log is damaged: checkpoint at byte"),
+            text.contains("the message log is corrupt: checkpoint at byte"),
             "byte {at}: {text}"
         );
     }
@@ -370,7 +370,7 @@ fn truncated_or_extended_checkpoint_is_rejected() {
         disk.set_contents("checkpoint", &cut);
         let text = corruption_error(&disk);
         assert!(
-            text.contains("the log is damaged: checkpoint at byte"),
+            text.contains("the message log is corrupt: checkpoint at byte"),
             "cut to {len}: {text}"
         );
     }

@@ -1,5 +1,5 @@
-//! Three logs of a cluster with random appends, copies, cuts, checkpoints, power cuts and changes
-//! of the leader. After every step, the directory of every node must open at every moment of the step.
+//! Randomized test of three replicas with appends, replication, truncation, checkpoints, power cuts
+//! and leader changes. Every node must be able to recover from a crash at any point in any step.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +31,7 @@ struct Cluster {
     /// Replay position of the last checkpoint, and the older segments with live records.
     replay_from: LogEnd,
     live: BTreeSet<u32>,
-    /// Number of opened logs, for different epochs.
+    /// Number of logs opened so far, used to give each a different epoch seed.
     opened: u64,
 }
 
@@ -108,7 +108,7 @@ impl Cluster {
         self.commit();
     }
 
-    /// Copies a random number of pieces from the leader, after a cut if it is necessary.
+    /// Replicates a random number of pieces from the leader, truncating conflicting records first.
     fn copy(&mut self, number: usize) {
         if number == self.leader {
             return;
@@ -168,7 +168,7 @@ impl Cluster {
         });
     }
 
-    /// Commits the records of the leader's term that a majority with the leader has synced.
+    /// Commits the current term's records that a majority, including the leader, has synced.
     fn commit(&mut self) {
         let leader = &self.nodes[self.leader];
         let terms = leader.log.terms();

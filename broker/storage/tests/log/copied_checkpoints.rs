@@ -1,4 +1,4 @@
-//! Copies of a leader's checkpoint, and the segments that the leader keeps for its followers.
+//! Installing the leader's checkpoint on followers, and keeping segments for lagging followers.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::channel;
@@ -184,7 +184,7 @@ fn follower_becomes_leader_without_closing_its_log() {
 
     lead(&mut follower, 8);
     assert_replays_everything(&mut follower, &copy);
-    // The checkpoint does not contain a record with 10 bytes, and the first record of the term.
+    // After the checkpoint come a 10-byte record and the first record of the new term.
     let expected = 2 * RECORD_HEADER_LEN + 10_u32.next_multiple_of(8);
     assert_eq!(follower.bytes_since_checkpoint(), u64::from(expected));
 

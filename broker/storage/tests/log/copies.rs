@@ -1,4 +1,4 @@
-//! Copies of a leader's records: equal records at equal places, and invalid pieces.
+//! Replication: followers store the same records at the same offsets, and reject invalid pieces.
 
 use std::io::ErrorKind;
 use std::sync::mpsc::channel;
@@ -37,7 +37,7 @@ fn copy_has_the_same_records_at_the_same_places() {
     }
 }
 
-/// Returns a leader whose second record has 3 MB.
+/// Returns a leader whose second record is 3 MB long.
 fn leader_with_long_record() -> (FaultyDisk, Log<FaultyDisk>) {
     let (disk, mut log) = follower();
     lead(&mut log, 1);
@@ -152,8 +152,7 @@ fn link_reads_records_as_soon_as_they_are_written() {
     for number in 0..30 {
         leader.append(&record(&item(number, 900))).unwrap();
         let segment = leader.active_segment();
-        // The start of a segment writes all earlier records, but not the first one of the new
-        // segment.
+        // Starting a segment flushes all earlier records, but not the new segment's first one.
         while let Some(piece) = pieces.next(u32::MAX).unwrap() {
             assert!(piece.last < leader.last() && piece.start.segment < segment);
         }
@@ -170,8 +169,7 @@ fn link_reads_records_as_soon_as_they_are_written() {
     assert_eq!(pieces.next(u32::MAX).unwrap(), None);
 }
 
-/// Returns the first pieces of the leader's log, and a follower that has copied all but the last
-/// one.
+/// Returns a follower that has copied the leader's first `count - 1` pieces, and the next piece.
 fn nearly_copied(count: usize) -> (FaultyDisk, Log<FaultyDisk>, Piece) {
     let (_, leader) = leader();
     let mut pieces = pieces_after(&leader, id(0, 0));
@@ -191,7 +189,7 @@ fn refusal(follower: &mut Log<FaultyDisk>, piece: Piece) -> String {
     }
 }
 
-/// Returns copies of a piece that do not agree with its records or with the log.
+/// Returns variants of `piece` that are inconsistent with its records or with the log.
 fn invalid_pieces(piece: &Piece) -> Vec<Piece> {
     let with = |change: &dyn Fn(&mut Piece)| {
         let mut piece = piece.clone();
@@ -217,7 +215,7 @@ fn invalid_pieces(piece: &Piece) -> Vec<Piece> {
 
 #[test]
 fn invalid_piece_is_refused_without_a_change() {
-    // The pieces begin the log, continue a segment, and begin a segment.
+    // Covers pieces that start the log, continue a segment, and start a segment.
     let mut begins = 0;
     for count in 1..12 {
         let (disk, mut follower, piece) = nearly_copied(count);
@@ -312,7 +310,7 @@ fn copied_seal_is_synced_before_the_next_segment() {
 fn empty_segment_of_another_leader_is_replaced() {
     let (disk, leader) = leader();
     let (copy, mut follower, mut pieces) = with_first_segment(&leader);
-    // The follower has led, and the power was cut after it created a segment.
+    // The follower briefly becomes the leader, and loses power just after creating a segment.
     let begun = copy.changes();
     lead(&mut follower, 3);
     let is_created = |changes: &usize| copy.at(*changes).names().contains(&file_name(1));
@@ -377,7 +375,7 @@ fn link_copies_a_log_while_its_thread_writes() {
             handle.append(record(&item(number, 500))).unwrap();
         }
     });
-    // The link reads without a pause, so that it often meets an unfinished write.
+    // Read in a tight loop, so that reads often race with a write in progress.
     let mut copied = 0;
     while copied < COUNT {
         while let Some(piece) = pieces.next(3000).unwrap() {

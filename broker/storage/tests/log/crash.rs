@@ -1,5 +1,5 @@
-//! Power cuts that lose or tear unsynced blocks. Synced records must remain, in their order and
-//! without additions, and discarded records must not return.
+//! Power cuts that lose or tear unsynced blocks. Synced records must survive in order with nothing
+//! added, and discarded records must never reappear.
 
 use warren_storage::FaultyDisk;
 
@@ -20,8 +20,7 @@ use Step::{Append, Sync, Write};
 struct History {
     disk: FaultyDisk,
     appended: Vec<Item>,
-    /// Pairs of the number of changes of the disk and the number of records that were synced by
-    /// then.
+    /// Pairs of (disk changes so far, records synced by then).
     synced_counts: Vec<(usize, usize)>,
 }
 
@@ -138,7 +137,7 @@ impl Outcomes {
     }
 }
 
-/// Tests every possible result of a power cut at every moment of these steps. Returns the number of
+/// Tests every possible result of a power cut at every point in these steps. Returns the number of
 /// tested crashes.
 fn test_every_crash(block_len: usize, segment_len: u32, steps: &[Step]) -> usize {
     let history = History::new(FaultyDisk::new(block_len), segment_len, 1, &[], steps);
@@ -278,7 +277,7 @@ fn record_after_a_lost_one_stays_discarded() {
     let mut blocks = 0;
     let crashed = history.disk.crash(&mut |outcomes| {
         blocks += 1;
-        // There is no unsynced change of names. The first block is lost, and the second is kept.
+        // There are no unsynced directory operations. Lose the first block and keep the second.
         if blocks == 3 { outcomes - 3 } else { 0 }
     });
     assert_eq!(blocks, 3);
@@ -295,7 +294,7 @@ fn killed_process_loses_no_record_and_recovery_syncs() {
     let killed = history.disk.restart();
     let (_, found) = open(killed.clone(), small(12_288, 2)).unwrap();
     assert_eq!(found, history.appended);
-    // The records that the first opening returned must survive a power cut.
+    // Records returned by the first recovery must survive a power cut.
     let (_, again) = open(killed.crash(&mut |_| 0), small(12_288, 3)).unwrap();
     assert_eq!(again, found);
 }

@@ -1,4 +1,4 @@
-//! Cuts: a follower removes records that its leader does not have.
+//! Truncation: a follower removes records that its leader doesn't have.
 
 use warren_storage::segment::file_name;
 use warren_storage::{CopyError, LogError, Random};
@@ -30,7 +30,7 @@ fn cut_removes_all_later_records() {
             found.assert_begins(&expected);
             assert_eq!((reopened.end(), reopened.terms()), (end, log.terms()));
         }
-        // The log accepts the removed records again, and other ones.
+        // After truncation, the log accepts either the same records again or different ones.
         let mut pieces = pieces_after(&leader, last);
         if index % 2 == 0 {
             copy_all(&mut pieces, &mut log, 3000);
@@ -91,7 +91,7 @@ fn cut_works_on_a_full_disk() {
         Err(CopyError::Log(LogError::NoSpace { .. }))
     ));
     assert_eq!(disk.names().len(), 7, "an unfinished file remains");
-    // Space for one file is sufficient, also if it has a spare file.
+    // Room for one file is enough, even if a spare file is occupying it.
     let len = disk.contents(&file_name(5)).unwrap().len();
     disk.set_contents("spare-1-12288", &[1; SEGMENT_LEN as usize]);
     drop(log);

@@ -1,5 +1,5 @@
-//! Damage to synced data. It is an error, unless a second copy repairs it or the log accepts the loss. Only
-//! records that a crash interrupted are discarded.
+//! Corruption of synced data is an error, unless a redundant copy repairs it or the log accepts
+//! loss. Only torn writes are silently discarded.
 
 use warren_storage::segment::{SEGMENT_HEADER_LEN, file_name};
 use warren_storage::{Disk, FaultyDisk, OpenError, Options, Random, last_readable_record};
@@ -56,7 +56,8 @@ fn assert_damaged(disk: FaultyDisk, damage: &str) {
     }
 }
 
-/// Checks that the log opens with all records, and that its file is as before.
+/// Checks that the log opens with all records, and that the file is restored to its original
+/// content.
 fn assert_repaired(valid_log: &ValidLog, disk: FaultyDisk, damage: &str) {
     let (_, found) = open(disk.clone(), small(SEGMENT_LEN, 2)).expect(damage);
     assert_eq!(found, valid_log.items, "{damage}");
@@ -238,7 +239,7 @@ fn directory_of_another_cluster_is_rejected() {
 
 #[test]
 fn payload_may_contain_encoded_records() {
-    // The payload of a damaged record contains a copy of this log's records. Recovery must not read
+    // The payload of a corrupt record contains a copy of this log's records. Recovery must not read
     // them as records.
     let valid_log = valid_log();
     let image = valid_log.disk.contents(&file_name(0)).unwrap()[8192..10_000].to_vec();

@@ -1,5 +1,5 @@
-//! Failing writes and syncs stop the log, a full disk does not, and synced records remain in all
-//! cases.
+//! A failed write or sync stops the log, but a full disk doesn't. Synced records survive either
+//! way.
 
 use std::io::ErrorKind;
 

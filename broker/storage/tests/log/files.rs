@@ -1,5 +1,5 @@
-//! Writes files of the log from the description of their format, without the code of the log. Tests
-//! use them for files that the log itself would not write.
+//! An independent writer for the documented file format, used to build files that the log itself
+//! would never write.
 
 use warren_consensus::RecordId;
 
@@ -49,7 +49,7 @@ impl SegmentFile {
         }
     }
 
-    /// Appends a record. According to it, all earlier records are synced.
+    /// Appends a record whose header claims that all earlier records are synced.
     pub(crate) fn append(&mut self, kind: u8, shard: u16, id: RecordId, payload: &[u8]) {
         let offset = self.end as u32;
         let mut header = [0; 40];

@@ -1,5 +1,5 @@
-//! Inspections must find the same end and faults as recovery, must not change the directory, and must
-//! work while a broker uses the log.
+//! Inspection must find the same log end and faults as recovery, change nothing, and work while a
+//! broker is writing.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -76,7 +76,7 @@ fn inspection_of_a_valid_log_writes_no_files() {
     assert_eq!(disk.changes(), changes);
     assert_eq!(found.faults, []);
     let tail = found.tail.unwrap();
-    // The mark has 40 bytes.
+    // The mark is 40 bytes long.
     let offset = positions[19].offset + 1000 + 40;
     assert_eq!(tail.point, LogPoint { segment: 6, offset });
     assert_eq!((tail.last, tail.torn), (Some(log.last()), 0));
@@ -195,7 +195,7 @@ fn inspection_agrees_with_opening() {
             .filter(|name| name.starts_with("wal-"))
             .collect();
         let name = &names[random.next_u64() as usize % names.len()];
-        // Opening repairs the headers of segments, which the inspection reports.
+        // Leave the segment header alone: recovery would repair it, whereas inspection reports it.
         let start = 8192 + random.below(SEGMENT_LEN as usize - 8192);
         let len = 2 + random.below(4096);
         let disk = damaged(&disk, name, |bytes| {
@@ -226,7 +226,7 @@ fn last_segment_without_its_end_is_damage() {
     assert_eq!(found.faults[0].reason, reason);
 }
 
-/// A disk that calls `write` after each read with the number of bytes.
+/// A disk that calls `write` after each read, passing the number of bytes read.
 struct BusyDisk<W> {
     disk: FaultyDisk,
     write: Mutex<W>,

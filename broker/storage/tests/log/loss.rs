@@ -1,4 +1,4 @@
-//! Logs that accept the loss of damaged records, as on a node without others.
+//! Recovery that accepts the loss of corrupt records, as on a single node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ struct Found {
 }
 
 impl Found {
-    /// Returns the missing ones of the first `count` records.
+    /// Returns which of the first `count` records are missing.
     fn lost(&self, count: u16) -> Vec<u16> {
         (0..count)
             .filter(|number| !self.records.contains(number))
@@ -47,7 +47,7 @@ fn open(disk: &FaultyDisk, seed: u64) -> (Log<FaultyDisk>, Found) {
     (log.expect("it opens with any damage"), found)
 }
 
-/// Appends `count` records from number `first` on, and returns their places.
+/// Appends `count` records numbered from `first`, and returns their positions.
 fn fill(log: &mut Log<FaultyDisk>, first: u16, count: u16) -> BTreeMap<u16, Position> {
     let places = (first..first + count).map(|number| {
         let position = log.append(&record(&item(number.into(), 900))).unwrap();
@@ -84,7 +84,7 @@ fn only_the_damaged_records_are_lost() {
     let (mut log, _) = open(&disk, 1);
     let places = fill(&mut log, 0, 50);
     drop(log);
-    // In the payload of record 5, over the header of record 20, and over the end of 30 and the begin of 31.
+    // Corrupt the payload of record 5, the header of record 20, and the boundary between 30 and 31.
     for (number, start, len) in [(5, 100, 8), (20, -40, 40), (30, 890, 60)] {
         let place = places[&number];
         let offset = (i64::from(place.offset) + start) as usize;
@@ -185,7 +185,7 @@ fn lost_segment_with_live_records_does_not_prevent_checkpoints() {
     drop(log);
     assert_eq!(open(&disk, 3).1.damaged, []);
 
-    // The node has got others, and a stream still has messages in the lost segment.
+    // The node now has peers, and a stream still has messages in the lost segment.
     let log = Log::open(disk, small(SEGMENT_LEN, 4), |_| {}).unwrap();
     log.retention().checkpoint(plan).unwrap();
 }
@@ -235,7 +235,7 @@ fn either_copy_of_the_checkpoint_is_sufficient() {
     checkpoint(&log);
     fill(&mut log, 50, 5);
     drop(log);
-    // Each start repairs the damaged file, so the next damage can hit the other one.
+    // Each start repairs the corrupt file, so the next round can corrupt the other one.
     for (start, file) in ["checkpoint", "checkpoint.copy"]
         .into_iter()
         .cycle()
@@ -293,7 +293,7 @@ fn full_volume_needs_no_second_copy_of_the_checkpoint() {
     assert!(log.retention().check_checkpoint().unwrap());
 }
 
-/// Each start must succeed with any damage, and return all records that are not damaged.
+/// Whatever the corruption, recovery must succeed and return every intact record.
 #[test]
 fn log_opens_after_random_damage() {
     for_each_seed(300, "log_opens_after_random_damage", |seed| {

@@ -1,5 +1,5 @@
-//! Tests of the whole log: comparison with a model, power cuts, damage, failing disks and killed
-//! processes.
+//! Tests of the whole log: comparison with a model, power cuts, corruption, failing disks and
+//! killed processes.
 
 #![expect(
     clippy::unwrap_used,

@@ -1,4 +1,4 @@
-//! Ids of records: they continue after restarts, and a record out of order is damage.
+//! Record IDs continue across restarts, and an out-of-order record counts as corruption.
 
 use warren_consensus::RecordId;
 use warren_storage::inspection::Fault;
@@ -62,7 +62,7 @@ fn ids_continue_after_a_restart() {
     assert!(log.terms().contains(id(3, 4)) && !log.terms().contains(id(3, 5)));
 }
 
-/// A node with wrong terms would miss changes of its members.
+/// A node that guessed the wrong terms would miss membership changes.
 #[test]
 fn terms_of_damaged_records_are_unknown() {
     let disk = FaultyDisk::new(512);
@@ -168,7 +168,7 @@ fn segment(seq: u32, previous: RecordId) -> SegmentFile {
     SegmentFile::new(header, SEGMENT_LEN as usize)
 }
 
-/// Checks that opening the log fails, and that the inspection reports the same damage.
+/// Checks that opening the log fails, and that the inspection reports the same corruption.
 fn assert_damaged(disk: &FaultyDisk, expected: &Fault) {
     let error = Log::open(disk.restart(), small(SEGMENT_LEN, 1), |_| {}).err();
     let Some(OpenError::Corrupt {
@@ -192,9 +192,18 @@ fn assert_damaged(disk: &FaultyDisk, expected: &Fault) {
 #[test]
 fn record_out_of_order_is_damage() {
     for (next, text) in [
-        (id(2, 2), "record 2 of term 2 follows record 2 of term 2"),
-        (id(2, 4), "record 4 of term 2 follows record 2 of term 2"),
-        (id(1, 3), "record 3 of term 1 follows record 2 of term 2"),
+        (
+            id(2, 2),
+            "records are out of order: record 2 of term 2 follows record 2 of term 2",
+        ),
+        (
+            id(2, 4),
+            "records are out of order: record 4 of term 2 follows record 2 of term 2",
+        ),
+        (
+            id(1, 3),
+            "records are out of order: record 3 of term 1 follows record 2 of term 2",
+        ),
     ] {
         let mut file = segment(0, RecordId::default());
         file.append(ENTRY, 0, id(1, 1), b"one");
@@ -220,7 +229,7 @@ fn segment_that_begins_after_another_record_is_damage() {
     first.append(SEAL, 0, id(1, 2), b"");
     disk.set_contents(&file_name(0), &first.bytes);
     disk.set_contents(&file_name(1), &segment(1, id(1, 3)).bytes);
-    let reason = "it begins after record 3 of term 1, but the segment before it ends with record 2 of term 1";
+    let reason = "the segment starts after record 3 of term 1, but the previous segment ends with record 2 of term 1";
     let fault = Fault {
         file: file_name(1),
         offset: 0,

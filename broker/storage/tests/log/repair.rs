@@ -1,4 +1,4 @@
-//! Damaged records that another node replaces.
+//! Repairing corrupt records from a peer.
 
 use std::collections::BTreeMap;
 
@@ -103,7 +103,8 @@ fn end_of_a_segment_is_not_repaired_with_records_of_a_former_leader() {
     let [(disk, mut log), (_, other_log)] = two_nodes();
     let reader = log.reader();
     let other = other_log.reader();
-    // The next leader has only the first records of segment 1, and writes others behind them.
+    // The next leader has only the first records of segment 1, and appends different ones after
+    // them.
     let index = reader.end_of_segment(0).unwrap().index + 3;
     log.cut(RecordId { term: 3, index }).unwrap();
     lead(&mut log, 4);
@@ -118,7 +119,7 @@ fn end_of_a_segment_is_not_repaired_with_records_of_a_former_leader() {
     assert_eq!(other.intact_records(&parts[0]).unwrap(), None);
 }
 
-/// One node has led since, so its next record is in no other log.
+/// One node has since become the leader, so no other log has its next record.
 #[test]
 fn end_of_the_log_is_repaired_before_and_after_a_new_term() {
     for is_leader in [false, true] {
@@ -157,7 +158,7 @@ fn check_of_an_open_log_repairs_the_header_of_a_segment() {
     assert_eq!(disk.contents(&file_name(1)).unwrap(), before);
 }
 
-/// Both nodes have a record at the same place, but not the same one: their logs differ from there on.
+/// The logs have diverged: they hold different records at the same offset.
 #[test]
 fn records_of_a_different_log_are_refused() {
     let [(disk, mut log), (_, mut other_log)] = two_nodes();
@@ -212,7 +213,8 @@ fn repair_from(log: &Log<FaultyDisk>, other: &Log<FaultyDisk>) -> Vec<Missing> {
 #[test]
 fn overlapping_damage_costs_only_the_records_that_no_log_has() {
     let [(disk, log), (other_disk, other_log)] = two_nodes();
-    // Records have 944 bytes. The first log lacks the records 1 to 4 of the segment, and the other one 4 to 7.
+    // Records are 944 bytes long. Corrupt records 1 to 4 of the segment in one log, and 4 to 7 in
+    // the other.
     damage(&disk, 1, 8_192 + 944, 4 * 944);
     damage(&other_disk, 1, 8_192 + 4 * 944, 4 * 944);
     assert_eq!(repair_from(&log, &other_log), [Missing::Damaged]);

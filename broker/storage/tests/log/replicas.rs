@@ -1,4 +1,4 @@
-//! Logs of a leader and its followers: their content, and copies of the leader's records.
+//! Helpers for replication tests: building leader and follower logs, and comparing their content.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -60,8 +60,8 @@ impl Content {
             .collect()
     }
 
-    /// Checks that this log has the first records of `other`, at the same places. The logs can have
-    /// different checkpoints.
+    /// Checks that this log is a prefix of `other`, with records at the same offsets. Their
+    /// checkpoints may differ.
     pub(crate) fn assert_begins(&self, other: &Self) {
         let previous = self.previous.max(other.previous);
         assert!(self.last <= other.last, "{:?} {:?}", self.last, other.last);
@@ -91,7 +91,7 @@ pub(crate) fn open(disk: &FaultyDisk, segment_len: u32, seed: u64) -> (Log<Fault
     (log, content)
 }
 
-/// Returns the content after a kill of the process.
+/// Returns what recovery would find if the process were killed now.
 pub(crate) fn content(disk: &FaultyDisk) -> Content {
     open(&disk.restart(), SEGMENT_LEN, 9999).1
 }
@@ -112,7 +112,7 @@ pub(crate) fn members_record(count: u64) -> Record {
     Record::new(tag, vec![members(count).encode().into()]).unwrap()
 }
 
-/// Returns a leader with three terms, six segments, a long record and two changes of the members.
+/// Returns a leader with three terms, six segments, a long record and two membership changes.
 pub(crate) fn leader() -> (FaultyDisk, Log<FaultyDisk>) {
     let disk = FaultyDisk::new(512);
     let (mut log, _) = open(&disk, SEGMENT_LEN, 1);
@@ -145,7 +145,7 @@ pub(crate) fn pieces_after(log: &Log<FaultyDisk>, last: RecordId) -> PieceReader
     log.reader().pieces_after(last).unwrap().unwrap()
 }
 
-/// Copies all pieces, which have at most `max_bytes` bytes, and syncs them.
+/// Replicates all pieces, at most `max_bytes` at a time, and syncs the follower.
 pub(crate) fn copy_all(
     pieces: &mut PieceReader<FaultyDisk>,
     follower: &mut Log<FaultyDisk>,
@@ -160,14 +160,14 @@ pub(crate) fn copy_all(
     follower.sync().unwrap();
 }
 
-/// Returns the bytes with one bit changed in the byte `at`.
+/// Returns `bytes` with one bit flipped at offset `at`.
 pub(crate) fn changed(bytes: &Bytes, at: usize) -> Bytes {
     let mut bytes = bytes.to_vec();
     bytes[at] ^= 1;
     bytes.into()
 }
 
-/// Cuts the power at every change of a disk since `begun`, and opens the log with each result.
+/// Simulates a power cut at every disk change since `begun`, and recovers the log from each result.
 pub(crate) fn at_every_change(
     disk: &FaultyDisk,
     begun: usize,

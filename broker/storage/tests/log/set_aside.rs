@@ -1,4 +1,4 @@
-//! Records that a node keeps outside its log.
+//! Quarantining records and whole logs.
 
 use bytes::Bytes;
 use warren_consensus::RecordId;

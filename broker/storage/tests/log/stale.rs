@@ -1,4 +1,5 @@
-//! Records with valid checksums that a former leader or another cluster has written to the same place.
+//! Stale records: those with valid checksums that a former leader or another cluster wrote at the
+//! same offset.
 
 use bytes::Bytes;
 use warren_storage::segment::file_name;
@@ -22,7 +23,7 @@ fn reopen(disk: FaultyDisk, seed: u64) -> Log<FaultyDisk> {
     Log::open(disk, small(SEGMENT_LEN, seed), |_| {}).unwrap()
 }
 
-/// Writes a checkpoint that retains segment 0, so that a start does not read its records.
+/// Writes a checkpoint that retains segment 0, so that recovery doesn't replay its records.
 fn checkpoint(log: &Log<FaultyDisk>) {
     let plan = CheckpointPlan {
         replay_from: log.end(),
@@ -34,7 +35,7 @@ fn checkpoint(log: &Log<FaultyDisk>) {
 
 #[test]
 fn blocks_from_before_a_cut_are_repaired() {
-    // With the second length, the new records begin at the places of the old ones.
+    // With the second length, the new records start at the same offsets as the old ones.
     for (len, restarts) in [(700, false), (864, false), (700, true), (864, true)] {
         let disk = FaultyDisk::new(512);
         let mut log = reopen(disk.clone(), 1);

@@ -22,7 +22,7 @@ const SHARDS: u16 = 3;
 /// Position of each stored body, by ID.
 type State = BTreeMap<u64, Position>;
 
-/// The first byte of a payload. The id of the body follows in 8 bytes, then the body.
+/// Command byte at the start of a payload, followed by an 8-byte body ID and the body.
 const PUT: u8 = 1;
 const REMOVE: u8 = 2;
 
@@ -42,7 +42,7 @@ struct Logged {
 }
 
 impl Logged {
-    /// Returns the id of the stored or removed body.
+    /// Returns the ID of the stored or removed body.
     fn body(&self) -> u64 {
         (&self.payload[1..]).get_u64()
     }
@@ -378,7 +378,7 @@ impl Store {
         );
         self.check_bodies(&log.reader(), records);
         self.check_segments(&log, &found);
-        // Cut the power at every moment while the log was opened, and after it.
+        // Cut the power at every point during and after recovery.
         for moment in 0..=crashed.changes() {
             let again = crashed
                 .at(moment)
@@ -440,7 +440,7 @@ impl Store {
             end: log.end(),
         });
         drop(log);
-        // Opening the log has synced all of it.
+        // Recovery has synced everything.
         self.disk = disk.crash(&mut |_| 0);
         self.synced_points
             .iter_mut()
@@ -451,7 +451,7 @@ impl Store {
     }
 }
 
-/// Tests every possible result of a power cut at every moment of these steps. Returns the number of
+/// Tests every possible result of a power cut at every point in these steps. Returns the number of
 /// tested crashes.
 fn test_every_crash(block_len: usize, segment_len: u32, steps: &[Step]) -> usize {
     let mut store = Store::new(block_len, segment_len);

@@ -1,4 +1,4 @@
-//! Logs that have lost their last synced records.
+//! Detecting the loss of the last synced records.
 
 use warren_consensus::RecordId;
 use warren_storage::segment::file_name;
@@ -12,7 +12,8 @@ use crate::world::{item, open, record, small};
 
 const SEGMENT_LEN: u32 = 20 << 10;
 
-/// Returns a log with `count` records in one batch, so that none of them shows that another one was synced.
+/// Returns a log with `count` records in a single batch, so that no record proves that another was
+/// synced.
 fn synced_log(count: u64) -> (FaultyDisk, Log<FaultyDisk>) {
     let disk = FaultyDisk::new(512);
     let (mut log, _) = open(disk.clone(), small(SEGMENT_LEN, 1)).unwrap();
@@ -37,7 +38,8 @@ fn assert_detected(disk: &FaultyDisk) {
     assert_eq!(inspect(disk).unwrap().fault_count, 1);
 }
 
-/// Checks that a log without other copies reports the loss, and keeps new records. Returns the first new one.
+/// Checks that a log that accepts loss reports it and keeps new records. Returns the first new
+/// record.
 fn assert_continues(disk: &FaultyDisk) -> RecordId {
     let open = |seed| {
         let options = Options {

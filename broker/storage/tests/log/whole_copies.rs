@@ -1,4 +1,4 @@
-//! Copies of all files of a log.
+//! Copying a whole log to another node.
 
 use warren_storage::{CheckpointPlan, FaultyDisk, Files, Log, receive_file, remove_log};
 

@@ -1,4 +1,4 @@
-//! The log thread: group commit, the limit of its queue, full_disk disks and errors.
+//! The log thread: group commit, backpressure, full disks and I/O errors.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, IoSlice};
@@ -297,7 +297,7 @@ impl Completion for LastWritten {
     }
 }
 
-/// A leader that does not know the mark would refuse followers that have copied it.
+/// A leader that was not told about the mark would reject followers that have replicated it.
 #[test]
 fn mark_is_reported_as_written() {
     let disk = FaultyDisk::new(512);

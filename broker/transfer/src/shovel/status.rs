@@ -89,10 +89,14 @@ pub struct Running {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Blockage {
     /// The destination has sent `connection.blocked`.
-    #[error("the destination blocks publishers because of a resource alarm or max-stored-bytes")]
+    #[error(
+        "the destination is blocking publishers because of a resource alarm or max-stored-bytes"
+    )]
     Alarm,
     /// The destination keeps nacking the next message.
-    #[error("the destination refuses the next message, for example because its queue is full")]
+    #[error(
+        "the destination keeps rejecting the next message, for example because its queue is full"
+    )]
     Refused,
     /// The destination is not reading or confirming fast enough.
     #[error(

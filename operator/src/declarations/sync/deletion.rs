@@ -22,8 +22,8 @@ const DELAYED_QUEUE_PREFIX: &str = "amq.delayed.";
 const LONGEST_QUEUES: usize = 200;
 
 /// Status message for an object that messages can still be routed to.
-const AWAITED: &str = "it is no longer declared, but dead letters, delayed or unroutable messages can still reach it. Declare it again, or remove \
-                       their source and consume its messages";
+const AWAITED: &str = "no longer declared, but not deleted because it can still receive dead-lettered, delayed or unroutable messages. \
+    Declare it again, or remove the source of those messages and consume the rest";
 
 impl Sync<'_> {
     /// Like [`Self::delete_all`], but keeps objects that are still needed:
@@ -249,7 +249,7 @@ impl Sync<'_> {
             return Ok(true);
         };
         let reason = if is_delayed_exchange(&found) {
-            "a delayed exchange may contain messages".to_owned()
+            "a delayed exchange may still hold messages".to_owned()
         } else {
             let path = deletion_path(object, &found);
             let answer = self.call(Method::DELETE, &path, None).await?;
@@ -262,7 +262,7 @@ impl Sync<'_> {
             answer.reason()
         };
         let message = format!(
-            "it is no longer declared, but it cannot be deleted: {reason}. To solve this, {}, or declare it again",
+            "no longer declared, but cannot be deleted: {reason}. Either {}, or declare it again",
             solution(object, &found)
         );
         self.add_problem(object, ObjectReason::NotDeleted, message);
@@ -316,9 +316,9 @@ fn solution(object: &BrokerObject, found: &Value) -> &'static str {
     match object {
         BrokerObject::Queue(..) => "stop its consumers and purge it",
         BrokerObject::Exchange(..) if is_delayed_exchange(found) => {
-            "delete it in the broker when it contains no messages"
+            "delete it in the broker once it is empty"
         }
-        BrokerObject::Exchange(..) => "delete the bindings that start at it",
+        BrokerObject::Exchange(..) => "delete its outgoing bindings",
         BrokerObject::Vhost(_) => "delete its queues and exchanges",
         BrokerObject::Binding { .. } | BrokerObject::Policy(..) | BrokerObject::User(_) => {
             "delete it in the broker"

@@ -32,11 +32,10 @@ const REJECTION_PERIOD: Duration = Duration::from_secs(20);
 
 /// Remedy for an existing queue or exchange that differs from `spec.topology`.
 const DIFFERENCE_REMEDY: &str =
-    "delete it in the broker, and the operator creates it again, or adapt its declaration";
+    "delete it in the broker so that the operator recreates it, or change the declaration to match";
 
 /// Explanation of an inherited object, with the remedy.
-const INHERITED: &str = "it was declared only for an earlier MessageQueue, so the operator does not delete it. Declare it again, or delete it \
-                             in the broker";
+const INHERITED: &str = "not deleted, because only an earlier MessageQueue declared it. Declare it again, or delete it in the broker";
 
 /// Result of a synchronization.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -129,7 +128,7 @@ pub async fn synchronize(
     let mut declarations = Vec::new();
     for declaration in desired.topology() {
         if too_long.contains(&declaration.object) {
-            let message = "its arguments are too long for a declaration: create it in the broker";
+            let message = "the arguments are too long for the operator to declare: create the object directly in the broker";
             sync.add_problem(
                 &declaration.object,
                 ObjectReason::SizeLimitExceeded,

@@ -37,8 +37,7 @@ const PREDECLARED_TAG: &str = "predeclared";
 pub(crate) const INVENTORY_LENGTH_MAX: usize = 256 << 10;
 
 /// Remedy for an existing queue or exchange that differs from its Queue. An application may have declared it first.
-const DIFFERENCE_REMEDY: &str = "if it is durable and not auto-delete, set type and arguments as it has them. Otherwise use \
-    another name, or let an application delete it";
+const DIFFERENCE_REMEDY: &str = "if it is durable and not auto-delete, set type and arguments to match it. Otherwise use another name, or have an application delete it";
 
 /// An object that can contain messages.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -407,8 +406,8 @@ impl<'a> NamespaceSync<'a> {
                 continue;
             }
             let message = format!(
-                "the names of a namespace may have {} KiB, including the retained queues and delayed exchanges of deleted Queues: \
-                 remove some",
+                "the names declared in this namespace exceed the limit of {} KiB, which includes queues and delayed exchanges retained \
+                 from deleted Queues. Remove some of them",
                 INVENTORY_LENGTH_MAX >> 10
             );
             self.sync

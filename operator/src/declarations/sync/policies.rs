@@ -153,7 +153,7 @@ impl Sync<'_> {
         let are_refused = !bindings.is_empty() && bindings.iter().all(is_refused);
         if are_refused && !self.has_problem(&policy.object) {
             let message = format!(
-                "the broker refuses the bindings of its dead-letter-exchange {name}: correct them or their queues"
+                "the broker rejected the bindings of dead-letter-exchange {name}: fix the bindings or the queues they point to"
             );
             self.add_problem(&policy.object, ObjectReason::ExchangeMissing, message);
         }
@@ -198,7 +198,7 @@ impl Sync<'_> {
             let exchange = BrokerObject::Exchange(vhost.clone(), name.to_owned());
             if !self.has_problem(object) && self.read(&exchange).await?.is_none() {
                 let message = format!(
-                    "its {key} {name} does not exist: declare the exchange. Only a name in a policy can be corrected"
+                    "{key} {name} does not exist: declare the exchange. The name can only be changed if it is set in a policy"
                 );
                 self.add_problem(object, ObjectReason::ExchangeMissing, message);
             }
@@ -230,10 +230,11 @@ impl Sync<'_> {
         let message = match setting("exchange") {
             // Only for per-queue policies: under a shared one, each queue may set the exchange as an argument.
             None if own_queue.is_some() => format!(
-                "its dead-letter-routing-key {name} has no effect: set dead-letter-exchange, to \"\" if the key is the name of a queue"
+                "dead-letter-routing-key {name} has no effect without a dead-letter exchange: set dead-letter-exchange (to \"\" if the \
+                 key is a queue name)"
             ),
             Some("") if self.read(&queue).await?.is_none() => format!(
-                "its dead letters go to the queue {name}, which does not exist: declare the queue"
+                "dead letters are routed to queue {name}, which does not exist: declare the queue"
             ),
             _ => return Ok(()),
         };
@@ -255,7 +256,8 @@ impl Sync<'_> {
             .get(&format!("{}?columns=policy", exchange.path()))
             .await?;
         if !self.has_problem(policy) && found.is_some_and(|found| found["policy"] != **name) {
-            let message = "a policy with a higher priority applies to the exchange, so subscribers get no messages: ask an administrator";
+            let message = "subscribers receive no messages because a higher-priority policy applies to the exchange: ask an \
+                administrator to change that policy";
             self.add_problem(policy, ObjectReason::Refused, message.to_owned());
         }
         Ok(())
@@ -294,7 +296,8 @@ impl Sync<'_> {
             _ => "remove".to_owned(),
         };
         let message = format!(
-            "it does not apply to the queue, so policy and deadLetters have no effect: {cause} the keys that this type of queue does not support"
+            "the broker is not applying this policy to the queue, so policy and deadLetters have no effect: {cause} the keys that this \
+             queue type does not support"
         );
         self.add_problem(policy, ObjectReason::Refused, message);
         Ok(())

@@ -37,7 +37,7 @@ impl Sync<'_> {
         let bindings = list(bindings.unwrap_or_default());
         if let Some(foreign) = bindings.iter().find(|it| !is_declared(it, all)) {
             let message = format!(
-                "{object} has to be replaced by a subscription of the type {}, but an application has bound {} to it: remove this binding",
+                "cannot replace {object} with a subscription of type {}, because an application has bound {} to it: remove that binding",
                 body["type"], foreign["destination"]
             );
             self.add_problem(object, ObjectReason::ArgumentsDiffer, message);

@@ -48,7 +48,7 @@ pub enum ApplyError {
         source: Box<kube::Error>,
     },
     /// An object that must be replaced was deleted, but still exists.
-    #[error("{kind} {name} must be replaced, but the cluster has not deleted it yet")]
+    #[error("cannot recreate {kind} {name} yet: waiting for the old one to be deleted")]
     StillExists {
         /// Kind of the object.
         kind: String,
@@ -211,7 +211,7 @@ impl<'a> Writer<'a> {
             return result;
         }
         let message = format!(
-            "no response within {REQUEST_TIMEOUT:?}; check that the API server can reach the webhook of cert-manager"
+            "no response within {REQUEST_TIMEOUT:?}; check that the API server can reach the cert-manager webhook"
         );
         let name = certificate.name_any();
         let error = kube::Error::Service(message.into());
@@ -323,7 +323,7 @@ impl<'a> Writer<'a> {
             Some(current) if current.resource_version() != applied.resource_version() => {
                 self.record_update(&kind, &name);
             }
-            Some(_) => debug!(object = title, "the object had all fields already"),
+            Some(_) => debug!(object = title, "the object was already up to date"),
         }
         Ok(Some(applied))
     }

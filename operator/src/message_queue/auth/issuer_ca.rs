@@ -30,18 +30,18 @@ pub(crate) fn ca_certificates<'m>(
     let ConfigMapKey { name, key } = reference;
     let Some(map) = config_maps.get(name) else {
         return Err(format!(
-            "ConfigMap {name} does not exist: create it, with the CA certificates in the entry {key}"
+            "ConfigMap {name} does not exist: create it with the CA certificates under the key {key}"
         ));
     };
     match map.data.as_ref().and_then(|data| data.get(key)) {
         None => Err(format!(
-            "ConfigMap {name} has no entry {key}: add it, with the CA certificates in PEM"
+            "ConfigMap {name} has no key {key}: add it with the CA certificates in PEM format"
         )),
         Some(text) if text.len() > LENGTH_MAX => Err(format!(
-            "the entry {key} of ConfigMap {name} is longer than 64 KiB: keep only the CA that signs the certificate of the issuer's server"
+            "key {key} in ConfigMap {name} is longer than 64 KiB: keep only the CA that signed the issuer's server certificate"
         )),
         Some(text) if !are_certificates(text) => Err(format!(
-            "the entry {key} of ConfigMap {name} is invalid: it must contain certificates in PEM"
+            "key {key} in ConfigMap {name} is invalid: it must contain certificates in PEM format"
         )),
         Some(text) => Ok(text),
     }
@@ -76,7 +76,7 @@ fn problem(issuer: &Issuer, config_maps: &ConfigMaps) -> Option<ObjectProblem> {
     Some(ObjectProblem {
         object: format!("issuer {}", issuer.issuer),
         reason: ObjectReason::IssuerCAMissing,
-        message: format!("{missing}. Until then the broker cannot verify tokens of this issuer"),
+        message: format!("{missing}. Until then, the broker cannot verify tokens from this issuer"),
     })
 }
 
@@ -151,7 +151,7 @@ pub(crate) mod tests {
                 .unwrap_or_else(|message| message)
         };
         assert_eq!(found("ca.crt", &good), good);
-        assert!(found("other", &good).starts_with("ConfigMap corporate-ca has no entry ca.crt"));
+        assert!(found("other", &good).starts_with("ConfigMap corporate-ca has no key ca.crt"));
         let half = &good[..good.len() - 40];
         for bad in [
             "",
@@ -160,14 +160,14 @@ pub(crate) mod tests {
             "-----BEGIN CERTIFICATE-----\nMAAA\n-----END CERTIFICATE-----\n",
         ] {
             assert!(
-                found("ca.crt", bad).ends_with("it must contain certificates in PEM"),
+                found("ca.crt", bad).ends_with("it must contain certificates in PEM format"),
                 "{bad}"
             );
         }
         let absent = ca_certificates(&wanted, &ConfigMaps::new()).unwrap_err();
         assert_eq!(
             absent,
-            "ConfigMap corporate-ca does not exist: create it, with the CA certificates in the entry ca.crt"
+            "ConfigMap corporate-ca does not exist: create it with the CA certificates under the key ca.crt"
         );
     }
 

@@ -81,7 +81,7 @@ impl TokenReviews {
         binding: Option<String>,
         scopes: Vec<Scope>,
     ) -> Self {
-        let denied = "the operator was installed without the right to grant it: set rbac.tokenReviews of the chart to always";
+        let denied = "the operator was installed without permission to grant this access: set the chart value rbac.tokenReviews to always";
         let permission = match &binding {
             Some(_) => None,
             None => Some(Permission::Denied(denied.to_owned())),
@@ -165,7 +165,7 @@ impl TokenReviews {
             Err(UpdateError::Temporary(reason)) => {
                 debug!(
                     binding,
-                    reason, "cannot update the ClusterRoleBinding; trying again"
+                    reason, "failed to update the TokenReview ClusterRoleBinding; retrying"
                 );
                 return None;
             }
@@ -212,7 +212,7 @@ impl TokenReviews {
         info!(
             binding = name,
             brokers = reviewers.len(),
-            "updated the brokers that may use the TokenReview API"
+            "updated the list of brokers allowed to use the TokenReview API"
         );
         Ok(())
     }

@@ -180,7 +180,7 @@ async fn report_unreadable(
     let problem = Problem {
         reason: Reason::ReadFailed,
         message: format!(
-            "{error}. The operator changes, repairs and renews no objects until it can read them"
+            "{error}. Until the operator can read it, spec changes, repairs and certificate renewals are on hold for this MessageQueue"
         ),
     };
     let status = status::unreadable(queue, &problem, whole_second(Timestamp::now()));
@@ -640,7 +640,9 @@ async fn publish(
         // Emit status Events only after a successful write, or the next reconcile would repeat them.
         Ok(()) => events.extend(status_events(context, queue, &status)),
         Err(error) if error.is_conflict() => {
-            debug!("the MessageQueue has changed meanwhile; the next reconcile writes its status");
+            debug!(
+                "skipping the status update because the MessageQueue changed; the next reconcile will write it"
+            );
         }
         Err(error) => return Err(ReconcileError::Status(error)),
     }

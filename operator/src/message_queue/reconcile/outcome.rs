@@ -70,7 +70,7 @@ pub enum ReconcileError {
     #[error(transparent)]
     Status(ApplyError),
     /// The reconcile took too long.
-    #[error("the reconcile did not finish within {} s: the API server or the network does not respond", after.as_secs())]
+    #[error("the reconcile timed out after {} s: the API server or the network is unresponsive", after.as_secs())]
     Timeout {
         /// Limit for a reconcile.
         after: Duration,

@@ -91,7 +91,7 @@ fn decode(body: Value) -> Result<Vec<BrokerMember>, BrokerError> {
             members::Role::Learner => Role::Learner,
             // Without knowing who votes, we can't tell which pod is safe to stop.
             members::Role::Unknown => {
-                let reason = "a member has an unknown role; upgrade the operator";
+                let reason = "a cluster member reported an unknown role; upgrade the operator";
                 return Err(BrokerError::invalid_answer(MEMBERS_PATH, reason));
             }
         };

@@ -110,7 +110,7 @@ pub(crate) fn connect(observed: &Observed) -> Option<BrokerApi> {
 /// Reads the members of the cluster.
 pub(crate) async fn observe_members(broker: &BrokerApi, observed: &mut Observed) {
     let members = read_members(broker).await.unwrap_or_else(|error| {
-        debug!(%error, "cannot read the members of the cluster");
+        debug!(%error, "failed to list the cluster members");
         None
     });
     if let Some(replication) = &mut observed.replication {
@@ -146,10 +146,10 @@ async fn accept_or_remove_members(
     let deleted = observed.deleted_claims(requested).join(", ");
     let result = match (broker, members) {
         _ if !deleted.is_empty() => Err(format!(
-            "the volume claim {deleted} must stay, but it is deleted"
+            "PersistentVolumeClaim {deleted} is still needed but is being deleted"
         )),
         (Some(broker), Some(members)) => remove_surplus(broker, members, requested).await,
-        _ => Err("no broker can remove members from the cluster now".to_owned()),
+        _ => Err("no broker is available to remove members from the cluster".to_owned()),
     };
     match result {
         Ok(members) => {
@@ -160,8 +160,8 @@ async fn accept_or_remove_members(
         Err(reason) => Some(Problem {
             reason: Reason::ScaleDownBlocked,
             message: format!(
-                "spec.replicas is {requested}, but {pods} broker pods keep running: {reason}. The operator tries again. To keep \
-                 the pods, set spec.replicas to {pods}"
+                "cannot scale down to {requested} yet, so {pods} broker pods are still running: {reason}. The operator will retry. To \
+                 cancel the scale-down, set spec.replicas back to {pods}"
             ),
         }),
     }
@@ -171,7 +171,7 @@ async fn accept_or_remove_members(
 async fn accept_new_members(broker: &BrokerApi, members: &[BrokerMember], requested: i32) {
     let grows = i32::try_from(members.len()).is_ok_and(|count| count < requested);
     if grows && let Err(error) = limit_members(broker, requested).await {
-        debug!(%error, "the cluster accepts no new members yet");
+        debug!(%error, "failed to raise the member limit, so new brokers cannot join yet");
     }
 }
 
@@ -194,13 +194,20 @@ impl Removal {
         // A member with an unknown ordinal may be one that has to stay.
         let are_known = i32::try_from(kept.len()) == Ok(replicas);
         if !are_known || kept.iter().any(|member| !member.answers) {
-            return Err("a broker that must stay is not connected to the leader".to_owned());
+            return Err(
+                "one of the brokers that would remain is not connected to the leader".to_owned(),
+            );
         }
         if kept.iter().any(|member| member.role == Role::Learner) {
-            return Err("a broker that must stay is still copying the messages".to_owned());
+            return Err(
+                "one of the brokers that would remain is still catching up with the leader"
+                    .to_owned(),
+            );
         }
         if let Some(problem) = find_problem(&kept) {
-            return Err(format!("a broker that must stay has a problem: {problem}"));
+            return Err(format!(
+                "one of the brokers that would remain is unhealthy: {problem}"
+            ));
         }
         Ok(Self { kept, surplus })
     }
@@ -233,12 +240,12 @@ async fn remove_surplus(
         info!(
             node = member.node,
             ordinal = member.ordinal,
-            "removed a broker from its cluster"
+            "removed a broker from the cluster"
         );
     }
     if surplus.iter().any(|member| member.role == Role::Leader) {
         hand_over(broker).await.map_err(|error| error.to_string())?;
-        return Err("another broker takes over first".to_owned());
+        return Err("waiting for a leadership transfer to one of the remaining brokers".to_owned());
     }
     Ok(kept)
 }

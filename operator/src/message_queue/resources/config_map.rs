@@ -251,7 +251,7 @@ impl Settings {
     fn new(plan: &Plan) -> Self {
         let config = &plan.spec.config;
         let Value::Object(mut settings) = in_snake_case(json!(config)) else {
-            unreachable!("a struct with fields is an object");
+            unreachable!("a struct serializes to a JSON object");
         };
         if let Some(watermark) = config.memory.as_ref().and_then(|it| it.high_watermark)
             && watermark >= 1.0
@@ -298,7 +298,7 @@ impl Settings {
 }
 
 fn to_toml(settings: &impl Serialize) -> String {
-    toml::to_string(settings).expect("tables of texts, numbers and lists are valid in TOML")
+    toml::to_string(settings).expect("tables of strings, numbers and lists are valid TOML")
 }
 
 /// The value with the names of the configuration file, and without references to ConfigMaps.
@@ -402,7 +402,7 @@ fn authentication_section(plan: &Plan) -> String {
             kubernetes,
         },
     };
-    toml::to_string(&file).expect("texts, and lists and tables of texts, are valid in TOML")
+    toml::to_string(&file).expect("strings, and lists and tables of strings, are valid TOML")
 }
 
 #[derive(Serialize)]

@@ -152,8 +152,8 @@ pub(crate) fn failure(error: &ApplyError) -> Problem {
     Problem {
         reason: Reason::RouteForbidden,
         message: format!(
-            "spec.management.route needs the operator's permission to write HTTPRoutes and BackendTLSPolicies: set \
-             rbac.routes of the chart to true ({error})"
+            "spec.management.route requires that the operator can write HTTPRoutes and BackendTLSPolicies: set the chart value \
+             rbac.routes to true ({error})"
         ),
     }
 }

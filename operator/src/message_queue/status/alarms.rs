@@ -17,12 +17,12 @@ pub(super) fn problem(input: &StatusInput<'_>) -> Option<Problem> {
     let (reason, cause, remedy) = match input.alarms.last()? {
         Alarm::Disk => (
             Reason::DiskAlarm,
-            "the volume of the broker is almost full",
+            "the broker's volume is almost full",
             "increase spec.storage.size",
         ),
         Alarm::Memory => (
             Reason::MemoryAlarm,
-            "the broker uses too much memory",
+            "the broker is using too much memory",
             if has_absolute_watermark(&input.queue.spec.config) {
                 "increase spec.config.memory.highWatermark"
             } else {

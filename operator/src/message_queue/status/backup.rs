@@ -52,12 +52,12 @@ fn backup_ready(input: &StatusInput<'_>) -> Option<Condition> {
         Some(BackupReport::Unreachable) => (
             false,
             Reason::BackupUnknown,
-            "no broker reports the state of the backup",
+            "no broker is reporting the backup status",
         ),
         _ => (
             false,
             Reason::Starting,
-            "no broker writes to this destination yet",
+            "no broker is writing to this destination yet",
         ),
     };
     Some(input.condition(BACKUP_READY, is_ready, reason, message))
@@ -74,9 +74,13 @@ fn health(backup: &RunningBackup) -> (bool, Reason, &str) {
             (None, None) if status.demotion_token.is_some() => (
                 true,
                 Reason::Demoted,
-                "the backup has all messages of the demoted broker",
+                "the backup contains all of the demoted broker's messages",
             ),
-            (None, None) => (true, Reason::Archiving, "the broker uploads new messages"),
+            (None, None) => (
+                true,
+                Reason::Archiving,
+                "the broker is uploading new messages",
+            ),
         },
         BackupState::Corrupt => (
             false,
@@ -88,7 +92,7 @@ fn health(backup: &RunningBackup) -> (bool, Reason, &str) {
         _ => (
             false,
             Reason::Starting,
-            "the leader has not completed an upload since its start",
+            "the leader has not completed an upload since it started",
         ),
     }
 }
@@ -119,25 +123,25 @@ fn restored(input: &StatusInput<'_>) -> Option<Condition> {
     };
     let Some(restored) = restored.filter(is_expected) else {
         source?;
-        let message = "the volume already had messages, and a restore never replaces them. Create a MessageQueue with \
-                       another name";
+        let message = "the restore was skipped because the volume already contained messages, which a restore never overwrites. Restore \
+            into a new MessageQueue with another name";
         return Some(input.condition(RESTORED, false, Reason::VolumeNotEmpty, message));
     };
     let time = restored.time.as_deref().unwrap_or_default();
     let (reason, mut message) = match restored.takeover {
         Some(Takeover::Switchover) => (
             Reason::Promoted,
-            "the standby has taken over with all messages of the demoted broker".to_owned(),
+            "the standby was promoted with all of the demoted broker's messages".to_owned(),
         ),
         Some(Takeover::Failover) => (
             Reason::PromotedWithLoss,
             format!(
-                "messages that were published after {time} are missing, and those that were acknowledged after it arrive again"
+                "messages published after {time} are missing, and messages acknowledged after that time will be redelivered"
             ),
         ),
         Some(Takeover::Restore | Takeover::Automatic) | None => (
             Reason::Restored,
-            format!("the broker began with the messages of {time}"),
+            format!("the broker was restored to {time}"),
         ),
     };
     if let Some(corruption) = &restored.corruption {
@@ -177,13 +181,16 @@ pub(super) fn state(input: &StatusInput<'_>) -> Option<Problem> {
         BackupReport::Running { is_demoted, .. } if !is_demoted => return None,
         BackupReport::Running { .. } => (
             Reason::Demoted,
-            "the broker refuses clients. When BackupReady is true, give status.backup.demotionToken to the standby, or set spec.backup.demoted to false",
+            "the broker is demoted and refuses clients. Once BackupReady is true, promote the standby with \
+             status.backup.demotionToken, or set spec.backup.demoted to false to resume serving",
         ),
         BackupReport::Downloading { .. } if is_standby(input) => (
             Reason::Standby,
-            "the broker follows the backup of spec.standbyOf, and serves no clients until its promotion",
+            "the broker is a standby following the backup in spec.standbyOf, and will not serve clients until it is promoted",
         ),
-        BackupReport::Downloading { .. } => (Reason::Restoring, "the broker downloads the backup"),
+        BackupReport::Downloading { .. } => {
+            (Reason::Restoring, "the broker is downloading the backup")
+        }
     };
     let message = message.to_owned();
     Some(Problem { reason, message })

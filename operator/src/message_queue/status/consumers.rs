@@ -15,7 +15,7 @@ pub(super) fn condition(input: &StatusInput<'_>) -> Option<Condition> {
         return None;
     }
     if input.queue.is_paused() {
-        let message = "the operator is paused for this MessageQueue, so it scales no consumers and does not update their status";
+        let message = "the operator is paused for this MessageQueue, so it is not scaling consumers or updating their status";
         return Some(input.condition(
             CONSUMERS_READY,
             false,
@@ -34,7 +34,7 @@ pub(super) fn condition(input: &StatusInput<'_>) -> Option<Condition> {
         }
         None => {
             let message =
-                "the broker reports the load of all consumers, and all targets can be scaled";
+                "load statistics are available for all consumers, and all targets can be scaled";
             input.condition(CONSUMERS_READY, true, Reason::AsExpected, message)
         }
     })

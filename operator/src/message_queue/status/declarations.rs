@@ -84,7 +84,7 @@ fn previous(input: &StatusInput<'_>, type_: &str) -> Option<Condition> {
         type_: type_.into(),
         status: "Unknown".into(),
         reason: Reason::NotChecked.to_string(),
-        message: "the declarations changed, and the broker was not checked since".into(),
+        message: "the declarations changed and have not been checked against the broker yet".into(),
         observed_generation: generation,
         last_transition_time: Time(input.now),
     })

@@ -15,27 +15,27 @@ pub(super) fn lost_volumes(input: &StatusInput<'_>) -> Option<Problem> {
         (LeaderProblem::QuorumLost, Some(survivor)) => {
             let pod = survivor.split('.').next().unwrap_or_default();
             let message = format!(
-                "most brokers have lost their data, so none can lead. Run `kubectl warren recover -m {name} -n {namespace}` to continue \
-                 with the volume of {pod}. Recent messages can be missing then. Brokers: {brokers}"
+                "cannot elect a leader because most brokers have lost their data. Run `kubectl warren recover -m {name} -n \
+                 {namespace}` to continue from the volume of {pod}; recent messages may be lost. Brokers: {brokers}"
             );
             (Reason::QuorumLost, message)
         }
         (LeaderProblem::QuorumLost, None) => (
             Reason::QuorumLost,
             format!(
-                "most brokers have lost their data, and none that answers has all messages. {RESTORE}. Brokers: {brokers}"
+                "most brokers have lost their data, and none of the reachable ones has all the messages. {RESTORE}. Brokers: {brokers}"
             ),
         ),
         (LeaderProblem::NoCluster, _) if input.queue.spec.backup.is_some() => (
             Reason::AllVolumesLost,
-            "the volumes of all brokers are empty. To restore the backup, delete this MessageQueue and its \
-             PersistentVolumeClaims, and create it again with spec.backup.ifExists: Restore".to_owned(),
+            "the volumes of all brokers are empty. To restore the backup, delete this MessageQueue and its PersistentVolumeClaims, \
+             then recreate it with spec.backup.ifExists: Restore".to_owned(),
         ),
         (LeaderProblem::NoCluster, _) => (
             Reason::AllVolumesLost,
             format!(
-                "the volumes of all brokers are empty, so the messages are lost. {RESTORE}. To begin without messages, delete this \
-                 MessageQueue and its PersistentVolumeClaims, and create it again"
+                "the volumes of all brokers are empty, so the messages are lost. {RESTORE}. To start empty instead, delete this \
+                 MessageQueue and its PersistentVolumeClaims, then recreate it"
             ),
         ),
     };
@@ -50,8 +50,8 @@ pub(super) fn overdue(input: &StatusInput<'_>, blocker: Option<&Problem>) -> Opt
     }
     let MessageQueueKey { namespace, name } = MessageQueueKey::of(input.queue);
     let message = format!(
-        "no broker leads, so clients cannot connect. If most pods are lost for good, run `kubectl warren recover -m {name} -n {namespace} \
-         --force`. A broker reports: {}",
+        "the cluster has no leader, so clients cannot connect. If most pods are permanently lost, run `kubectl warren recover -m \
+         {name} -n {namespace} --force`. A broker reports: {}",
         report.message
     );
     Some(match blocker {
@@ -69,10 +69,13 @@ pub(super) fn overdue(input: &StatusInput<'_>, blocker: Option<&Problem>) -> Opt
 /// Describes an election in progress, which is normal after a start and needs no action.
 pub(super) fn awaited(input: &StatusInput<'_>, ready_replicas: i32) -> Option<String> {
     if let Some(report) = report(input) {
-        return Some(format!("no broker leads yet: {}", report.message));
+        return Some(format!(
+            "no leader has been elected yet: {}",
+            report.message
+        ));
     }
     let is_unknown = ready_replicas == 0 && input.members.is_some_and(<[_]>::is_empty);
-    (is_unknown && needs_leader(input)).then(|| "no broker is known to lead yet".to_owned())
+    (is_unknown && needs_leader(input)).then(|| "no leader is known yet".to_owned())
 }
 
 fn report<'a>(input: &StatusInput<'a>) -> Option<&'a Leaderless> {
@@ -120,7 +123,7 @@ mod tests {
         let degraded = condition(DEGRADED, lost.clone());
         assert!(degraded.starts_with("True QuorumLost"), "{degraded}");
         let remedy =
-            "`kubectl warren recover -m orders -n shop` to continue with the volume of orders-1. ";
+            "`kubectl warren recover -m orders -n shop` to continue from the volume of orders-1; ";
         assert!(degraded.contains(remedy), "{degraded}");
         assert!(condition(READY, lost).starts_with("False QuorumLost"));
         for (problem, reason) in [

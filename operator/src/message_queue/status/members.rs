@@ -40,7 +40,7 @@ pub(super) fn disconnected(input: &StatusInput<'_>) -> Option<Problem> {
     Some(Problem {
         reason: Reason::BrokerDisconnected,
         message: format!(
-            "the broker of pod {pod} is not connected to a leader; `kubectl logs {pod}` shows the reason and the remedy"
+            "the broker in pod {pod} is not connected to a leader; see `kubectl logs {pod}` for the cause and how to fix it"
         ),
     })
 }

@@ -263,8 +263,8 @@ pub(crate) fn outdated_definition(
     let problem = Problem {
         reason: Reason::CRDOutdated,
         message: format!(
-            "the CustomResourceDefinition in the cluster is older than the operator and lacks {}. Run \
-             `kubectl apply --server-side --force-conflicts -f crds/` in the files of the operator's release",
+            "the installed CustomResourceDefinition is older than the operator and lacks {}. Run `kubectl apply --server-side \
+             --force-conflicts -f crds/` with the files from the operator's release",
             fields.join(", ")
         ),
     };
@@ -432,8 +432,8 @@ fn locked_out(input: &StatusInput<'_>) -> Option<Problem> {
     Some(Problem {
         reason: Reason::NamespacesLockedOut,
         message: format!(
-            "{} of the allowed namespaces cannot use the broker, because their virtual host has another owner: {}. The conditions of \
-             their Queues and QueueAccesses have the remedy",
+            "{} of the allowed namespaces cannot use the broker because their virtual host has another owner: {}. See the conditions \
+             on their Queues and QueueAccesses for how to fix this",
             input.locked_out.len(),
             names.join(", ")
         ),
@@ -448,8 +448,8 @@ fn stalled(input: &StatusInput<'_>) -> Option<Condition> {
 fn upgrade_pending(input: &StatusInput<'_>) -> Option<Condition> {
     let release = input.kept_release?;
     let message = format!(
-        "the broker pods were configured by operator {release}. The operator upgrades them with the next change that restarts the \
-         broker, when the annotation {RESTART_ANNOTATION} gets another value, or if spec.upgradePolicy is Automatic"
+        "the broker pods were configured by operator {release}. They will be upgraded with the next change that restarts the broker. \
+         To upgrade now, change the annotation {RESTART_ANNOTATION} or set spec.upgradePolicy to Automatic"
     );
     Some(input.condition(
         UPGRADE_PENDING,

@@ -70,9 +70,9 @@ fn refused(refusal: &str) -> Problem {
     Problem {
         reason: Reason::PodRefused,
         message: format!(
-            "Kubernetes refuses to create a broker pod: {refusal}. Change the quota or policy, or change the pod with spec.resources, \
-             spec.storage, spec.priorityClassName, spec.runtimeClassName, spec.podLabels or spec.podAnnotations. After a change of the \
-             quota or policy, set the annotation {RESTART_ANNOTATION} to another value, or wait until Kubernetes tries again"
+            "Kubernetes refused to create a broker pod: {refusal}. Change the quota or policy, or adjust the pod with spec.resources, \
+             spec.storage, spec.priorityClassName, spec.runtimeClassName, spec.podLabels or spec.podAnnotations. After changing the \
+             quota or policy, wait for Kubernetes to retry, or change the annotation {RESTART_ANNOTATION} to retry now"
         ),
     }
 }
@@ -95,8 +95,8 @@ fn node_lost(pod: &Pod) -> Option<Problem> {
     Some(Problem {
         reason: Reason::NodeLost,
         message: format!(
-            "node {node} of pod {name} does not respond. Restart the node. If it is lost for good, delete it, or run \
-             `kubectl taint node {node} node.kubernetes.io/out-of-service=lost:NoExecute`: the broker then starts on another node"
+            "node {node}, which runs pod {name}, is unresponsive. Restart the node. If it is permanently lost, delete it or run \
+             `kubectl taint node {node} node.kubernetes.io/out-of-service=lost:NoExecute` so that the broker can start on another node"
         ),
     })
 }
@@ -106,10 +106,10 @@ fn unschedulable(pod: &Pod, now: Timestamp) -> Option<Problem> {
     let message = scheduled
         .message
         .as_deref()
-        .unwrap_or("the scheduler reports no reason");
+        .unwrap_or("the scheduler gave no reason");
     Some(Problem {
         reason: Reason::Unschedulable,
-        message: format!("no node can run pod {}: {message}", pod.name_any()),
+        message: format!("cannot schedule pod {}: {message}", pod.name_any()),
     })
 }
 
@@ -123,8 +123,8 @@ fn unprepared(pod: &Pod, now: Timestamp) -> Option<Problem> {
     Some(Problem {
         reason: Reason::BrokerNotStarted,
         message: format!(
-            "the node cannot prepare volumes or network of pod {name}; see `kubectl describe pod {name}`. If a Secret or \
-             ConfigMap is missing, create it or revert the change, because no other broker pod could start again either"
+            "the node cannot set up the volumes or network for pod {name}; see `kubectl describe pod {name}`. If a Secret or ConfigMap \
+             is missing, create it or revert the change, because the other broker pods would also fail to restart"
         ),
     })
 }
@@ -182,8 +182,8 @@ fn image_pull_failed(pod: &str, image: &str) -> Problem {
     Problem {
         reason: Reason::ImagePullFailed,
         message: format!(
-            "pod {pod} cannot pull image {image}; `kubectl describe pod {pod}` shows the error. Correct spec.image or the chart's \
-             value brokerImage. For a private registry, add its credentials to spec.imagePullSecrets"
+            "pod {pod} cannot pull image {image}; see `kubectl describe pod {pod}` for the error. Fix spec.image or the chart value \
+             brokerImage. For a private registry, add its credentials to spec.imagePullSecrets"
         ),
     }
 }
@@ -193,7 +193,7 @@ fn not_started(pod: &str, reason: &str) -> Problem {
     Problem {
         reason: Reason::BrokerNotStarted,
         message: format!(
-            "the broker container of pod {pod} cannot start ({reason}); see `kubectl describe pod {pod}`"
+            "the broker container in pod {pod} cannot start ({reason}); see `kubectl describe pod {pod}`"
         ),
     }
 }
@@ -216,8 +216,8 @@ fn exit(pod: &str, broker: &ContainerStatus) -> Option<Problem> {
         return Some(Problem {
             reason: Reason::ReplicasMissing,
             message: format!(
-                "the volume of pod {pod} belongs to a cluster of several brokers, and may lack messages without the others. Set \
-                 spec.replicas to the earlier number, 3 or 5. You can reduce it when the MessageQueue is ready"
+                "pod {pod} cannot run alone: its volume belongs to a cluster of several brokers and may be missing messages. Set \
+                 spec.replicas back to its previous value (3 or 5). You can scale down once the MessageQueue is ready"
             ),
         });
     }
@@ -233,7 +233,7 @@ fn exit(pod: &str, broker: &ContainerStatus) -> Option<Problem> {
     Some(Problem {
         reason: Reason::BrokerFailed,
         message: format!(
-            "the broker of pod {pod} exited with code {} ({reason}){cause} `kubectl logs {pod} --previous`",
+            "the broker in pod {pod} exited with code {} ({reason}){cause} `kubectl logs {pod} --previous`",
             last.exit_code
         ),
     })

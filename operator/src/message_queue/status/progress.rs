@@ -116,7 +116,7 @@ impl Progress {
         match self.rollout {
             Rollout::Stopped => (
                 Reason::Stopped,
-                "spec.replicas is 0: no broker runs, and its volume is kept",
+                "spec.replicas is 0: the broker is stopped, and its volume is kept",
             ),
             Rollout::Stopping => (
                 Reason::Stopping,
@@ -125,15 +125,15 @@ impl Progress {
             Rollout::Complete => (Reason::Ready, "clients can connect"),
             _ if self.has_learner => (
                 Reason::Replicating,
-                "a new broker copies the messages; wait until it is ready before you stop or replace another one",
+                "a new broker is catching up with the leader; wait until it is ready before you stop or replace another one",
             ),
             Rollout::Starting => (Reason::Starting, "the broker is starting"),
             Rollout::Applying => (Reason::Updating, "a new specification is being applied"),
             Rollout::Updating => (
                 Reason::Updating,
-                "the broker restarts with a new specification",
+                "the broker is restarting to apply a new specification",
             ),
-            Rollout::Restarting => (Reason::Restarting, "the broker restarts"),
+            Rollout::Restarting => (Reason::Restarting, "the broker is restarting"),
         }
     }
 }

@@ -211,13 +211,13 @@ fn only_another_revision_is_called_a_new_specification() {
     };
     assert_eq!(
         message(updating(set(1, 1, 0))),
-        "the broker restarts with a new specification"
+        "the broker is restarting to apply a new specification"
     );
     assert_eq!(
         message(not_observed(set(1, 1, 1))),
         "a new specification is being applied"
     );
-    assert_eq!(message(set(1, 1, 0)), "the broker restarts");
+    assert_eq!(message(set(1, 1, 0)), "the broker is restarting");
 }
 
 #[test]
@@ -324,8 +324,8 @@ fn a_node_has_a_minute_to_prepare_a_pod() {
     };
     assert_eq!(problem(59, false), None);
     assert_eq!(problem(60, true), None);
-    let message = "the node cannot prepare volumes or network of pod hello-0; see `kubectl describe pod hello-0`. If a Secret or \
-                   ConfigMap is missing, create it or revert the change, because no other broker pod could start again either";
+    let message = "the node cannot set up the volumes or network for pod hello-0; see `kubectl describe pod hello-0`. If a Secret or \
+                   ConfigMap is missing, create it or revert the change, because the other broker pods would also fail to restart";
     assert_eq!(problem(60, false).as_deref(), Some(message));
 }
 
@@ -421,7 +421,7 @@ fn a_container_that_never_ran_has_no_logs_to_see() {
     assert_eq!(problem.reason, Reason::BrokerNotStarted);
     assert_eq!(
         problem.message,
-        "the broker container of pod hello-0 cannot start (StartError); see `kubectl describe pod hello-0`"
+        "the broker container in pod hello-0 cannot start (StartError); see `kubectl describe pod hello-0`"
     );
 }
 

@@ -60,7 +60,7 @@ pub(super) fn condition(input: &StatusInput<'_>) -> Condition {
 /// A certificate that will expire because its renewal failed.
 pub(super) fn overdue(input: &StatusInput<'_>) -> Option<Problem> {
     let (expiry, cause) = match input.overdue {
-        Some(expiry) => (timestamp(expiry), "the operator could not renew it"),
+        Some(expiry) => (timestamp(expiry), "the operator failed to renew it"),
         None => {
             let expiry = missed_renewal(input.issuance?, input.now)?;
             (expiry, "cert-manager has not renewed it")
@@ -69,7 +69,7 @@ pub(super) fn overdue(input: &StatusInput<'_>) -> Option<Problem> {
     Some(Problem {
         reason: Reason::RenewalOverdue,
         message: format!(
-            "the certificate expires at {expiry}, and {cause}: clients will then refuse to connect"
+            "the certificate expires at {expiry}, and {cause}. Clients will refuse to connect once it has expired"
         ),
     })
 }
@@ -123,7 +123,7 @@ fn not_issued(issuance: &Issuance) -> Option<Problem> {
         ),
         (false, Some(cause)) => (
             Reason::CertificatePending,
-            format!("the certificate is not issued yet: {cause}"),
+            format!("the certificate has not been issued yet: {cause}"),
         ),
     };
     Some(Problem { reason, message })

@@ -12,7 +12,8 @@ use crate::message_queue::volumes::expansion::{
 use warren_crds::{MessageQueue, quantity};
 
 /// The fix for a PVC that the operator can't replace.
-const REPLACE_CLAIM: &str = "Delete this claim and its pod: both are created again as specified";
+const REPLACE_CLAIM: &str =
+    "Delete the PVC and its pod so that both are recreated from the current spec";
 
 /// Reports how the PVC differs from the spec, if at all. A spec without a StorageClass matches any.
 pub(super) fn problem(queue: &MessageQueue, expansion: &VolumeExpansion) -> Option<Problem> {
@@ -22,7 +23,7 @@ pub(super) fn problem(queue: &MessageQueue, expansion: &VolumeExpansion) -> Opti
         return Some(Problem {
             reason: Reason::VolumeMismatch,
             message: format!(
-                "the volume claim {name} has no volume and differs from spec.storage. {REPLACE_CLAIM}"
+                "PersistentVolumeClaim {name} is unbound and does not match spec.storage. {REPLACE_CLAIM}"
             ),
         });
     }
@@ -33,8 +34,8 @@ pub(super) fn problem(queue: &MessageQueue, expansion: &VolumeExpansion) -> Opti
         return Some(Problem {
             reason: Reason::VolumeExpansionFailed,
             message: format!(
-                "the volume claim {name} has {size} and cannot be expanded to {desired_size}: {rejection}. Set spec.storage.size back to \
-                 {size}, or allow volume expansion in its StorageClass, if the storage supports it"
+                "cannot expand PersistentVolumeClaim {name} from {size} to {desired_size}: {rejection}. Set spec.storage.size back to \
+                 {size}, or allow volume expansion in the StorageClass if the storage supports it"
             ),
         });
     }
@@ -48,7 +49,7 @@ pub(super) fn problem(queue: &MessageQueue, expansion: &VolumeExpansion) -> Opti
     let mut kept_settings = Vec::new();
     if !quantity::equal(size, desired_size) {
         differences.push(format!(
-            "has {size}, but spec.storage.size is {desired_size}"
+            "requests {size}, but spec.storage.size is {desired_size}"
         ));
         kept_settings.push(format!("size {size}"));
     }
@@ -56,16 +57,16 @@ pub(super) fn problem(queue: &MessageQueue, expansion: &VolumeExpansion) -> Opti
         && desired_class != class
     {
         differences.push(format!(
-            "has StorageClass {class:?}, but spec.storage.storageClassName is {desired_class:?}"
+            "uses StorageClass {class:?}, but spec.storage.storageClassName is {desired_class:?}"
         ));
         kept_settings.push(format!("storageClassName {class:?}"));
     }
     (!differences.is_empty()).then(|| Problem {
         reason: Reason::VolumeMismatch,
         message: format!(
-            "the volume claim {name} {}; the broker uses it as it is. To keep its messages, delete the MessageQueue with \
-             deletionPolicy Retain and create it again with storage {}. To start with an empty volume, delete the MessageQueue and \
-             the claims of all its pods, and create the MessageQueue again",
+            "PersistentVolumeClaim {name} {}; the broker is using it unchanged. To keep the messages, delete the MessageQueue with \
+             deletionPolicy Retain and recreate it with storage {}. To start with an empty volume, delete the MessageQueue and all its \
+             PVCs, then recreate the MessageQueue",
             differences.join(" and "),
             kept_settings.join(" and "),
         ),
@@ -85,7 +86,7 @@ pub(super) fn explain(problem: Problem, expansion: &VolumeExpansion) -> Problem 
         .as_ref()
         .and_then(|spec| spec.storage_class_name.as_deref());
     let cause = match class {
-        Some(class) => format!("StorageClass {class:?} has not provided it"),
+        Some(class) => format!("StorageClass {class:?} has not provisioned a volume"),
         None => "the cluster has no default StorageClass".to_owned(),
     };
     let remedy = if expansion.must_delete_claim {
@@ -95,7 +96,7 @@ pub(super) fn explain(problem: Problem, expansion: &VolumeExpansion) -> Problem 
     };
     Problem {
         message: format!(
-            "{}. The volume claim {} has no volume: {cause}. {remedy}",
+            "{}. PersistentVolumeClaim {} is unbound: {cause}. {remedy}",
             problem.message.trim_end_matches('.'),
             claim.name_any()
         ),
@@ -109,7 +110,7 @@ pub(super) fn expansion_progress(expansion: &VolumeExpansion) -> Option<String> 
     let desired = requested_size(claim)?;
     let current = volume_size(claim).filter(|current| is_smaller(Some(current), desired))?;
     Some(format!(
-        "the volume of claim {} is being expanded from {} to {}",
+        "PersistentVolumeClaim {} is being expanded from {} to {}",
         claim.name_any(),
         current.0,
         desired.0
@@ -177,9 +178,9 @@ pub(super) mod tests {
         let message = message("3Gi", None, &claim("1Gi", Some("standard"))).unwrap();
         assert_eq!(
             message,
-            "the volume claim data-hello-0 has 1Gi, but spec.storage.size is 3Gi; the broker uses it as it is. To keep its messages, delete \
-             the MessageQueue with deletionPolicy Retain and create it again with storage size 1Gi. To start with an empty volume, \
-             delete the MessageQueue and the claims of all its pods, and create the MessageQueue again"
+            "PersistentVolumeClaim data-hello-0 requests 1Gi, but spec.storage.size is 3Gi; the broker is using it unchanged. To keep \
+             the messages, delete the MessageQueue with deletionPolicy Retain and recreate it with storage size 1Gi. To start with \
+             an empty volume, delete the MessageQueue and all its PVCs, then recreate the MessageQueue"
         );
     }
 
@@ -227,7 +228,7 @@ pub(super) mod tests {
         };
         let problem = problem(&queue, &expansion).unwrap();
         assert_eq!(problem.reason, Reason::VolumeExpansionFailed);
-        let beginning = "the volume claim data-hello-0 has 1Gi and cannot be expanded to 3Gi: not allowed. Set spec.storage.size back";
+        let beginning = "cannot expand PersistentVolumeClaim data-hello-0 from 1Gi to 3Gi: not allowed. Set spec.storage.size back";
         assert!(
             problem.message.starts_with(beginning),
             "{}",
@@ -240,7 +241,7 @@ pub(super) mod tests {
         let explained = |class: Option<&str>, reason| {
             let problem = Problem {
                 reason,
-                message: "no node can run pod hello-0: not found.".into(),
+                message: "cannot schedule pod hello-0: not found.".into(),
             };
             let expansion = VolumeExpansion {
                 claim: Some(claim("1Gi", class)),
@@ -249,7 +250,8 @@ pub(super) mod tests {
             explain(problem, &expansion).message
         };
         let message = explained(Some("fats"), Reason::Unschedulable);
-        let cause = "not found. The volume claim data-hello-0 has no volume: StorageClass \"fats\"";
+        let cause =
+            "not found. PersistentVolumeClaim data-hello-0 is unbound: StorageClass \"fats\"";
         assert!(message.contains(cause), "{message}");
         assert!(explained(None, Reason::Unschedulable).contains("no default StorageClass"));
         let other = explained(Some("fats"), Reason::ImagePullFailed);
@@ -274,7 +276,7 @@ pub(super) mod tests {
                 ..VolumeExpansion::default()
             })
         };
-        let message = "the volume of claim data-hello-0 is being expanded from 1Gi to 2Gi";
+        let message = "PersistentVolumeClaim data-hello-0 is being expanded from 1Gi to 2Gi";
         assert_eq!(progress(Some("1Gi")).as_deref(), Some(message));
         assert_eq!(
             (progress(Some("2Gi")), progress(Some("3Gi")), progress(None)),

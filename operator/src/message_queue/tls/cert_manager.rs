@@ -108,7 +108,7 @@ impl Certificate {
     pub(crate) fn not_ready(&self) -> Option<NotReady> {
         let created = self.metadata.creation_timestamp.clone();
         let Some(ready) = self.condition("Ready") else {
-            let message = "cert-manager has not processed the Certificate yet; check that its controller runs";
+            let message = "cert-manager has not processed the Certificate yet; check that its controller is running";
             return Some(NotReady {
                 message: message.to_owned(),
                 since: created,
@@ -170,7 +170,7 @@ mod tests {
         assert!(
             not_ready(json!([]))
                 .unwrap()
-                .contains("check that its controller runs")
+                .contains("check that its controller is running")
         );
         assert_eq!(not_ready(json!([ready("True")])), None);
         assert_eq!(not_ready(json!([ready("True"), issuing("False")])), None);

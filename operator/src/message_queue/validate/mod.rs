@@ -302,7 +302,7 @@ pub enum Refusal {
     },
     /// A node port belongs to a port that the Service does not have.
     #[error(
-        "spec.service.nodePorts.{port} has no effect, because spec.tls gives the broker no such port: remove it"
+        "spec.service.nodePorts.{port} has no effect because spec.tls does not enable that port: remove it"
     )]
     NodePort {
         /// Name of the port.
@@ -310,8 +310,8 @@ pub enum Refusal {
     },
     /// Users and topology are larger than the operator keeps in memory.
     #[error(
-        "spec.auth and spec.topology have {length} bytes as JSON, and the limit is {DECLARATIONS_LENGTH_MAX}: declare less, and \
-         create the rest in the broker"
+        "spec.auth and spec.topology take {length} bytes as JSON, over the limit of {DECLARATIONS_LENGTH_MAX}: declare fewer objects, \
+         and create the rest directly in the broker"
     )]
     TooLong {
         /// Size as JSON, in bytes.
@@ -319,8 +319,8 @@ pub enum Refusal {
     },
     /// An object with the required name has another owner.
     #[error(
-        "{kind} {name} exists and does not belong to this MessageQueue, so the operator does not change it: \
-         delete it, or give the MessageQueue another name"
+        "{kind} {name} already exists and does not belong to this MessageQueue, so the operator will not overwrite it: delete it, or \
+         give the MessageQueue another name"
     )]
     Foreign {
         /// Kind of the object.
@@ -330,14 +330,14 @@ pub enum Refusal {
     },
     /// A ServiceAccount is declared twice.
     #[error(
-        "spec.auth.serviceAccounts has {user} twice, with its namespace and without: declare it once"
+        "spec.auth.serviceAccounts lists {user} twice, with and without its namespace: declare it once"
     )]
     SameServiceAccount {
         /// Name of the broker's user for the account.
         user: String,
     },
     /// A queue is declared twice. The API server cannot check it: the rule would be too expensive.
-    #[error("spec.topology.queues has {name} twice in virtual host {vhost}: declare it once")]
+    #[error("spec.topology.queues lists {name} twice in virtual host {vhost}: declare it once")]
     SameQueue {
         /// Virtual host of the queue.
         vhost: String,
@@ -346,8 +346,8 @@ pub enum Refusal {
     },
     /// A policy has the name that the policy of a queue needs.
     #[error(
-        "spec.topology.policies has {name} in virtual host {vhost}, and the queue {name} needs this name for its policy and \
-         deadLetters: rename the policy"
+        "policy {name} in spec.topology.policies (virtual host {vhost}) conflicts with the policy generated for the policy and \
+         deadLetters fields of queue {name}: rename the policy"
     )]
     SamePolicy {
         /// Virtual host of the policy.
@@ -357,8 +357,8 @@ pub enum Refusal {
     },
     /// The Secret with the certificate is missing or incomplete.
     #[error(
-        "Secret {name} has no entry {entry}: with spec.tls.mode Secret it must contain certificate and key. The broker is not \
-         changed until the entry exists"
+        "Secret {name} has no key {entry}: with spec.tls.mode Secret, it must contain the certificate and private key. Changes to the \
+         broker are on hold until you add {entry}"
     )]
     NoCertificate {
         /// Name of the Secret.
@@ -368,8 +368,8 @@ pub enum Refusal {
     },
     /// The Secret in `spec.auth.defaultUserSecretRef` is missing or incomplete.
     #[error(
-        "Secret {name} must exist and contain 'username' and 'password', because spec.auth.defaultUserSecretRef names it. \
-         The brokers stay as they are until then"
+        "Secret {name}, referenced by spec.auth.defaultUserSecretRef, must exist and contain 'username' and 'password'. Changes to the \
+         brokers are on hold until it does"
     )]
     NoDefaultUser {
         /// Name of the Secret.
@@ -386,8 +386,8 @@ pub enum Refusal {
     },
     /// The volumes of an earlier cluster exist, except the first one.
     #[error(
-        "the volume claims {} belong to an earlier MessageQueue, but {first} does not: their brokers would form a second \
-         cluster. Restore {first}, or delete these claims with their messages", claims.join(", ")
+        "PersistentVolumeClaims {} belong to an earlier MessageQueue, but {first} does not, so the brokers would form two separate \
+         clusters. Restore {first}, or delete those PVCs and lose their messages", claims.join(", ")
     )]
     OldVolumes {
         /// Names of the old volume claims.
@@ -397,8 +397,9 @@ pub enum Refusal {
     },
     /// Every PVC is terminating, so a change that stops the pods would lose all messages.
     #[error(
-        "each volume claim is deleted ({}), so all messages are lost when the broker pods end. The operator applies no change until \
-         then. Move or back up the messages, or set persistentVolumeReclaimPolicy of the volumes to Retain, and delete the pods",
+        "every PersistentVolumeClaim is being deleted ({}), so all messages will be lost when the broker pods terminate. Changes are \
+         on hold until then. Move or back up the messages, or set the volumes' persistentVolumeReclaimPolicy to Retain, then delete \
+         the pods",
         claims.join(", ")
     )]
     VolumeDeleted {
@@ -407,8 +408,8 @@ pub enum Refusal {
     },
     /// cert-manager must issue the certificate, but it is not installed.
     #[error(
-        "spec.tls.mode is CertManager, but cert-manager is not installed: the cluster does not know the kind Certificate of \
-         cert-manager.io/v1. Install cert-manager, or choose another mode"
+        "spec.tls.mode is CertManager, but cert-manager is not installed (the cluster has no Certificate kind in cert-manager.io/v1). \
+         Install cert-manager, or choose another mode"
     )]
     NoCertManager,
     /// A declared user has the name of the default user.
@@ -514,7 +515,7 @@ fn issuance(observed: &Observed, secret: Option<&Secret>) -> Option<Issuance> {
         Some(certificate) => certificate.not_ready(),
         None if observed.apis.has::<Certificate>() => None,
         None => Some(NotReady {
-            message: "cert-manager is no longer installed, so the certificate is not renewed"
+            message: "cert-manager is no longer installed, so the certificate will not be renewed"
                 .to_owned(),
             since: None,
         }),

@@ -410,7 +410,7 @@ fn a_service_account_is_declared_either_with_or_without_its_namespace() {
 fn a_refusal_contains_the_cause_and_the_solution() {
     assert_eq!(
         foreign("Service", "hello").to_string(),
-        "Service hello exists and does not belong to this MessageQueue, so the operator does not change it: delete it, or give the \
+        "Service hello already exists and does not belong to this MessageQueue, so the operator will not overwrite it: delete it, or give the \
          MessageQueue another name"
     );
 }
@@ -498,7 +498,7 @@ async fn cluster_does_not_shrink_to_a_broker_whose_claim_is_deleted() {
         .await
         .unwrap();
     assert!(
-        kept.message.contains("data-hello-0 must stay"),
+        kept.message.contains("data-hello-0 is still needed"),
         "{}",
         kept.message
     );

@@ -91,8 +91,8 @@ pub(crate) fn deleted_claims(plan: &Plan, observed: &Observed) -> Option<Problem
     (!deleted.is_empty()).then(|| Problem {
         reason: Reason::VolumeDeleted,
         message: format!(
-            "these volume claims are deleted, and end with their pods: {}. Delete one such pod at a time, and wait until its \
-             successor has copied the messages and is ready",
+            "these PersistentVolumeClaims are being deleted and will be removed when their pods terminate: {}. Delete the affected \
+             pods one at a time, waiting for each replacement to catch up and become ready",
             deleted.join(", ")
         ),
     })

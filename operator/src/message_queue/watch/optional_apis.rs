@@ -75,7 +75,7 @@ pub(crate) async fn discover(client: &Client, installed: watch::Sender<Installed
             Ok(found) => update(&installed, found),
             Err(error) => warn!(
                 error = error_message(&error),
-                "cannot discover the APIs of the Prometheus operator, cert-manager and the Gateway API"
+                "failed to discover the Prometheus operator, cert-manager and Gateway APIs"
             ),
         }
         sleep(DISCOVERY_PERIOD).await;
@@ -87,7 +87,7 @@ fn update(installed: &watch::Sender<InstalledApis>, found: InstalledApis) {
         if *known == found {
             return false;
         }
-        info!(apis = ?found.kinds, "optional APIs of the cluster changed");
+        info!(apis = ?found.kinds, "the set of optional APIs in the cluster changed");
         *known = found;
         true
     });
@@ -111,7 +111,7 @@ pub(crate) async fn wait_for_openshift(client: &Client) -> bool {
             Ok(kinds) => return !kinds.is_empty(),
             Err(error) => warn!(
                 error = error_message(&error),
-                "cannot discover whether the cluster is OpenShift; trying again"
+                "failed to detect whether the cluster is OpenShift; retrying"
             ),
         }
         sleep(RETRY_DELAY).await;

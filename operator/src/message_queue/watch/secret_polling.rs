@@ -59,7 +59,7 @@ pub(crate) async fn poll(
                     }
                 }
                 Err(error) => {
-                    debug!(%error, "cannot read a Secret; trying again in the next round")
+                    debug!(%error, "failed to read a Secret; retrying at the next poll")
                 }
             }
         }

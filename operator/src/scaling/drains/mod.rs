@@ -69,10 +69,10 @@ pub(super) struct ScaledQueues<'a> {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DrainError {
     /// The API server does not respond, or rejects a request.
-    #[error("cannot read the pods and their controller, or annotate them: {}", error_message(.0))]
+    #[error("failed to read or annotate the pods or their controller: {}", error_message(.0))]
     ApiServer(#[from] kube::Error),
     /// The broker does not respond, or rejects a request.
-    #[error("cannot drain pods at the broker: {0}")]
+    #[error("the broker request to drain pods failed: {0}")]
     Broker(#[from] BrokerError),
 }
 
@@ -189,7 +189,7 @@ impl Drains {
                 }
                 Err(error) => {
                     let delay = self.retry.failed(now);
-                    warn!(namespace = pods.namespace, workload = %pods.target, %error, ?delay, "cannot drain pods; trying again after the delay");
+                    warn!(namespace = pods.namespace, workload = %pods.target, %error, ?delay, "failed to drain pods; retrying after a delay");
                     self.error = Some(error);
                 }
             }
@@ -225,7 +225,7 @@ impl Drains {
             is_paused: false,
         };
         if let Err(error) = self.check(&pods, broker, queues, resize).await {
-            warn!(namespace = pods.namespace, workload = %pods.target, %error, "cannot end the drains of pods; they expire");
+            warn!(namespace = pods.namespace, workload = %pods.target, %error, "failed to cancel the pod drains; leaving them to expire");
         }
     }
 

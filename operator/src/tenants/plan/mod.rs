@@ -58,9 +58,9 @@ pub(super) fn admit(
     let Tenant { queue, namespace } = tenant;
     let remedy = match broker.allowed_namespaces.clone().map(Selector::try_from) {
         Some(Ok(selector)) if selector.matches(labels) => None,
-        Some(Ok(selector)) => Some(format!("the labels of the namespace must match {selector}")),
-        Some(Err(error)) => Some(format!("its spec.allowedNamespaces is invalid: {error}")),
-        None => Some("it has no spec.allowedNamespaces".to_owned()),
+        Some(Ok(selector)) => Some(format!("the namespace's labels must match {selector}")),
+        Some(Err(error)) => Some(format!("spec.allowedNamespaces is invalid: {error}")),
+        None => Some("spec.allowedNamespaces is not set".to_owned()),
     };
     if let Some(remedy) = remedy {
         let message =
@@ -69,7 +69,7 @@ pub(super) fn admit(
     }
     if broker.own_vhosts.contains(namespace) {
         let message = format!(
-            "MessageQueue {queue} declares the virtual host {namespace} in spec.topology.vhosts, so this namespace cannot have it"
+            "this namespace cannot use the virtual host {namespace} because MessageQueue {queue} declares it in spec.topology.vhosts"
         );
         return Err(Verdict::refused(Reason::VirtualHostTaken, message));
     }
@@ -199,8 +199,9 @@ impl TenantPlan {
     ) -> ObjectPlan {
         let name = queue.queue_name();
         if let Some(owner) = self.owners.get(&name) {
-            let message =
-                format!("Queue {owner} owns the queue {name}: delete one of both objects");
+            let message = format!(
+                "Queue {owner} already owns the queue {name}: delete one of the two Queue objects"
+            );
             return ObjectPlan::refused(Reason::NameConflict, message);
         }
         // A refused edit must not end the subscriptions of other tenants.
@@ -213,7 +214,7 @@ impl TenantPlan {
         if is_too_long(queue) {
             self.desired.keeps_topology = true;
             let message = format!(
-                "the specification may have {} KiB as JSON: remove or shorten bindings and arguments",
+                "the specification exceeds the limit of {} KiB as JSON: remove or shorten bindings and arguments",
                 SPEC_LENGTH_MAX >> 10
             );
             return ObjectPlan::refused(Reason::SizeLimitExceeded, message);
@@ -270,8 +271,8 @@ impl TenantPlan {
                 Some(known) if *known == exchange => {}
                 Some(Exchange { name, type_, .. }) => {
                     let message = format!(
-                        "Queue {owner} declares exchange {name} with the type {type_}, and both need the same type and arguments: \
-                         correct {owner} if it reports ArgumentsDiffer, and otherwise this Queue"
+                        "Queue {owner} already declares exchange {name} with type {type_}, and both Queues must use the same type and \
+                         arguments. Fix {owner} if it reports ArgumentsDiffer; otherwise fix this Queue"
                     );
                     verdict = Verdict::accepted(Reason::ExchangeConflict, message);
                 }
@@ -331,7 +332,8 @@ impl TenantPlan {
             .map(|key| format!(" with the routing key '{key}'"))
             .unwrap_or_default();
         let message = format!(
-            "no Queue of this namespace is bound to the dead-letter exchange {name}{with_key}, so dead letters can be dropped: bind one, or use deadLetters"
+            "no Queue in this namespace is bound to the dead-letter exchange {name}{with_key}, so dead letters may be dropped: bind \
+             one, or use deadLetters"
         );
         Some(Verdict::accepted(Reason::QueueMissing, message))
     }
@@ -368,7 +370,8 @@ impl TenantPlan {
             let user = self.user(access);
             let refusal = if broker.own_users.contains(&user) {
                 let message = format!(
-                    "the MessageQueue sets the permissions of ServiceAccount {} in spec.auth.serviceAccounts: use another account",
+                    "the MessageQueue already sets the permissions of ServiceAccount {} in spec.auth.serviceAccounts: use another \
+                     ServiceAccount",
                     access.spec.service_account
                 );
                 ObjectPlan::refused(Reason::NameConflict, message)
@@ -472,7 +475,7 @@ impl TenantPlan {
                     .any(|entry| permissions::permits(entry, name))
         }) {
             let message = format!(
-                "no Queue of this namespace declares a queue or exchange {name}: create it, or correct the name"
+                "no Queue in this namespace declares a queue or exchange named {name}: create it, or correct the name"
             );
             return Verdict::accepted(Reason::QueueMissing, message);
         }
@@ -481,12 +484,12 @@ impl TenantPlan {
                 Some(offer) if offer.is_declared => continue,
                 // Keep the permission, or every edit of that Queue would close the sender's connections.
                 Some(_) => format!(
-                    "the Queue of namespace {} that declares exchange {} is not ready, so messages may reach no queue",
+                    "the Queue in namespace {} that declares exchange {} is not ready, so messages may not reach any queue",
                     target.namespace, target.exchange
                 ),
                 // Use the same message whether or not the exchange exists, to avoid leaking names.
                 None => format!(
-                    "no Queue of namespace {} has an exchange {} with {} in openTo",
+                    "no Queue in namespace {} declares an exchange {} that lists {} in openTo",
                     target.namespace, target.exchange, self.vhost
                 ),
             };
@@ -552,7 +555,8 @@ impl ObjectPlan {
 
     fn too_long() -> Self {
         let message = format!(
-            "the names of all queues, exchanges, bindings and users of a namespace may have {} KiB: remove some",
+            "the queue, exchange, binding and user names in this namespace exceed the total limit of {} KiB. Remove some of these \
+             objects or shorten their names",
             INVENTORY_LENGTH_MAX >> 10
         );
         Self::refused(Reason::SizeLimitExceeded, message)
@@ -587,7 +591,7 @@ fn unreachable(other: &MessageQueueKey) -> Verdict {
 
 fn exchange_missing(name: &str) -> Verdict {
     let message =
-        format!("no Queue of this namespace declares exchange {name}: add it to spec.exchanges");
+        format!("no Queue in this namespace declares exchange {name}: add it to spec.exchanges");
     Verdict::accepted(Reason::ExchangeMissing, message)
 }
 

@@ -133,8 +133,8 @@ pub(super) fn permits(entry: &str, name: &str) -> bool {
 /// Message for a QueueAccess whose names do not all fit.
 pub(super) fn too_long_message() -> String {
     format!(
-        "the names that a ServiceAccount consumes, publishes to or declares may have {PATTERN_LENGTH_MAX} characters, so the last ones are \
-         not permitted: use several ServiceAccounts"
+        "the names that this ServiceAccount consumes from, publishes to or declares exceed the limit of {PATTERN_LENGTH_MAX} \
+         characters, so access to the last ones was not granted: split them across several ServiceAccounts"
     )
 }
 

@@ -54,11 +54,12 @@ impl LocalBindings {
                     continue;
                 }
                 Some(_) => format!(
-                    "the Queue of namespace {namespace} that declares exchange {exchange} is not ready; an existing binding can still get messages"
+                    "the Queue in namespace {namespace} that declares exchange {exchange} is not ready; an existing binding may still \
+                     receive messages"
                 ),
                 // Use the same message whether or not the exchange exists, to avoid leaking names.
                 None => format!(
-                    "no Queue of namespace {namespace} has an exchange {exchange} with {vhost} in subscribers"
+                    "no Queue in namespace {namespace} declares an exchange {exchange} that lists {vhost} in subscribers"
                 ),
             };
             local

@@ -29,7 +29,10 @@ fn policies_with_the_same_priority_block_a_cutover() -> Result<()> {
         put_limits(old, "all", 10)?;
         put_limits(old, "orders", 10_000)?;
         let reason = refusal(broker, &old.request("cutover"))?;
-        ensure!(reason.contains("other values for max-length"), "{reason}");
+        ensure!(
+            reason.contains("different values for max-length"),
+            "{reason}"
+        );
         // A tie between equal values does no harm.
         put_limits(old, "all", 10_000)?;
         broker.put(MIGRATION, &old.request("cutover"))?;

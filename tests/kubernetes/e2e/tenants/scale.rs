@@ -170,7 +170,7 @@ fn changes_in_the_broker(kubernetes: &Kubernetes) -> Result<usize> {
     let mut changes = 0;
     for pod in operators(kubernetes)?.split_whitespace() {
         let log = kubernetes.kubectl(&["-n", installation::NAMESPACE, "logs", pod])?;
-        changes += log.matches("changed the objects of a namespace").count();
+        changes += log.matches("updated a namespace's objects").count();
     }
     ensure!(changes > 0, "the operator has logged no change");
     Ok(changes)

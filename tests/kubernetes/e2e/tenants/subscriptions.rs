@@ -25,7 +25,7 @@ pub(super) fn check(
     subscriber.apply(&object("Queue", "news", spec))?;
     let closed = subscriber.wait_for("queue/news", "ExchangeNotShared")?;
     ensure!(
-        closed.contains("exchange press with rival in subscribers"),
+        closed.contains("exchange press that lists rival in subscribers"),
         "{closed}"
     );
     set_subscribers(owner, &json!([subscriber.name, bystander.name]))?;

@@ -606,7 +606,7 @@ fn program() -> Result<&'static Path> {
 pub(crate) const PORTS_ARE_OPEN: [&str; 3] = [
     LEADS,
     "restoring a backup",
-    "the ports are open; this node forwards clients to the leader of the cluster",
+    "the ports are open; this node forwards clients to the cluster leader",
 ];
 
 /// The message of a node that serves clients itself.

@@ -116,7 +116,12 @@ fn local_vhost(uri: &str) -> Result<Option<&str>, CommandError> {
     }
     if scheme != "amqp" || !authority.is_empty() {
         let hint = "add the host, or write amqp:///VHOST for a virtual host of this broker";
-        return Err(CommandError::new(PURPOSE, 2, "--to has no host", hint));
+        return Err(CommandError::new(
+            PURPOSE,
+            2,
+            "the URI in --to is missing a host",
+            hint,
+        ));
     }
     Ok(Some(if vhost.is_empty() { "%2F" } else { vhost }))
 }

@@ -71,8 +71,8 @@ impl Api {
 pub(super) fn explain(error: CommandError) -> CommandError {
     match error.code {
         ACCESS_REFUSED => error
-            .with_hint("check --username and --password, and that this user may use the object"),
-        NOT_REACHABLE => error.with_hint("check --host and --port, and that the node runs"),
+            .with_hint("check --username and --password, and that the user has permission to access the object"),
+        NOT_REACHABLE => error.with_hint("check --host and --port, and that the node is running"),
         NOT_FOUND => error.with_hint("check the names and --vhost"),
         _ => error,
     }

@@ -136,7 +136,7 @@ impl CommandLine {
             && first != second
         {
             let text = format!(
-                "the command names the virtual hosts '{first}' and '{second}'; remove one of them"
+                "two different virtual hosts were given, '{first}' and '{second}'; remove one of them"
             );
             return Err(Self::command().error(ErrorKind::ArgumentConflict, text));
         }

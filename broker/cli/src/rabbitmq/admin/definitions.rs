@@ -44,15 +44,15 @@ impl DefinitionsFile {
         if self.word != Path::new("definitions") {
             if self.file.is_some() || self.is_standard_stream {
                 return Err(usage(
-                    "the command names two files",
-                    "write FILE, or `definitions --file FILE`",
+                    "two files were given",
+                    "pass either FILE or `definitions --file FILE`",
                 ));
             }
             return Ok(&self.word);
         }
         if api.options.vhost.is_some() {
             return Err(usage(
-                "with the word `definitions`, the command concerns all virtual hosts",
+                "the `definitions` subcommand applies to all virtual hosts",
                 "remove --vhost, or write `--vhost NAME export FILE` or `--vhost NAME import FILE`",
             ));
         }

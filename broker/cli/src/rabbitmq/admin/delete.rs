@@ -128,9 +128,9 @@ fn find_properties_key(api: &Api, binding: &Binding) -> Result<String, CommandEr
         }
     }
     let reason = format!(
-        "no such binding has the routing key '{}' and these arguments",
+        "found no binding with the routing key '{}' and these arguments",
         binding.routing_key
     );
-    let hint = "`rabbitmqadmin list bindings source destination routing_key arguments` prints all";
+    let hint = "run `rabbitmqadmin list bindings source destination routing_key arguments` to list the bindings";
     Err(CommandError::new(PURPOSE, NOT_FOUND, reason, hint))
 }

@@ -115,7 +115,7 @@ impl Columns {
 /// Rejects a column such as `vhost=shop`, which is really a version 1 field.
 fn column(word: &str) -> Result<String, &'static str> {
     if word.contains('=') {
-        return Err("the name of a column contains no =");
+        return Err("a column name must not contain '='");
     }
     Ok(word.to_owned())
 }

@@ -90,7 +90,7 @@ impl Get {
     pub(super) fn run(&self, api: &Api) -> Result<(), CommandError> {
         if api.options.format() == Format::Bash {
             return Err(usage(
-                "the format bash prints no payloads",
+                "--format bash cannot print payloads",
                 "use --format raw_json",
             ));
         }
@@ -129,10 +129,13 @@ impl Get {
                 .is_some_and(|last| last["message_count"] != 0)
         {
             let reason = format!(
-                "the response has only {} messages, and the queue has more",
+                "only {} messages fit in the response, but the queue has more",
                 messages.len()
             );
-            return Err(failure(reason, "`warren peek --json` reads any number"));
+            return Err(failure(
+                reason,
+                "use `warren peek --json`, which has no such limit",
+            ));
         }
         Ok(())
     }

@@ -127,7 +127,9 @@ impl Options {
     pub(super) fn client(&self) -> Result<ManagementClient, CommandError> {
         if let Some(source) = self.find_configuration() {
             return Err(usage(
-                format!("{source} is not supported, and may name another broker or virtual host"),
+                format!(
+                    "{source} is not supported, and ignoring it could select the wrong broker or virtual host"
+                ),
                 "remove it, and use --host, --port, --vhost, --username and --password",
             ));
         }

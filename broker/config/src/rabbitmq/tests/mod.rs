@@ -157,7 +157,7 @@ fn unsupported_setting_is_reported_with_its_line_and_without_its_value() {
     let (converted, invalid) = read_file("rabbitmq.conf", text, &[]);
     assert_eq!(invalid, "");
     let expected = [
-        "rabbitmq.conf:1: channel_max does not apply: a connection has at most 2047 channels",
+        "rabbitmq.conf:1: channel_max does not apply: a connection is limited to 2047 channels",
         "rabbitmq.conf:2: mqtt.default_pass does not apply: the broker supports AMQP 0-9-1 only",
         "rabbitmq.conf:3: unheard_of does not apply: Warren does not support it; see docs/reference/configuration.md",
     ];
@@ -170,7 +170,7 @@ fn error_names_file_line_value_and_remedy() {
     let (_, invalid) = read_file("rabbitmq.conf", text, &[]);
     let expected = "\
         rabbitmq.conf:2: listeners.tcp: is not a setting; write it as `listeners.tcp.default = 5672`\n\
-        rabbitmq.conf:4: default_user: needs the environment variable NAME\n\
+        rabbitmq.conf:4: default_user: refers to the environment variable NAME, which is not set\n\
         rabbitmq.conf:1: listeners.tcp.default: is \"amqp\"; must be a port from 0 to 65535, such as 5672, or an address such as 127.0.0.1:5672\n\
         rabbitmq.conf:3: vm_memory_high_watermark.absolute: is \"2 cups\"; must be a number of bytes such as 536870912 or 512MiB";
     assert_eq!(invalid, expected);

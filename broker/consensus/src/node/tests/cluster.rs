@@ -1,4 +1,4 @@
-//! A cluster of three nodes for tests. Messages arrive at once, and disks need no time.
+//! A simulated three-node cluster with an instant network and instant disks.
 
 use alloc::collections::BTreeMap;
 use core::num::NonZeroU64;
@@ -14,10 +14,10 @@ pub(super) const A: u64 = 1;
 pub(super) const B: u64 = 2;
 pub(super) const C: u64 = 3;
 
-/// Time in which nodes elect a leader if they need not wait.
+/// Long enough for any election that doesn't have to wait for absent nodes.
 pub(super) const SOON: Duration = Duration::from_secs(8);
 
-/// Time after which nodes that have not elected a leader never will.
+/// Long enough to conclude that no leader will ever be elected.
 pub(super) const LONG: Duration = Duration::from_mins(1);
 
 #[derive(Clone)]
@@ -37,23 +37,23 @@ struct Link {
 #[derive(Default)]
 pub(super) struct Cluster {
     pub(super) now: Duration,
-    /// The time of day of new processes, at the time 0.
+    /// The wall-clock time that corresponds to `now == 0`, for processes started from here on.
     pub(super) time_of_day: Duration,
-    /// Nodes without a volume are empty.
+    /// Each node's volume. A node with no entry counts as [`Listed::Empty`].
     pub(super) volumes: BTreeMap<u64, Volume>,
     pub(super) running: BTreeMap<u64, Node>,
-    /// Running nodes that take no step and receive no message.
+    /// Running nodes that neither tick nor receive messages.
     pub(super) paused: Vec<u64>,
-    /// The number of the last process or link.
+    /// Generates process ids and link numbers.
     counter: u64,
     /// The link of each follower.
     links: BTreeMap<u64, Link>,
-    /// The nodes that have set records aside.
+    /// The nodes that have quarantined records.
     pub(super) set_aside: Vec<u64>,
 }
 
 impl Cluster {
-    /// Returns a running cluster with these voters, which has committed records. Node A leads.
+    /// Starts a cluster with these voters, and runs it until A is the leader and has committed records.
     pub(super) fn new(voters: &[u64]) -> Self {
         let mut cluster = Self::default();
         for node in voters {
@@ -107,7 +107,7 @@ impl Cluster {
         running.filter(|it| !self.paused.contains(it)).collect()
     }
 
-    /// Runs the cluster, and returns the node that serves clients then.
+    /// Runs the cluster for `duration`, and returns the node that is then serving clients.
     pub(super) fn leader_after(&mut self, duration: Duration) -> Option<u64> {
         let end = self.now + duration;
         while self.now < end {
@@ -117,7 +117,7 @@ impl Cluster {
         active.find(|node| self.running[node].serves(self.now))
     }
 
-    /// Lets a leader commit a record that every active node then knows to be committed.
+    /// Commits a record on `leader`, and runs until every active node knows that it is committed.
     pub(super) fn commit(&mut self, leader: u64) -> RecordId {
         let record = self.append(leader);
         self.leader_after(2 * HEARTBEAT);
@@ -183,7 +183,7 @@ impl Cluster {
         }
     }
 
-    /// Lets a follower copy all records of its leader.
+    /// Replicates all of the leader's records to `follower`.
     fn copy_records(&mut self, follower: u64) {
         let Some(NodeId(leader)) = self.node(follower).leader() else {
             return;
@@ -210,7 +210,7 @@ impl Cluster {
         self.node(follower).synced(link.last.index);
     }
 
-    /// Returns the link of a follower to its leader, and starts it if necessary.
+    /// Returns the follower's link to its leader, opening one if necessary.
     fn link(&mut self, follower: u64, leader: u64) -> Option<Link> {
         let node = &self.running[&follower];
         if leader == follower || !node.has_log() || !self.active().contains(&leader) {
@@ -233,8 +233,8 @@ impl Cluster {
         Some(Link { term, number, last })
     }
 
-    /// Commits a record that only A and C have. Then kills A and B, and pauses C. Returns the record, and the volume of A from
-    /// before it.
+    /// Commits a record on A and C only, leaving A and B killed and C paused. Returns the record, and a snapshot of A's volume
+    /// from before it was written.
     pub(super) fn commit_without_b(&mut self) -> (RecordId, Volume) {
         let old = self.volumes[&A].clone();
         self.kill(B);

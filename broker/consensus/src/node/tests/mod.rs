@@ -28,7 +28,7 @@ fn members(voters: &[u64]) -> Members {
     }
 }
 
-/// The start of node 1 at 0 ms, as a proven process.
+/// Returns the parameters that start node 1 at 0 ms as a proven process.
 fn proven_start() -> Start {
     Start {
         now: Duration::ZERO,
@@ -54,7 +54,7 @@ fn start(voters: &[u64]) -> Node {
     Node::start(file, LogTerms::default(), proven_start())
 }
 
-/// The vote of a proven node. Each process has the number of its node.
+/// Returns a vote from a proven node. Process ids equal node ids in these tests.
 fn vote(node: u64, ballot: Ballot) -> Body {
     let support = Support {
         process: ProcessId(node),
@@ -65,7 +65,7 @@ fn vote(node: u64, ballot: Ballot) -> Body {
     Body::Vote { ballot, support }
 }
 
-/// The answer of a proven node to a heartbeat.
+/// Returns a heartbeat response from a proven node.
 fn answer(node: u64, sent: Duration) -> Body {
     Body::HeartbeatAnswer {
         sent,
@@ -98,7 +98,7 @@ fn receive(node: &mut Node, now: u64, from: u64, term: u64, body: Body) -> Vec<(
     sent(node)
 }
 
-/// Handles all timers up to the time `end`, and returns the messages.
+/// Fires all timers up to `end` milliseconds, and returns the messages sent.
 fn run_until(node: &mut Node, end: u64) -> Vec<(u64, Body)> {
     while let Some(at) = node.next_tick()
         && at <= ms(end)
@@ -117,12 +117,12 @@ fn leader(voters: &[u64]) -> Node {
         receive(&mut node, 1500, 2, term, vote(2, ballot));
     }
     assert_eq!(node.append(1), Ok(id(1, 1)));
-    // This answer is too old for a lease.
+    // This response is too old to grant a lease.
     receive(&mut node, 1500, 2, 1, answer(2, ms(0)));
     node
 }
 
-/// Node 2 acknowledges records in term 1.
+/// Delivers an acknowledgement from node 2 in term 1.
 fn acknowledge(node: &mut Node, now: u64, link: u64, index: u64) {
     receive(node, now, 2, 1, Body::Acknowledge { link, index });
 }
@@ -181,12 +181,12 @@ fn votes_wait_for_silence() {
         [(2, answer)]
     );
     assert_eq!(receive(&mut node, 2099, 3, 2, request.clone()), []);
-    // The leader's process has ended, so no node serves clients.
+    // The leader's process has exited, so there is no lease to wait for.
     node.leader_ended(ms(2099), 1);
     assert_eq!(receive(&mut node, 2099, 3, 2, request).len(), 1);
 }
 
-/// A crash can come between the sync of the record that changes them and that of the member file.
+/// A crash can happen after a membership record is synced but before the member file is.
 #[test]
 fn started_node_saves_the_members_in_its_log() {
     assert!(matches!(
@@ -195,7 +195,7 @@ fn started_node_saves_the_members_in_its_log() {
     ));
 }
 
-/// After the highest term, no node could be elected.
+/// Adopting the maximum term would make further elections impossible.
 #[test]
 fn term_that_no_elections_explain_is_ignored() {
     let mut node = leader(&[1, 2, 3]);
@@ -224,7 +224,7 @@ fn leader_serves_until_its_lease_ends() {
     assert!(!node.serves(ms(1600)));
     receive(&mut node, 1700, 2, 1, answer(2, ms(1500)));
     assert!(node.serves(ms(2399)) && !node.serves(ms(2400)));
-    // Answers that come after the end of their lease do not prolong the wait.
+    // Responses that arrive after the lease they would grant has expired don't delay stepping down.
     for now in (1700..6500).step_by(100) {
         node.tick(ms(now), TIMEOUT);
         receive(&mut node, now, 2, 1, answer(2, ms(now - 900)));
@@ -245,7 +245,7 @@ fn leader_resigns_when_its_successor_has_all_records() {
     assert!(node.hand_over(NodeId(2)));
     assert_eq!(node.append(1), Err(NotLeader));
     assert_eq!(receive(&mut node, 1600, 2, 1, acknowledge(1)), []);
-    // The log has appended and sent another record meanwhile.
+    // Meanwhile, the log has appended and sent another record.
     assert_eq!(
         receive(&mut node, 1600, 2, 1, acknowledge(3)),
         [(2, Body::TakeOver)]
@@ -365,7 +365,7 @@ fn delayed_request_for_a_link_excludes_no_follower() {
     assert_eq!(node.committed(), 1);
 }
 
-/// The volume of the node can be an old copy. Its vote must not elect a leader without committed records.
+/// The voter's volume may be stale, so it must also check candidates against the commit index that it heard from the leader.
 #[test]
 fn candidate_needs_the_records_that_a_leader_has_committed() {
     let mut node = start(&[1, 2, 3]);
@@ -396,7 +396,7 @@ fn leader_without_its_records_resigns() {
     assert_eq!(node.leader(), None);
 }
 
-/// The record that changed the members is somewhere in the log.
+/// The membership record may be in the unreadable log, so the change must not be rolled back yet.
 #[test]
 fn node_with_an_unreadable_log_keeps_its_members() {
     let mut file = MemberFile::new(NodeId(1));

@@ -1,4 +1,4 @@
-//! Clusters of three nodes, some of which stand still.
+//! Tests in which some nodes of a three-node cluster are paused.
 
 use core::iter;
 use core::time::Duration;

@@ -1,4 +1,4 @@
-//! Clusters of three nodes with old, damaged and lost volumes.
+//! Tests of three-node clusters with stale, corrupt and lost volumes.
 
 use core::time::Duration;
 
@@ -32,7 +32,7 @@ fn restarted_majority_waits_for_the_third_node() {
     let mut cluster = Cluster::new(&[A, B, C]);
     cluster.kill(B);
     cluster.kill(C);
-    // The time in which a node was alone is no part of the wait.
+    // Time that a node spends alone doesn't count towards the wait.
     cluster.start(A);
     assert_eq!(cluster.leader_after(LONG), None);
     cluster.start(B);
@@ -262,7 +262,7 @@ fn voters_from_before_the_growth_need_most_listed_nodes() {
 #[test]
 fn only_voter_leads_when_all_listed_nodes_answer() {
     let mut cluster = Cluster::new(&[A]);
-    // Node C is away, and may have become a voter.
+    // C is unreachable, and may have been promoted to voter.
     let absent = cluster.volumes[&A].clone();
     cluster.volumes.insert(C, absent);
     cluster.start(A);
@@ -313,7 +313,8 @@ fn uncommitted_records_of_a_replaced_leader_are_no_loss_after_a_later_wait() {
     assert!(cluster.node(A).is_proven() && cluster.set_aside.is_empty());
 }
 
-/// A and C elect a leader after the wait. Then A returns to an old volume, and elects another one with B.
+/// Creates two diverged timelines. A and C elect a leader after the wait. Then A is rolled back to a stale volume and elects
+/// another leader with B.
 fn cluster_with_two_histories(second_time_of_day: Duration) -> Cluster {
     let mut cluster = Cluster::new(&[A, B, C]);
     let old = cluster.volumes[&A].clone();
@@ -343,7 +344,7 @@ fn node_that_returns_with_a_forgotten_era_does_not_unseat_the_cluster() {
 fn stopped_followers_give_their_leader_no_lease() {
     let mut cluster = cluster_with_two_histories(Duration::ZERO);
     cluster.leader_after(LONG);
-    // One history has won. Its leader needs a follower that has not stopped.
+    // One timeline has won. Its leader only holds a lease if it has a follower that hasn't stopped.
     let stopped = cluster.running.values().filter(|it| it.stopped().is_some());
     let stopped = stopped.count();
     assert!(stopped > 0);
@@ -419,7 +420,7 @@ fn node_that_gives_up_records_which_the_cluster_may_need_is_damaged() {
     assert_eq!(node.damage(), Some(Damage { last }));
 }
 
-/// Returns a node with seven records of term 1, of which it knows five to be committed.
+/// Returns a node with seven records from term 1, five of which it knows to be committed.
 fn follower_in_term(term: u64) -> Node {
     let mut file = MemberFile::new(NodeId(1));
     file.term = term;

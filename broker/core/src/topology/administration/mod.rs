@@ -1,7 +1,7 @@
 //! Administrative requests: virtual hosts, users, permissions, limits and policies.
 //!
-//! They come from definitions and the management API, not from AMQP methods.
-//! [`super::Request::vhost`] is the virtual host that they change.
+//! These come from definition imports and the management API rather than from AMQP methods. They
+//! apply to the virtual host in [`super::Request::vhost`].
 
 mod user_requests;
 
@@ -31,21 +31,22 @@ use super::users::{PasswordHash, UserLimits};
 use super::vhost::Vhost;
 use crate::{Exception, limits};
 
-/// An administrative request. Requests to create an object change it if it exists. Deleting a
-/// missing object succeeds.
+/// An administrative request. Creating an existing object updates it, and deleting a missing object
+/// succeeds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Administration {
-    /// Creates the virtual host or changes its description. Limits and deletion protection remain.
+    /// Creates or updates the virtual host, preserving its limits and deletion protection.
     PutVhost {
         /// Description for administrators.
         description: String,
         /// Tags for administrators.
         tags: Vec<String>,
-        /// Default queue type: `classic`, `quorum` or `stream`. `None` keeps the type of an existing virtual host,
-        /// because its applications could otherwise not repeat their declarations. A new one then has the node's type.
+        /// Default queue type: `classic`, `quorum` or `stream`. With `None`, a new virtual host
+        /// uses the node's default, and an existing one keeps its type so that applications can
+        /// still redeclare their queues.
         default_queue_type: Option<String>,
     },
-    /// Deletes the virtual host with its content and permissions, unless it is protected.
+    /// Deletes the virtual host with its contents and permissions, unless it is protected.
     DeleteVhost {
         /// Return an error if the virtual host has queues or delayed exchanges.
         if_empty: bool,
@@ -57,22 +58,22 @@ pub enum Administration {
     },
     /// Sets the limits of the virtual host.
     SetVhostLimits(VhostLimits),
-    /// Creates a user or changes its password and tags. Permissions and limits remain. Independent
-    /// of the virtual host.
+    /// Creates a user or updates the password and tags, preserving permissions and limits. Ignores
+    /// the request's virtual host.
     PutUser {
         /// Name of the user.
         name: String,
         /// Password hash. `None` disables password logins.
         password: Option<PasswordHash>,
-        /// Time until which the replaced password remains valid, in milliseconds since the Unix
-        /// epoch. `None` invalidates it immediately. If the hash is unchanged, the earlier password
-        /// keeps its expiry.
+        /// How long the old password stays valid, as milliseconds since the Unix epoch. `None`
+        /// revokes it immediately. If the hash is unchanged, any previous password keeps its
+        /// existing expiry.
         previous_until_ms: Option<u64>,
         /// RabbitMQ's user tags.
         tags: Vec<String>,
     },
-    /// Stores the built-in user as an administrator with all permissions. Has no effect if there
-    /// has been a stored user, which has replaced the built-in one. Independent of the virtual
+    /// Stores the built-in user as an administrator with full permissions. Does nothing if a stored
+    /// user has ever existed, since that replaced the built-in one. Ignores the request's virtual
     /// host.
     StoreBuiltInUser {
         /// Name of the user.
@@ -80,8 +81,8 @@ pub enum Administration {
         /// Password hash.
         password: PasswordHash,
     },
-    /// Replaces the hash of an unchanged password. Has no effect if the current hash is not `old`.
-    /// Independent of the virtual host.
+    /// Replaces a password's hash without changing the password. Does nothing unless the current
+    /// hash is `old`. Ignores the request's virtual host.
     RehashPassword {
         /// Name of the user.
         user: String,
@@ -90,12 +91,12 @@ pub enum Administration {
         /// The new hash.
         new: PasswordHash,
     },
-    /// Deletes a user and its permissions. Independent of the virtual host.
+    /// Deletes a user and their permissions. Ignores the request's virtual host.
     DeleteUser {
         /// Name of the user.
         name: String,
     },
-    /// Sets the limits of a user. Independent of the virtual host.
+    /// Sets a user's limits. Ignores the request's virtual host.
     SetUserLimits {
         /// Name of the user.
         user: String,
@@ -138,8 +139,9 @@ pub enum Administration {
     },
     /// Creates or changes a policy.
     PutPolicy(PolicyDeclaration),
-    /// Creates or changes all of these policies at once, or none. One after the other, a length limit could apply to a
-    /// queue that a later policy exempts. Needs the permission for operator policies.
+    /// Creates or updates several policies atomically. Applied one by one, a length limit could
+    /// briefly hit a queue that a later policy exempts. Requires permission to manage operator
+    /// policies.
     PutPolicies(Vec<PolicyDeclaration>),
     /// Deletes a policy.
     DeletePolicy {
@@ -152,17 +154,18 @@ pub enum Administration {
     PutShovel {
         /// Name of the shovel.
         name: String,
-        /// Its settings.
+        /// The shovel's settings.
         definition: SecretJson,
     },
     /// Deletes a shovel.
     DeleteShovel {
         /// Name of the shovel.
         name: String,
-        /// Delete the shovel only if it has these settings. `None`: with any settings.
+        /// If set, the shovel is only deleted if its current settings equal these.
         definition: Option<SecretJson>,
     },
-    /// Stores the migration from another broker, or removes it. Independent of the virtual host.
+    /// Stores or clears the state of a migration from another broker. Ignores the request's virtual
+    /// host.
     SetMigration(Option<Arc<MigrationRecord>>),
     /// Pauses or resumes deliveries from a queue. A paused queue still accepts messages.
     PauseQueue {
@@ -171,22 +174,22 @@ pub enum Administration {
         /// True to pause, false to resume.
         paused: bool,
     },
-    /// Creates or changes a global parameter. Only `cluster_name` has an effect. Independent of the
-    /// virtual host.
+    /// Creates or updates a global parameter. Only `cluster_name` has any effect. Ignores the
+    /// request's virtual host.
     PutGlobalParameter {
         /// Name of the parameter.
         name: String,
         /// JSON value.
         value: String,
     },
-    /// Deletes a global parameter. Independent of the virtual host.
+    /// Deletes a global parameter. Ignores the request's virtual host.
     DeleteGlobalParameter {
         /// Name of the parameter.
         name: String,
     },
 }
 
-/// A requested policy.
+/// A policy as requested, before validation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PolicyDeclaration {
     /// Name of the policy.
@@ -199,7 +202,7 @@ pub struct PolicyDeclaration {
     pub apply_to: ApplyTo,
     /// Priority. Of all matching policies, the one with the highest priority applies.
     pub priority: i64,
-    /// Encoded entries of the definition, without the length.
+    /// The definition as an encoded field table, without the length prefix.
     pub definition: Bytes,
 }
 
@@ -377,8 +380,8 @@ impl Topology {
         })
     }
 
-    /// Returns true if a change has no effect. Such changes are not logged, because definitions are
-    /// imported again at each start.
+    /// Returns true if `change` is a no-op. No-ops aren't logged, because definitions are
+    /// reimported on every start.
     fn has_no_effect(&self, change: &AdministrationChange) -> bool {
         let users = &self.users;
         match change {
@@ -474,7 +477,8 @@ impl Topology {
         })))
     }
 
-    /// Deletes a user with its shovels. They would run again for a new user with the same name.
+    /// Deletes a user along with their shovels, which would otherwise start running again if a user
+    /// with the same name were created.
     fn delete_user(&self, name: &str) -> Prepared {
         let shovels = self
             .vhosts()
@@ -541,7 +545,7 @@ impl Topology {
         request: &Request,
         declarations: &[PolicyDeclaration],
     ) -> Result<Prepared, Exception> {
-        // The earlier policies count for the limits of the later ones.
+        // Apply each policy to a scratch copy, so that it counts towards the limits for the next.
         let mut trial = self.clone();
         let mut changes = Vec::new();
         for declaration in declarations {
@@ -589,7 +593,8 @@ impl Topology {
         Ok(AdministrationChange::PutPolicy(Arc::new(policy)))
     }
 
-    /// Checks the memory for a policy. `freed`: bytes of the policy that it replaces.
+    /// Checks that `policy` fits in the memory budget. `freed` is the size of the policy it
+    /// replaces.
     ///
     /// # Errors
     /// 406 if all policies would exceed half of [`crate::limits::TopologyLimits::memory_bytes`].

@@ -177,7 +177,7 @@ fn topic_pattern(text: &str, user: &Arc<str>, vhost: &Arc<str>) -> Result<Patter
     Pattern::of_topic(text, user, vhost).map_err(|error| invalid_pattern(text, &error))
 }
 
-/// Returns the earlier password that remains valid beside a new one.
+/// Returns the old password that stays valid alongside `password` during a rotation.
 fn previous(
     present: &UserRecord,
     password: &PasswordHash,

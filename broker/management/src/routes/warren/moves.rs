@@ -113,8 +113,8 @@ fn check_dead_letter_policy([old, new]: [&QueueSettings; 2]) -> Result<(), &'sta
         && new.dead_lettering == DeadLettering::None
     {
         return Err(
-            "the policy with the dead-letter exchange would not apply to the new type, so the queue would drop its dead \
-             letters; first let the policy apply to all queues",
+            "the policy that sets the dead-letter exchange would not apply to the new queue type, so dead letters would be dropped; \
+             make the policy apply to all queues first",
         );
     }
     Ok(())
@@ -127,7 +127,8 @@ fn check_replacement(
     publishers_are_stopped: bool,
 ) -> Result<(), String> {
     if old.kind == QueueKind::Stream {
-        return Err("the messages of a stream would get other offsets; change it with a policy, or copy them to another queue with a shovel".to_owned());
+        return Err("cannot replace a stream, because its messages would get different offsets; change it with a policy, or copy the \
+                    messages to another queue with a shovel".to_owned());
     }
     let messages = content.messages.total();
     let mut capacity = Capacity::of(new);
@@ -139,21 +140,21 @@ fn check_replacement(
         ));
     }
     if messages > 0 && (old.expires.is_some() || new.expires.is_some()) {
-        let reason = "an argument or a policy lets the queue expire, so it could end with its messages while they move; \
-                      consume them first";
+        let reason = "an argument or policy makes the queue expire when unused, so it could be deleted before its messages have \
+                      moved; consume them first";
         return Err(reason.to_owned());
     }
     let bytes = content.bytes.total();
     if let Err(Full { setting, limit }) = capacity.take(messages, bytes) {
         return Err(format!(
-            "{setting} would be {limit} (by argument or policy), but the queue has {messages} messages of {bytes} bytes in \
-             total; consume some first, or choose a higher limit"
+            "{setting} would be {limit} (by argument or policy), but the queue holds {messages} messages totalling {bytes} bytes; \
+             consume some first, or choose a higher limit"
         ));
     }
     let reason = if new.ordering_key.is_some() || new.single_active_consumer {
-        "the queue promises an order, and new messages would overtake the old ones"
+        "the queue guarantees message order, but new messages would overtake the old ones"
     } else if messages > 0 && capacity.has(DropRule::DropHead) {
-        "the queue drops messages at its length limit, and the old ones would push out new ones"
+        "the queue drops messages at its length limit, so moving the old messages would push out new ones"
     } else {
         return Ok(());
     };
@@ -176,7 +177,7 @@ async fn move_messages(request: ApiRequest) -> ApiResult {
     }
     if request.vhost()?.queue(&destination).is_none() {
         return Err(ApiError::bad_request(format!(
-            "the destination '{destination}' is not a queue of this virtual host"
+            "the destination queue '{destination}' does not exist in this virtual host"
         )));
     }
     let changes = Changes {

@@ -75,7 +75,7 @@ const MEMORY_RETRY: Duration = Duration::from_millis(200);
 /// Maximum time for which a memory alarm pauses the restore.
 const MEMORY_PATIENCE: Duration = Duration::from_secs(15);
 
-const DELETED: &str = "it was deleted with its restored messages, which no longer count as handled";
+const DELETED: &str = "the queue was deleted along with the messages restored so far, so they no longer count as handled";
 
 fn show(request: &ApiRequest) -> ApiResult {
     let last_restore = request.handles.queue_restore.lock();
@@ -89,14 +89,14 @@ fn begin(request: &ApiRequest) -> ApiResult {
         .map_err(|reason| ApiError::bad_request(format!("time {reason}")))?;
     let handles = Arc::clone(&request.handles);
     let Some(backup) = handles.backup.clone() else {
-        return Err(ApiError::bad_request("this broker has no backup"));
+        return Err(ApiError::bad_request("backups are not configured"));
     };
     let mut current = request.handles.queue_restore.lock();
     if current
         .as_ref()
         .is_some_and(|report| report.state == State::Running)
     {
-        let reason = "another restore is running; wait for its end";
+        let reason = "another restore is running; wait for it to finish";
         return Err(ApiError::new(StatusCode::CONFLICT, "conflict", reason));
     }
     let report = current.insert(Report::new(format!("{:016x}", random() as u64), &selection));
@@ -148,7 +148,7 @@ impl Restore {
         };
         match result {
             Ok(()) => {
-                info!(messages = report.handled, "the queues are restored");
+                info!(messages = report.handled, "queue restore finished");
                 report.state = State::Done;
             }
             Err(error) => {
@@ -206,7 +206,7 @@ impl Restore {
                 self.report(|report| report.handled = in_earlier_queues);
                 result = Err(anyhow!(DELETED));
             }
-            result.with_context(|| format!("queue '{}' is incomplete", queue.name))?;
+            result.with_context(|| format!("queue '{}' was not fully restored", queue.name))?;
             let length = stored.messages(queue).count() as u64;
             in_earlier_queues += length;
             if length > 0 {
@@ -221,8 +221,8 @@ impl Restore {
             .collect();
         ensure!(
             deleted.is_empty(),
-            "these queues were deleted or have expired with their restored messages: {}. Restore them one by one; all \
-             others are complete",
+            "these queues were deleted or expired along with their restored messages: {}. Restore them again one by one; all other \
+             queues were fully restored",
             deleted.join(", ")
         );
         Ok(())
@@ -235,7 +235,7 @@ impl Restore {
         } = &self.selection;
         let vhost = stored.topology().vhost(name);
         let vhost =
-            vhost.with_context(|| format!("the broker had no virtual host '{name}' at {time}"))?;
+            vhost.with_context(|| format!("virtual host '{name}' did not exist at {time}"))?;
         let mut queues: Vec<_> = vhost.queues().cloned().collect();
         // Delayed messages that are due by now belong behind those that their queues had.
         queues.sort_by_key(|queue| (queue.delayed_exchange().is_some(), Arc::clone(&queue.name)));
@@ -243,7 +243,7 @@ impl Restore {
             queues.retain(|queue| *queue.name == **wanted);
             ensure!(
                 !queues.is_empty(),
-                "the virtual host '{name}' had no durable queue '{wanted}' at {time}"
+                "durable queue '{wanted}' did not exist in virtual host '{name}' at {time}"
             );
         }
         Ok(queues)
@@ -263,8 +263,8 @@ impl Restore {
         if let Some(expected) = self.selection.total {
             ensure!(
                 total == expected,
-                "the moment has {total} messages instead of {expected}, so the selection or the damage of the backup has \
-                 changed. Begin again with --append"
+                "the recovery point has {total} messages instead of {expected}, so either the selection or the corrupt parts of the \
+                 backup have changed. Start over with --append"
             );
         }
         // `handled` only fits the expected total, so a refused restore must keep that one in its report.
@@ -272,7 +272,7 @@ impl Restore {
         let mut rest = self.selection.skip;
         ensure!(
             rest <= total,
-            "cannot skip {rest} messages, because the moment has {total}"
+            "cannot skip {rest} messages, because the recovery point has only {total}"
         );
         let topology = self.handles.topology.load_full();
         let mut skipped = Vec::new();
@@ -280,10 +280,13 @@ impl Restore {
             let skip = rest.min(length);
             if skip > 0 && topology.queue(&queue.vhost, &queue.name).is_none() {
                 let loss = format!(
-                    "queue '{}' was deleted or has expired with up to {skip} restored messages",
+                    "queue '{}' was deleted or expired along with up to {skip} restored messages",
                     queue.name
                 );
-                self.accept_loss(loss, "Run restore-queue for it without --skip and --total")?;
+                self.accept_loss(
+                    loss,
+                    "Run restore-queue for that queue without --skip and --total",
+                )?;
             }
             rest -= skip;
             skipped.push(skip);
@@ -306,8 +309,8 @@ impl Restore {
             let waiting = self.statistics(queue)?.messages.waiting();
             ensure!(
                 waiting == 0,
-                "queue '{}' has {waiting} messages, and some may be the same as those in the backup. To add the restored \
-                 messages behind them, use --append. To omit this queue, restore the others one by one with restore-queue",
+                "queue '{}' already has {waiting} messages, so restoring it could create duplicates. Use --append to add the \
+                 restored messages after them. To skip this queue, restore the others one by one with restore-queue",
                 queue.name
             );
         }
@@ -325,8 +328,8 @@ impl Restore {
             .is_some_and(|it| it.belongs_to_team());
         ensure!(
             !is_of_team || current.vhost(vhost).is_some(),
-            "the virtual host '{vhost}' belongs to a team, so only the operator creates it. Apply the Queues and \
-             QueueAccesses of the team first"
+            "virtual host '{vhost}' belongs to a tenant, so only the operator can create it. Apply the tenant's Queues and \
+             QueueAccesses first"
         );
         let document = missing_definitions(stored.topology(), &current, vhost, queue.as_deref());
         let missing = warren_definitions::read(document.to_string().as_bytes(), None)?;
@@ -336,7 +339,7 @@ impl Restore {
             .block_on(warren_definitions::apply(missing, &self.user, importer))?;
         ensure!(
             skipped.iter().all(|entry| !entry.is_error),
-            "some objects cannot be declared: {}",
+            "failed to declare some objects: {}",
             warren_definitions::report(&skipped).join("; ")
         );
         let declared = self.handles.topology.load_full();
@@ -365,8 +368,9 @@ impl Restore {
                 .next()
             {
                 bail!(
-                    "queue '{}' has lost its dead-letter route to '{lost}', so it may drop the messages that expire or are \
-                     rejected. Create its policy or Queue, its dead-letter exchange, and that queue with its binding again, or add --accept-loss",
+                    "queue '{}' no longer dead-letters to '{lost}', so it may drop expired or rejected messages. Recreate whatever \
+                     is missing (its policy or Queue resource, the dead-letter exchange, or the dead-letter queue and its binding), \
+                     or add --accept-loss",
                     queue.name
                 );
             }
@@ -395,11 +399,11 @@ impl Restore {
         }
         // A dead-letter queue is no safe place. It can be full, or lead back to this one.
         let loss = format!(
-            "{expired} messages of queue '{}' have no time to live, so it drops or dead-letters them",
+            "{expired} messages in queue '{}' have no TTL left, so they will be dropped or dead-lettered",
             queue.name
         );
         let remedy = if keeps_none {
-            "Raise its message-ttl"
+            "Raise the queue's message-ttl"
         } else {
             "Add --renew-ttl to keep them"
         };
@@ -450,7 +454,7 @@ impl Restore {
             }
             match self.unless_memory_stays_full(publisher.flush(&mut client, &Unchanged))? {
                 Err(ClientError::Lost) => {
-                    bail!("the broker has closed the connection of the restore")
+                    bail!("the broker closed the restore's connection")
                 }
                 result => result?,
             }
@@ -462,7 +466,7 @@ impl Restore {
             // Don't count this batch, so that a resumed restore repeats it.
             ensure!(
                 nacked == 0,
-                "it has refused {nacked} messages, because it is full or was deleted"
+                "the queue rejected {nacked} messages, because it is full or was deleted"
             );
             self.report(|report| report.count(count, batch.corrupt));
             read?;
@@ -510,8 +514,8 @@ impl Restore {
             if !ignores_limit && capacity.take(1, size).is_err() {
                 ensure!(
                     !batch.messages.is_empty(),
-                    "it has reached its length limit. Raise the limit, or wait for its consumers. With --accept-loss, a stream \
-                     drops its oldest messages instead"
+                    "the queue has reached its length limit. Raise the limit, or wait for consumers to catch up. For a stream, \
+                     --accept-loss drops the oldest messages instead"
                 );
                 break;
             }
@@ -529,7 +533,7 @@ impl Restore {
         let topology = self.handles.topology.load_full();
         let current = topology
             .queue(&queue.vhost, &queue.name)
-            .context("it was deleted")?;
+            .context("the queue was deleted")?;
         Ok(Capacity::of(&topology.settings(current)).holding(&self.statistics(queue)?))
     }
 
@@ -538,9 +542,11 @@ impl Restore {
         let topology = self.handles.topology.load_full();
         let current = topology
             .queue(&queue.vhost, &queue.name)
-            .context("it was deleted")?;
+            .context("the queue was deleted")?;
         let statistics = statistics_of(&self.handles, &topology, current);
-        self.runtime.block_on(statistics).context("it was deleted")
+        self.runtime
+            .block_on(statistics)
+            .context("the queue was deleted")
     }
 
     /// Returns the id of the running queue with this name. A queue that is declared again has another one.
@@ -562,11 +568,11 @@ impl Restore {
                     return Ok(reservation);
                 }
                 if self.handles.stopping.is_set() {
-                    bail!("the broker stops");
+                    bail!("the broker is shutting down");
                 }
                 ensure!(
                     bytes < self.handles.alarms.memory().limit / 2,
-                    "a message of {bytes} bytes needs a higher memory limit"
+                    "not enough memory to restore a message of {bytes} bytes. Raise the memory limit"
                 );
                 sleep(MEMORY_RETRY).await;
             }
@@ -583,8 +589,8 @@ impl Restore {
                 }
                 ensure!(
                     self.handles.alarms.current().memory().is_none(),
-                    "the memory alarm has blocked the restore, which ends to free its memory. Raise the memory limit, or \
-                     wait for the end of the alarm"
+                    "the restore was blocked by a memory alarm, and was aborted to free its memory. Raise the memory limit, or try \
+                     again once the alarm has cleared"
                 );
             }
         })

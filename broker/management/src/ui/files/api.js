@@ -1,13 +1,13 @@
-// Requests to the management API. The browser keeps the token of a session, and never a password.
+// Client for the management API. The browser stores a session token, never a password.
 
 import { parse, stringify } from './json.js';
 
-/** Brokers behind one host name share the browser's storage, and differ in their path. */
+/** Builds a storage key scoped to the path, because brokers behind one host name share the browser's storage. */
 export const storageKey = (name) => `warren.${name}:${location.pathname}`;
 
 export const SESSION_KEY = storageKey('session');
 
-/** The token of this tab. The tab reloads if another one stores a new token. */
+/** This tab's session token. The tab reloads if another tab stores a new one. */
 let session = localStorage.getItem(SESSION_KEY);
 
 /** Readable messages for the API's terse error reasons, most of which match RabbitMQ's. */
@@ -22,7 +22,7 @@ const REASONS = new Map([
   ['Not management user', 'This user needs the management, policymaker, monitoring or administrator tag.'],
 ]);
 
-/** An error response. `reason` is the broker's sentence for people, and `body` its whole JSON object. */
+/** An error response. `reason` is the broker's human-readable message, and `body` is the full JSON response. */
 export class ApiError extends Error {
   constructor(status, error, reason, body = undefined) {
     super(REASONS.get(reason) ?? reason);
@@ -31,7 +31,7 @@ export class ApiError extends Error {
     this.body = body;
   }
 
-  /** True if the broker may have handled the request, or an earlier attempt of the browser. */
+  /** True if the request may have taken effect despite the error, possibly before the browser retried it. */
   get isOutcomeUnknown() {
     if (this.status >= 500) return this.error !== 'blocked' && this.error !== 'busy';
     return this.isLoginNeeded || this.error === 'unreachable' || this.error === 'repeated';
@@ -47,7 +47,7 @@ export function isLoggedIn() {
   return session !== null;
 }
 
-/** Exchanges credentials for a session. `authorization`: the value of the HTTP header. */
+/** Exchanges credentials for a session. `authorization` is the value of the Authorization header. */
 export async function openSession(authorization) {
   useSession(await requestSession(authorization));
 }
@@ -69,7 +69,7 @@ export function forgetSession() {
   if (localStorage.getItem(SESSION_KEY) === session) localStorage.removeItem(SESSION_KEY);
 }
 
-/** Builds a path from its segments, which may contain any characters. Undefined segments are left out. */
+/** Builds a URL path, escaping each segment and skipping undefined ones. */
 export function path(...segments) {
   return segments
     .filter((segment) => segment !== undefined)
@@ -77,7 +77,7 @@ export function path(...segments) {
     .join('/');
 }
 
-/** Appends the parameters that are not empty. */
+/** Appends the non-empty parameters as a query string. */
 export function withQuery(target, query) {
   const given = Object.entries(query).filter(([, value]) => value !== undefined && value !== '');
   return given.length ? `${target}?${new URLSearchParams(given)}` : target;
@@ -98,35 +98,35 @@ export async function find(target, signal = undefined) {
   }
 }
 
-/** Creates an object. A plain PUT would replace one with the same name. */
+/** Creates an object, failing if the name is taken. A plain PUT would overwrite the existing one. */
 export async function create(target, body, query = {}) {
   if (await find(target)) throw new Error('This name is already in use. Choose a different one.');
   await send('PUT', withQuery(target, query), body);
 }
 
-/** Reads an object again before its replacement. Throws if one of these fields differs from the `shown` object. */
+/** Refetches an object before overwriting it. Throws if any of `fields` differs from the `shown` version. */
 export async function getUnchanged(target, shown, fields) {
   const current = await get(target);
   requireUnchanged(current, shown, fields);
   return current;
 }
 
-/** Throws if the `current` object is missing, or differs from the `shown` one in one of these fields. */
+/** Throws if `current` is missing or differs from `shown` in any of `fields`. */
 export function requireUnchanged(current, shown, fields) {
   if (!current || fields.some((field) => stringify(current[field]) !== stringify(shown[field]))) {
     throw new Error('This object has changed since you opened the dialog. Cancel and try again.');
   }
 }
 
-/** Sends an object as JSON, or a file as it is. Returns the response's object, or null if the response has no body. */
+/** Sends an object as JSON, or a file unchanged. Returns the parsed response, or null if it has no body. */
 export async function send(method, target, body = undefined, options = {}) {
   const text = await request(target, { method, body: body instanceof Blob ? body : stringify(body), ...options });
   return text ? parse(text) : null;
 }
 
-/** Returns the text of a successful response. `options`: those of `fetch`. */
+/** Returns the text of a successful response, or throws. `options` are passed to `fetch`. */
 export async function request(target, { method = 'GET', headers, ...options } = {}) {
-  // The browser would resolve these segments, and so address another object.
+  // The browser would normalize "." and ".." segments and end up addressing a different object.
   if (/\/\.{1,2}(\/|\?|$)/.test(target)) {
     throw new ApiError(0, 'bad_name', 'A browser cannot address the names "." and "..". Use an AMQP client for them.');
   }
@@ -136,7 +136,7 @@ export async function request(target, { method = 'GET', headers, ...options } = 
     response = await fetch(`api/${target}`, {
       method,
       headers: headers?.authorization ? headers : { ...sessionHeaders(method), ...headers },
-      // The browser would otherwise ask for a password in a window of its own.
+      // Keeps the browser from showing its own password prompt.
       credentials: 'omit',
       cache: 'no-store',
       ...options,

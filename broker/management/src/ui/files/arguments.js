@@ -1,4 +1,4 @@
-// Arguments, headers and definitions of policies: names with typed values.
+// Displays and edits typed key-value lists: arguments, headers and policy definitions.
 
 import { element } from './elements.js';
 import { options, VERBATIM } from './fields.js';
@@ -7,7 +7,7 @@ import { button, exactText } from './layout.js';
 
 const TYPES = ['String', 'Number', 'Boolean', 'JSON'];
 
-/** Common keys of policies for queues: name, type and help. With `x-` in front, they are arguments of queues. */
+/** Common queue policy keys as [name, type, help]. Prefixed with `x-`, they are also queue arguments. */
 export const QUEUE_KEYS = [
   [
     'dead-letter-exchange',
@@ -30,7 +30,7 @@ export const QUEUE_KEYS = [
 
 export const ALTERNATE_EXCHANGE = ['alternate-exchange', 'String', 'The exchange for messages that match no binding.'];
 
-/** Shows the values as JSON, so that `5`, `"5"` and an empty string differ. Returns null if there are none. */
+/** Lists the values as JSON, so that `5`, `"5"` and an empty string are distinguishable. Returns null if empty. */
 export function argumentList(values) {
   const entries = Object.entries(values ?? {});
   if (!entries.length) return null;
@@ -42,8 +42,8 @@ export function argumentList(values) {
 }
 
 /**
- * An editor with a row for each entry, which `readArguments` reads. A form has at most one.
- * `known`: keys that get a button, as in `QUEUE_KEYS`. `values`: the entries at the start.
+ * An editor with one row per entry, read back with `readArguments`. Use at most one per form. `known` lists the keys
+ * that get a shortcut button, in the format of `QUEUE_KEYS`. `values` holds the initial entries.
  */
 export function argumentsField(legend, known = [], values = {}) {
   const rows = element(
@@ -100,7 +100,7 @@ function entryRow([name, type, help], value) {
   return entry;
 }
 
-/** Returns the entries of a form. Throws for a value that does not have its type. */
+/** Reads the entries of a form's `argumentsField`. Throws on a duplicate key or a value of the wrong type. */
 export function readArguments(form) {
   const values = new Map();
   for (const entry of form.querySelectorAll('.entry')) {

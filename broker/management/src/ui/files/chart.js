@@ -5,10 +5,10 @@ import { count, duration, rate } from './format.js';
 
 const [WIDTH, HEIGHT] = [600, 150];
 
-/** The shortest time that a chart shows, in milliseconds. */
+/** Minimum time span of a chart, in milliseconds. */
 const SHORTEST = 300000;
 
-/** The charts for a history of the node or of a queue. Returns null without samples. */
+/** Renders the charts for a node's or a queue's history. Returns null if there are no samples. */
 export function historyCharts({
   at,
   publish,
@@ -44,8 +44,8 @@ export function historyCharts({
 }
 
 /**
- * A chart of all samples. `at`: times in milliseconds. `lines`: pairs of a label and the values.
- * The labels below name the colours, and show the newest values or those under the pointer.
+ * Renders a line chart. `at` holds the sample times in milliseconds, and `lines` holds [label, values] pairs. The
+ * legend shows the latest values, or those under the pointer.
  */
 function chart({ title, at, lines, format }) {
   const end = at.at(-1);
@@ -53,7 +53,7 @@ function chart({ title, at, lines, format }) {
   const top = roundUp(Math.max(1, ...lines.flatMap(([, values]) => values)));
   const x = (time) => WIDTH * (1 + (time - end) / span);
   const y = (value) => HEIGHT - 2 - (HEIGHT - 6) * (value / top);
-  // A refresh keeps the old elements and gives them these handlers, so the event has to name the elements.
+  // A refresh moves these handlers onto the existing DOM nodes, so look elements up from the event's target.
   const show = (plot, index) => {
     const figure = plot.closest('figure');
     figure.querySelectorAll('.legend b').forEach((value, line) => {

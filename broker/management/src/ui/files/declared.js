@@ -1,12 +1,12 @@
-// Marks for the objects that the Kubernetes operator manages, with the place to change them.
+// Labels objects that the Kubernetes operator manages, and tells the user where to change them.
 
 import { get } from './api.js';
 import { element } from './elements.js';
 import { stringify } from './json.js';
 
 /**
- * Loads the operator's declarations of a `kind`, in one virtual host or in all. Returns a function that gives the place
- * of an object's declaration, or undefined if it has none. `name` selects one object, or its bindings.
+ * Loads the operator-managed objects of one `kind`, in one virtual host or in all. Pass `name` to load only one object
+ * or its bindings. Returns a function that maps an object to where it is declared, or to undefined if it isn't managed.
  */
 export async function loadOwners(kind, vhost, signal, name = undefined) {
   const declared = await get('warren/declared', { kind, vhost, name }, signal);
@@ -30,7 +30,7 @@ function identity(kind, object) {
   ]);
 }
 
-/** Returns the place of a declaration. */
+/** Describes the Kubernetes resource that declares an object. */
 export function owner({ kind, namespace }) {
   if (!namespace) return `${kind === 'user' ? 'spec.auth' : 'spec.topology'} of the MessageQueue`;
   if (kind === 'vhost')
@@ -38,12 +38,12 @@ export function owner({ kind, namespace }) {
   return `its ${kind === 'user' ? 'QueueAccess' : 'Queue'} resource in namespace ${namespace}`;
 }
 
-/** The mark in a list. */
+/** The "Kubernetes" tag shown in lists. */
 export function ownerTag(place) {
   return place && element('span', { class: 'tag', title: `Change it in ${place}.` }, 'Kubernetes');
 }
 
-/** The explanation in the view of an object and in its dialogs. */
+/** The notice shown on a managed object's page and in its dialogs. */
 export function ownerNote(place) {
   return (
     place &&

@@ -1,6 +1,6 @@
-// Dialogs that say what an action does before it happens, and notes about its result.
+// Confirmation dialogs for actions, and notifications of their results.
 //
-// After an action, the document gets the event `changed`, so that the view shows the new state.
+// After an action, a `changed` event is dispatched on the document so that the view refreshes.
 
 import { storageKey } from './api.js';
 import { ownerNote } from './declared.js';
@@ -8,27 +8,28 @@ import { element } from './elements.js';
 import { checkbox } from './fields.js';
 import { actions, button, exactText } from './layout.js';
 
-/** Time for which a note about a success stays, in milliseconds. */
+/** How long a success notification stays visible, in milliseconds. */
 const NOTE = 6000;
 
-/** Key of the errors that the user has not dismissed, which survive a reload. */
+/** Storage key for undismissed errors, so that they survive a reload. */
 const FAILURES_KEY = storageKey('failures');
 
 const UNKNOWN_OUTCOME = 'The last request may have taken effect, so check before you retry.';
 
-/** The forms of the actions that are running. */
+/** The forms whose actions are still running. */
 const unfinished = new Set();
 
 /** An action failed partway through. The dialog closes, because retrying would repeat work that is already done. */
 export class PartialFailure extends Error {}
 
 /**
- * Asks before an action, and runs it. The dialog stays open with the reason if the action fails.
+ * Shows a confirmation dialog and runs the action. If it fails, the dialog stays open and shows the error.
  *
- * `vhost`: the virtual host of the object. `owner`: the place of its declaration, if the operator manages it.
- * `consequence`: one or more sentences. `sideEffects`: further consequences that concern only some objects.
- * `run` gets the values of the `fields` by name and the form, and can return a note.
- * A long action calls its third argument with its progress. That returns false after the user has stopped it.
+ * `vhost` is the object's virtual host, and `owner` is where it is declared if the operator manages it. `consequence`
+ * explains what will happen, and `sideEffects` lists consequences that apply only to some objects.
+ *
+ * `run(values, form, progress)` receives the values of `fields` by name and may return a success message. A long action
+ * reports its status by calling `progress`, which returns false once the user has stopped it.
  */
 export function ask({
   title,
@@ -77,12 +78,12 @@ export function ask({
   }
   async function submit(event) {
     event.preventDefault();
-    // A request that was sent cannot be cancelled.
+    // A request cannot be cancelled once it is sent.
     cancel.disabled = true;
     document.querySelector('.note.success')?.remove();
     confirm.disabled = true;
     failure.textContent = '';
-    // A reload would end an action with several requests halfway.
+    // A reload would interrupt a multi-request action halfway.
     addEventListener('beforeunload', askBeforeLeaving);
     unfinished.add(form);
     try {
@@ -94,7 +95,7 @@ export function ask({
       failure.textContent = message;
       failure.scrollIntoView({ block: 'nearest' });
       if (error instanceof PartialFailure || error.isLoginNeeded) dialog.close();
-      // The text in a dialog would vanish with the reload that follows a restart of the broker.
+      // Use a notification, which unlike the dialog survives the reload that follows a broker restart.
       if (!dialog.open || error.isOutcomeUnknown)
         notifyFailure({ message: `${form.firstChild.textContent}: ${message}` });
     }
@@ -104,25 +105,25 @@ export function ask({
     confirm.disabled = false;
     document.dispatchEvent(new Event('changed'));
   }
-  // After Back, a question would appear in front of another object. A running action keeps its dialog.
+  // Close on navigation, or Back would leave the dialog over a different object. A running action keeps its dialog.
   const closeIfIdle = () => unfinished.has(form) || dialog.close();
   addEventListener('hashchange', closeIfIdle);
   dialog.addEventListener('close', () => {
     removeEventListener('hashchange', closeIfIdle);
     dialog.remove();
   });
-  // A held key that has opened the dialog must not also confirm it.
+  // Ignore key repeat, so that holding Enter can't both open and confirm the dialog.
   dialog.addEventListener('keydown', (event) => event.repeat && event.key === 'Enter' && event.preventDefault());
   document.body.append(dialog);
   dialog.showModal();
 }
 
-/** Returns the text for the error of an action. */
+/** Returns the message to show for a failed action. */
 export function explain(error) {
   return error.isOutcomeUnknown ? `${error.message.replace(/\.?$/, '.')} ${UNKNOWN_OUTCOME}` : error.message;
 }
 
-/** Throws unless the user has accepted a `risk`, which is a sentence. Adds the checkbox for that to the dialog's form. */
+/** Throws unless the user has accepted the warning `risk`, and adds a "Continue anyway" checkbox to the form. */
 export function requireConsent(form, risk) {
   const shown = form.elements.consent;
   if (shown?.checked && shown.value === risk) return;
@@ -135,7 +136,7 @@ function askBeforeLeaving(event) {
   event.preventDefault();
 }
 
-/** Runs an action without a question, and shows its note or its error. */
+/** Runs an action without confirmation, and shows its result or error. */
 export async function attempt(run) {
   try {
     const result = await run();
@@ -152,7 +153,7 @@ function notify(text) {
   setTimeout(() => note.remove(), NOTE);
 }
 
-/** An error stays until the user has read it. */
+/** Shows an error until the user dismisses it. */
 export function notifyFailure({ message }) {
   const note = addNote(
     message,
@@ -160,7 +161,7 @@ export function notifyFailure({ message }) {
   );
 }
 
-/** Keeps errors and interrupted actions visible after a reload, which also follows the end of a session. */
+/** Keeps errors and interrupted actions visible across reloads, including the one when a session ends. */
 export function keepFailures() {
   for (const message of JSON.parse(sessionStorage.getItem(FAILURES_KEY)) ?? []) notifyFailure({ message });
   addEventListener('pagehide', () => {
@@ -171,7 +172,7 @@ export function keepFailures() {
   });
 }
 
-/** Removes all notes, so that the next user of this tab does not see them. */
+/** Removes all notifications, so that the next user of this tab doesn't see them. */
 export function clearNotes() {
   document.getElementById('notes').replaceChildren();
 }

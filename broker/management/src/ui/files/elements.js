@@ -1,4 +1,4 @@
-// Elements of the page. Text from clients only ever becomes text nodes and attributes, never HTML.
+// DOM creation and patching. To prevent XSS, text only ever becomes text nodes and attributes, never HTML.
 
 const SVG = new Set(['svg', 'path', 'line', 'g', 'text', 'circle', 'rect', 'title']);
 const HANDLERS = ['onclick', 'oninput', 'onsubmit', 'onchange', 'ontoggle', 'onpointermove', 'onpointerleave'];
@@ -20,8 +20,7 @@ export function element(name, attributes = {}, ...children) {
 }
 
 /**
- * Changes `old` into `next` where they differ, so that the focus, the selection, the scroll position and typed text
- * survive a refresh.
+ * Patches `old` in place to match `next`, so that focus, selection, scroll position and typed text survive a refresh.
  */
 export function update(old, next) {
   if (old.nodeName !== next.nodeName || old.id !== next.id) return old.replaceWith(next);
@@ -29,7 +28,7 @@ export function update(old, next) {
     if (old.data !== next.data) old.data = next.data;
     return undefined;
   }
-  // A control ignores its attributes after the user has changed it.
+  // Once edited, a control ignores its `value` attribute, so the property has to be set separately.
   const { value } = next;
   updateAttributes(old, next);
   const [before, after] = [[...old.childNodes], [...next.childNodes]];
@@ -47,7 +46,7 @@ function updateAttributes(old, next) {
     if (old.getAttribute(name) !== value) old.setAttribute(name, value);
   }
   for (const { name } of [...old.attributes]) {
-    // The user opens and closes these.
+    // The user controls whether these are open, so leave that attribute alone.
     const isUsers = name === 'open' && ['DETAILS', 'DIALOG'].includes(old.nodeName);
     if (!next.hasAttribute(name) && !isUsers) old.removeAttribute(name);
   }

@@ -1,12 +1,12 @@
-// Labelled form controls. The option `help` explains the value, and other options are attributes.
+// Labelled form controls. The `help` option adds a description, and all other options become attributes.
 
 import { get, path } from './api.js';
 import { element } from './elements.js';
 
-/** Names and patterns are not prose. */
+/** Attributes that stop the browser from autocorrecting names and patterns. */
 export const VERBATIM = { autocapitalize: 'none', autocomplete: 'off', spellcheck: 'false' };
 
-/** Names that a field suggests. */
+/** Maximum number of autocomplete suggestions. */
 const SUGGESTIONS = 20;
 
 function field(label, control, help) {
@@ -29,7 +29,7 @@ export function textArea(label, name, { help, value, ...attributes } = {}) {
   return field(label, element('textarea', { name, rows: 5, ...VERBATIM, ...attributes }, value), help);
 }
 
-/** The form has a value with this name only if the box is checked. */
+/** A checkbox. The form data includes `name` only if it is checked. */
 export function checkbox(label, name, { help, ...attributes } = {}) {
   return element(
     'label',
@@ -44,7 +44,7 @@ export function selectField(label, name, choices, { help, value, ...attributes }
   return field(label, element('select', { name, ...attributes }, options(choices, value)), help);
 }
 
-/** Each choice is a value, or a pair of a value and its label. */
+/** Renders `<option>` elements. Each choice is a value or a [value, label] pair. */
 export function options(choices, selected) {
   return choices.map((choice) => {
     const [value, label] = Array.isArray(choice) ? choice : [choice, choice];
@@ -52,20 +52,20 @@ export function options(choices, selected) {
   });
 }
 
-/** The virtual host of a new object. With several and no selected one, the user has to choose. */
+/** Selects the virtual host for a new object. If there are several and none is selected, the user must choose. */
 export function vhostField({ vhost, vhosts }) {
   const names = vhosts.map(({ name }) => name);
   const choices = names.length === 1 ? names : [['', 'Choose…'], ...names];
   return selectField('Virtual host', 'vhost', choices, { value: vhost, required: true });
 }
 
-/** The name of an existing object, with suggestions. `kind`: `queue`, `exchange`, or `user` without a `vhost`. */
+/** An autocompleting field for an existing object's name. `kind` is `queue`, `exchange` or `user` (no `vhost`). */
 export function objectField(label, name, { kind, vhost }) {
   const list = element('datalist', { id: `${name}-suggestions` });
   const suggest = async (typed) => {
     const target = kind === 'queue' ? 'warren/queues' : path(`${kind}s`, vhost);
     const query = { vhost, name: typed, sort: 'name', page: 1, page_size: SUGGESTIONS, columns: 'name' };
-    // The field also works without suggestions.
+    // Suggestions are optional, so ignore errors.
     const { items } = await get(target, query).catch(() => ({ items: [] }));
     list.replaceChildren(...options(items.map((item) => item.name).filter(Boolean)));
   };
@@ -78,22 +78,22 @@ export function objectField(label, name, { kind, vhost }) {
   return [textField(label, name, { list: list.id, required: true, autofocus: true, oninput }), list];
 }
 
-/** Fields side by side. */
+/** Lays out fields side by side. */
 export function row(...fields) {
   return element('div', { class: 'row' }, fields);
 }
 
-/** Fields that few users need. */
+/** A collapsed group for rarely used fields. */
 export function folded(summary, ...fields) {
   return element('details', {}, element('summary', {}, summary), element('div', { class: 'row' }, fields));
 }
 
-/** Returns the values that are not empty. */
+/** Drops the entries whose value is an empty string. */
 export function filled(values) {
   return Object.fromEntries(Object.entries(values).filter(([, value]) => value !== ''));
 }
 
-/** Splits a text with commas between its items. */
+/** Splits a comma-separated list. */
 export function splitList(text) {
   return text
     .split(',')

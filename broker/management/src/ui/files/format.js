@@ -1,4 +1,4 @@
-// Numbers and times as text.
+// Formats numbers and times for display.
 
 const whole = new Intl.NumberFormat('en');
 const short = new Intl.NumberFormat('en', { notation: 'compact', maximumFractionDigits: 1 });
@@ -33,7 +33,7 @@ export function duration(seconds) {
   return `${Math.round(seconds / 86400)} days`;
 }
 
-/** `1 queue`, `2 queues`. */
+/** Formats a count with its noun: `1 queue`, `2 queues`. */
 export function counted(value, noun) {
   return `${count(value)} ${noun}${value === 1 ? '' : 's'}`;
 }
@@ -43,7 +43,7 @@ export function time(milliseconds) {
   return new Date(milliseconds).toLocaleString(undefined, { dateStyle: 'medium', timeStyle: 'long' });
 }
 
-/** Returns up to three names, or else their number with the `noun`. */
+/** Lists up to three names. For more, returns their count with `noun` instead. */
 export function listed(names, noun) {
   return names.length > 3 ? counted(names.length, noun) : names.join(', ');
 }

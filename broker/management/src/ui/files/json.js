@@ -1,6 +1,6 @@
-// JSON that keeps all digits of large integers, such as 64-bit ids. They are BigInts in between.
+// JSON parsing and serialization that preserves large integers, such as 64-bit IDs, by using BigInt.
 
-/** False in older browsers, which would round these numbers. */
+/** False in older browsers, which would round large integers. */
 export const isExact = 'rawJSON' in JSON;
 
 export function parse(text) {
@@ -10,7 +10,7 @@ export function parse(text) {
   });
 }
 
-/** Parses a user's input for `stringify`. Each number keeps its text, so that `1.0` does not become an integer. */
+/** Parses user input for `stringify`. Numbers keep their source text, so that `1.0` doesn't become an integer. */
 export function parseInput(text) {
   return JSON.parse(text, (_, value, { source }) => (typeof value === 'number' ? JSON.rawJSON(source) : value));
 }
@@ -19,13 +19,13 @@ export function stringify(object) {
   return JSON.stringify(object, (_, value) => (typeof value === 'bigint' ? JSON.rawJSON(String(value)) : value));
 }
 
-/** A string, an empty object or array, a delimiter, or a number or literal. */
+/** Matches one JSON token: a string, an empty object or array, a delimiter, or a number or literal. */
 const TOKEN = /"(?:[^"\\]|\\.)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\],:"]+/g;
 
-/** Levels with further indentation. Otherwise a short payload of brackets would need a huge text. */
+/** Maximum indentation depth. Without it, a short payload of nested brackets would expand to a huge text. */
 const DEPTH_MAX = 20;
 
-/** Indents a JSON text and changes only its white space. Returns null if the text is not JSON. */
+/** Pretty-prints JSON, changing only whitespace. Returns null if the text is not JSON. */
 export function indent(text) {
   try {
     JSON.parse(text);

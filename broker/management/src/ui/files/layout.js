@@ -12,7 +12,7 @@ export const PAGE_SIZE = 50;
 /** Characters that are invisible, look like a space or reorder the text, except the space, the tab and the line feed. */
 const INVISIBLE = /((?![ \t\n])[\p{Cc}\p{Cf}\p{Z}\p{Default_Ignorable_Code_Point}])/u;
 
-/** Replaces the content of the window. */
+/** Replaces the page content. */
 export function show(content) {
   update(document.getElementById('page'), element('div', { id: 'page' }, content));
 }
@@ -39,7 +39,7 @@ export function heading(title, ...controls) {
   return element('div', { class: 'bar' }, element('h1', {}, title), controls);
 }
 
-/** A part of a view. `title`: a text, or a list of a text and controls. */
+/** A titled section of a view. `title` is a string, or an array of a string followed by controls. */
 export function section(title, ...content) {
   const [text, ...controls] = [title].flat();
   return element('section', {}, element('div', { class: 'bar' }, element('h2', {}, text), controls), content);
@@ -53,14 +53,16 @@ export function empty(text) {
   return element('p', { class: 'empty' }, text);
 }
 
-/** Replaces an empty list. It names the filters, so that nobody concludes that the broker has no such objects. */
+/**
+ * Placeholder for an empty list. It mentions active filters, so that nobody concludes the broker has no such objects.
+ */
 export function noneFound(plural, { query, vhost }, advice = '') {
   const where = vhost === undefined ? '' : ` in the virtual host ${vhost}`;
   if (query.name || query.type) return empty(`No ${plural}${where} match the filter.`);
   return empty(`No ${plural} to show${where}. ${advice}`);
 }
 
-/** Text from a client, with a code such as U+000D for each invisible character. */
+/** Renders client-supplied text, showing each invisible character as a code such as U+000D. */
 export function exactText(text) {
   return element(
     'bdi',
@@ -85,12 +87,12 @@ export function link(segments, ...content) {
   return element('a', { class: 'name', href: `#/${path(...segments)}` }, content);
 }
 
-/** Opens a view by the segments of its path. */
+/** Navigates to the view with these path segments. */
 export function open(...segments) {
   location.hash = `#/${path(...segments)}`;
 }
 
-/** A link to a queue or an exchange. It names each virtual host but the default one. */
+/** A link to a queue or an exchange. Includes the virtual host unless it is the default one. */
 export function objectLink(kind, { vhost, name }) {
   return link(
     [`${kind}s`, vhost, name || 'amq.default'],
@@ -98,7 +100,7 @@ export function objectLink(kind, { vhost, name }) {
   );
 }
 
-/** A sign whose shape and colour show a severity. */
+/** A severity icon, distinguished by both shape and colour. */
 export function marker(severity) {
   return element('span', { class: `marker ${severity}`, role: 'img', 'aria-label': severity, title: severity });
 }
@@ -107,7 +109,7 @@ export function marked(severity, ...content) {
   return element('div', { class: 'diagnosed' }, marker(severity), element('div', {}, content));
 }
 
-/** A box with a state and the next step. */
+/** A status box with an explanation and a suggested fix. */
 export function diagnosis({ severity, explanation, remedy }) {
   return element(
     'div',
@@ -117,7 +119,7 @@ export function diagnosis({ severity, explanation, remedy }) {
   );
 }
 
-/** Statistics with labels. Each item is a label, a value and perhaps a unit. */
+/** A row of statistics. Each item is [label, value, optional unit]. */
 export function tiles(items) {
   return element(
     'dl',
@@ -130,7 +132,7 @@ export function tiles(items) {
   );
 }
 
-/** Names with texts, numbers, booleans or elements. Null and undefined are left out. */
+/** A key-value list of strings, numbers, booleans or elements. Null and undefined values are skipped. */
 export function pairs(values) {
   const given = Object.entries(values).filter(([, value]) => value !== null && value !== undefined);
   return element(
@@ -146,7 +148,7 @@ export function valueText(value) {
   return value === '' ? element('i', { class: 'hint' }, 'empty') : exactText(String(value));
 }
 
-/** A table, whose rows become cards on a phone. `heads`: labels; those of numbers begin with `#`. `rows`: lists of cells. */
+/** A table whose rows become cards on a phone. Prefix a label in `heads` with `#` to mark a numeric column. */
 export function table(heads, rows) {
   const columns = heads.map((head) => {
     if (head.startsWith('#')) return { label: head.slice(1), kind: 'number' };
@@ -167,7 +169,7 @@ export function table(heads, rows) {
   );
 }
 
-/** A field that filters the list while the user types. The key `/` moves the focus there. */
+/** A search box that filters the list as the user types. Pressing `/` focuses it. */
 export function searchField({ query, go }) {
   const field = element('input', {
     type: 'search',
@@ -183,12 +185,12 @@ export function searchField({ query, go }) {
   return element('div', { class: 'search' }, field, toggle);
 }
 
-/** The parameters with which the API returns the page and the filter of a view's `query`. */
+/** Converts a view's `query` to the API's pagination and filter parameters. */
 export function pageQuery({ name, regex, page = 1 }) {
   return { name, use_regex: regex, page, page_size: PAGE_SIZE };
 }
 
-/** Returns such a page of a list that the API has returned as a whole. `nameOf`: the text that the filter examines. */
+/** Filters and paginates a list client-side, in the API's page format. `nameOf` returns the text to filter on. */
 export function pageOf(all, query, nameOf = ({ name }) => name) {
   const matches = nameFilter(query);
   const found = all.filter((item) => matches(nameOf(item)));
@@ -212,7 +214,7 @@ function nameFilter({ name = '', regex }) {
   }
 }
 
-/** Buttons for the previous and the next page of a list. A second list in a view needs its own `parameter`. */
+/** Previous and Next buttons for a list. A second list in the same view needs its own query `parameter`. */
 export function pager({ page, page_count: pages, filtered_count: total }, { go }, parameter = 'page') {
   if (pages < 2) return null;
   const step = (label, number) =>
@@ -226,10 +228,10 @@ export function pager({ page, page_count: pages, filtered_count: total }, { go }
   );
 }
 
-/** Lets the browser save a text or bytes as a file. */
+/** Downloads text or bytes as a file. */
 export function download(name, content) {
   const href = URL.createObjectURL(new Blob([content], { type: 'application/octet-stream' }));
   element('a', { href, download: name }).click();
-  // Some browsers read the content only after they have asked the user.
+  // Revoke the URL later, because some browsers only read it after prompting the user.
   setTimeout(() => URL.revokeObjectURL(href), 60000);
 }

@@ -1,4 +1,4 @@
-// The login with a password, with a token issuer or with a link, and the logout.
+// Login (by password, OAuth or one-time link) and logout.
 
 import { forgetSession, isLoggedIn, openSession, requestSession, send, storageKey, useSession } from './api.js';
 import { clearNotes, notifyFailure } from './dialog.js';
@@ -7,13 +7,13 @@ import { textField } from './fields.js';
 import { button, icon, show } from './layout.js';
 import { beginLogin, completeLogin, loadIssuers } from './oauth.js';
 
-/** Key of a sentence for the login form, which has to survive a reload. */
+/** Storage key for a notice to show on the login form after a reload. */
 const NOTICE_KEY = storageKey('notice');
 
-/** The hosts in the links of `kubectl warren ui`. */
+/** The hosts that `kubectl warren ui` uses in its login links. */
 const LOOPBACK = ['127.0.0.1', '[::1]', 'localhost'];
 
-/** Resolves when the browser has a session. Shows the login until then. */
+/** Shows the login form if needed, and resolves once the browser has a session. */
 export async function logIn() {
   let notice = sessionStorage.getItem(NOTICE_KEY);
   sessionStorage.removeItem(NOTICE_KEY);
@@ -41,7 +41,7 @@ export async function logOut() {
   leave('');
 }
 
-/** Forgets the session and all data of the user, and shows the login with a notice. */
+/** Clears the session, then reloads to drop the user's data and show the login form with a notice. */
 export function leave(notice) {
   forgetSession();
   sessionStorage.setItem(NOTICE_KEY, notice);

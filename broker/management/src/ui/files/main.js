@@ -12,22 +12,23 @@ import { groupLinks, mainLinks, mayOpen, viewOf } from './navigation.js';
 import { loadActiveAlarms } from './views/alarms.js';
 import { loadCopyNotice } from './views/migration.js';
 
-/** Time between two refreshes in milliseconds. The broker samples its rates as often. */
+/** Refresh interval in milliseconds, matching how often the broker samples its rates. */
 const REFRESH = 5000;
 
-/** Key of the selected virtual host, in the storage of this tab. */
+/** Session storage key for the selected virtual host. */
 const VHOST_KEY = storageKey('vhost');
 
-/** The user, the virtual hosts, and the name and the state of the cluster, at the last refresh. */
+/** The user, virtual hosts, cluster name and cluster state as of the last refresh. */
 let context;
 let timer;
 let running;
-/** The address and the time of the data on the page. */
+/** The path of the view on screen, and when its data was loaded. */
 let shown;
 
 /**
- * Returns the argument of views. `#/queues/%2F/orders?page=2` has the `name` queues, the `names` / and orders, and a
- * `query`. `vhost` is the selected virtual host, or undefined for all.
+ * Returns the current location and context, which is passed to every view. For `#/queues/%2F/orders?page=2`, `name` is
+ * "queues", `names` is ["/", "orders"] and `query` is { page: "2" }. `vhost` is the selected virtual host, or undefined
+ * for all.
  */
 function place() {
   const [path, query] = location.hash.replace(/^#\/?/, '').split('?');
@@ -44,7 +45,7 @@ function decode(segment) {
   }
 }
 
-/** Changes parameters in the query of the current view, and loads it after `delay` milliseconds. */
+/** Updates the current view's query parameters, and reloads the view after `delay` milliseconds. */
 function go(changes, delay = 0) {
   const { path, query } = place();
   history.replaceState(null, '', withQuery(`#/${path}`, { ...query, ...changes }));
@@ -61,7 +62,7 @@ async function refresh() {
   running = new AbortController();
   const { signal } = running;
   const begin = performance.now();
-  // A request to a frozen broker neither succeeds nor fails.
+  // Requests to a frozen broker hang instead of failing, so tell the user if this one is slow.
   timer = setTimeout(showProblem, REFRESH, 'Waiting for the broker to respond.');
   try {
     context = await loadContext(signal);
@@ -71,7 +72,7 @@ async function refresh() {
   }
   if (signal.aborted) return;
   clearTimeout(timer);
-  // A busy broker gets fewer requests.
+  // Back off when the broker is slow to respond.
   const pause = Math.min(6 * REFRESH, 10 * (performance.now() - begin));
   timer = setTimeout(refresh, Math.max(REFRESH, pause));
 }
@@ -99,7 +100,7 @@ async function showView(at, signal) {
   const data = await view.load(at, signal);
   if (signal.aborted) return;
   show(frame(at, view.render(data, at)));
-  // On a phone, the link of this view may be outside the window.
+  // On a phone, the current view's navigation link may be scrolled out of sight.
   if (shown?.path !== at.path) document.querySelector('[aria-current]')?.scrollIntoView({ block: 'nearest' });
   shown = { path: at.path, time: new Date() };
 }
@@ -112,7 +113,7 @@ function handleError(error) {
   else showProblem(error.message);
 }
 
-/** Shows an error above the last data of this view, which stays readable. */
+/** Shows an error above the view's last loaded data, which stays visible. */
 function showProblem(text) {
   if (!shown || shown.path !== place().path) {
     showInstead(text);
@@ -140,7 +141,7 @@ function frame(at, content) {
     element('p', { id: 'problem', class: 'banner', role: 'status' }),
     element('p', { class: 'banner', role: 'status' }, blockNotice(at)),
     element('p', { class: 'banner calm', role: 'status' }, at.copyNotice),
-    // With its own id, a view does not inherit typed text from the previous one.
+    // A per-view ID keeps typed text from carrying over to the next view.
     element('main', {}, groupLinks(at), element('div', { id: `view/${at.path}`, class: 'view' }, content)),
   ];
 }
@@ -154,7 +155,7 @@ function blockNotice({ alarms, vhosts }) {
 function vhostSelector({ name, vhost, vhosts }) {
   const select = ({ target }) => {
     sessionStorage.setItem(VHOST_KEY, target.value);
-    // The object in front may belong to another virtual host, so its list replaces it.
+    // The object on screen may belong to a different virtual host, so go back to its list.
     if (place().names.length) location.hash = `#/${name}`;
     else go({ page: '' });
   };

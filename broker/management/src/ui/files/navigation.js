@@ -1,7 +1,7 @@
-// The views by their address, and the links to them.
+// Routing and navigation links.
 //
-// A view has a `title`, `load(place, signal)` for its data, and `render(data, place)` for its elements. `needs` is the
-// user tag that it requires. `place` in main.js describes the argument.
+// A view has a `title`, `load(place, signal)` to fetch its data, and `render(data, place)` to build its elements.
+// `needs` is the user tag that it requires. See `place` in main.js for that argument.
 
 import { element } from './elements.js';
 import { backup } from './views/backup.js';
@@ -20,7 +20,7 @@ import { shovels } from './views/shovels.js';
 import { user, users } from './views/users.js';
 import { vhost, vhosts } from './views/vhosts.js';
 
-/** `name`: the first segment of the path. `one`: the view of an object with a path of `segments` further ones. */
+/** `name` is the first path segment. `one` is the detail view, used when `segments` more segments follow. */
 const ROUTES = [
   { name: '', list: overview },
   { name: 'queues', list: queues, one: queue, segments: 2 },
@@ -51,7 +51,7 @@ export function mayOpen({ needs }, place) {
   return !needs || place.user.has(needs);
 }
 
-/** A link for each view or group of views. */
+/** The main navigation, with one link per view or group of views. */
 export function mainLinks(place) {
   const permitted = ROUTES.filter(({ list }) => mayOpen(list, place));
   const groups = Map.groupBy(permitted, ({ group, list }) => group ?? list.title);
@@ -62,7 +62,7 @@ export function mainLinks(place) {
   );
 }
 
-/** The links within the group of the current view. */
+/** The secondary navigation within the current view's group. */
 export function groupLinks(place) {
   const current = routeOf(place);
   if (!current.group) return null;

@@ -2,16 +2,16 @@
 
 import { storageKey } from './api.js';
 
-/** Key of the login that has begun, in the storage of this tab. */
+/** Session storage key for the login in progress. */
 const KEY = storageKey('oauth');
 
-/** The issuers with a client for this page. */
+/** Loads the token issuers that have an OAuth client configured for this UI. */
 export async function loadIssuers() {
   const response = await fetch('page/issuers', { credentials: 'omit' }).catch(() => null);
   return response?.ok ? response.json() : [];
 }
 
-/** Sends the browser to the login page of an issuer, which sends it back. `issuers`: all that offer a login. */
+/** Redirects to an issuer's login page. `issuers` lists all issuers that offer a login. */
 export async function beginLogin({ issuer, client_id: client, scope }, issuers) {
   if (!crypto.subtle) throw new Error('OAuth login requires HTTPS.');
   const url = `${issuer.replace(/\/$/, '')}/.well-known/openid-configuration`;
@@ -19,7 +19,7 @@ export async function beginLogin({ issuer, client_id: client, scope }, issuers) 
   // OpenID Connect Discovery 1.0, section 4.3.
   if (endpoints.issuer !== issuer)
     throw new Error(`${url} describes the issuer ${endpoints.issuer} instead of ${issuer}.`);
-  // The content security policy permits no other server. The user would learn that only after the login there.
+  // The content security policy blocks other origins. Fail now rather than after the user has logged in.
   if (new URL(endpoints.token_endpoint).origin !== new URL(issuer).origin) {
     throw new Error(
       `The token endpoint ${endpoints.token_endpoint} is on a different host from the issuer, which this UI does not support. Log in with a password instead.`,
@@ -46,7 +46,7 @@ export async function beginLogin({ issuer, client_id: client, scope }, issuers) 
   location.assign(target);
 }
 
-/** Returns the token if the issuer has just sent the browser back. Otherwise returns null. */
+/** Completes the login if the issuer has just redirected back. Returns the access token, or null otherwise. */
 export async function completeLogin() {
   const begun = JSON.parse(sessionStorage.getItem(KEY));
   const answer = new URLSearchParams(location.search);
@@ -68,7 +68,7 @@ export async function completeLogin() {
   return token.access_token;
 }
 
-/** One issuer can send the browser on to another, and would then get the code of that one (RFC 9207). */
+/** Prevents mix-up attacks, where one issuer redirects to another to obtain its authorization code (RFC 9207). */
 function checkIssuer(named, { issuer, needsName }) {
   if (named === null && needsName) {
     throw new Error(
@@ -91,7 +91,7 @@ async function fetchJson(url, options) {
   return body;
 }
 
-/** The address of this page, without view and query. The issuer has to know it as a redirect URI. */
+/** This page's URL without the query and fragment. It must be registered with the issuer as a redirect URI. */
 function here() {
   return location.origin + location.pathname;
 }

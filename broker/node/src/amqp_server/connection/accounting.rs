@@ -100,7 +100,7 @@ impl ConnectionAccounting {
         let user = &self.facts.opened.get()?.user;
         let budget = &self.server.routing_budget;
         let is_exceeded = budget.is_in_debt(user, tokio::time::Instant::now);
-        is_exceeded.then_some("the messages of this user need too much time for their routes")
+        is_exceeded.then_some("routing this user's messages takes too much time")
     }
 
     /// Returns the number of channels in all connections of the user.

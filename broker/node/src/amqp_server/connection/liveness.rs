@@ -60,7 +60,7 @@ impl<S: ClientStream> Connection<S> {
         // A worker does not read its prefetched messages during a long job.
         let limits_sending = self.session.consumer_count() == 0;
         if let Err(error) = self.socket.stream().set_keepalive(is_on, limits_sending) {
-            debug!(%error, "cannot change TCP keepalive of the socket");
+            debug!(%error, "cannot set TCP keepalive on the socket");
         }
     }
 }

@@ -41,7 +41,8 @@ impl<S: ClientStream> Connection<S> {
         self.login = None;
         match result {
             Err(LoginError::Review(ReviewError::Unavailable(_))) if !self.session.is_open() => {
-                let reason = "the broker cannot ask the API server of Kubernetes about the token; the log of the broker has the reason";
+                let reason = "the broker cannot verify the token with the Kubernetes API server; see the broker's logs for \
+                    the reason";
                 self.session
                     .handle_unchecked_login(reason, &mut self.output);
             }

@@ -308,7 +308,9 @@ impl<S: ClientStream> Connection<S> {
             WakeReason::Stopping | WakeReason::LeadershipEnded => return self.end_service(),
             WakeReason::Busy | WakeReason::LeaseChanged => {}
             WakeReason::Shed => {
-                debug!("closing a connection before login: others need its slot or its memory");
+                debug!(
+                    "closing a connection before login to free its slot or memory for other clients"
+                );
                 return false;
             }
         }
@@ -432,7 +434,7 @@ impl<S: ClientStream> Connection<S> {
         // socket before the session checks its deadline.
         let max_bytes = self.read_bytes();
         if max_bytes.is_none() && self.has_alarm() && self.has_client_died() {
-            info!("closing the connection: the client has ended while it was blocked");
+            info!("closing the connection: the client disconnected while it was blocked");
             return false;
         }
         if self.session.is_blocked() {
@@ -464,7 +466,7 @@ impl<S: ClientStream> Connection<S> {
             .deadline()
             .is_some_and(|deadline| deadline <= Instant::now())
         {
-            self.log_unread("the client does not read, or reads too slowly");
+            self.log_unread("the client is not reading, or is reading too slowly");
             return false;
         }
         if !had_event {
@@ -599,7 +601,8 @@ impl<S: ClientStream> Connection<S> {
         } else {
             warn!(
                 bytes,
-                "closing the connection: its unroutable messages cannot be returned, because other clients have not read their messages"
+                "closing the connection: cannot return its unroutable messages, because too much output is waiting for other \
+                 clients to read it"
             );
         }
         has_memory
@@ -795,7 +798,7 @@ impl<S: ClientStream> Connection<S> {
             ConnectionCommand::FreeUnread(unread) => self.unread = Some(unread),
             ConnectionCommand::ReturnDeferred => self.session.return_deferred(&mut self.output),
             ConnectionCommand::Abandon => {
-                info!("closing the connection: the follower that forwards it does not answer");
+                info!("closing the connection: the follower that forwards it is not responding");
                 return false;
             }
             ConnectionCommand::Close(reason) => {

@@ -110,7 +110,7 @@ impl<S: ClientStream> Connection<S> {
         }
         let is_overdue = checks > allowed_unread_checks(alarms);
         if is_overdue && unread.exceeds_sockets && alarms.memory().is_some() {
-            self.log_unread("too many clients do not read, and the memory alarm is on");
+            self.log_unread("too many clients are not reading, and the memory alarm is on");
             return false;
         }
         if self.consumes {
@@ -127,7 +127,7 @@ impl<S: ClientStream> Connection<S> {
             }
         }
         if is_overdue && unread.exceeds_bytes {
-            self.log_unread("the client does not read, and others need the memory");
+            self.log_unread("the client is not reading, and other clients need the memory");
             return false;
         }
         true

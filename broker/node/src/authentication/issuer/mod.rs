@@ -48,7 +48,9 @@ struct KeysUrl {
 pub enum TokenError {
     #[error(transparent)]
     Jwt(#[from] JwtError),
-    #[error("the broker has no key that verifies the token, and cannot fetch the issuer's keys")]
+    #[error(
+        "the broker has no key to verify the token with, and failed to fetch the issuer's keys"
+    )]
     KeysUnavailable,
     #[error("the claim '{0}' is missing or invalid")]
     Claim(&'static str),
@@ -56,7 +58,7 @@ pub enum TokenError {
     Expired,
     #[error("the token is not valid yet")]
     NotYet,
-    #[error("no claim has a valid user name")]
+    #[error("no claim in the token contains a valid user name")]
     NoName,
     #[error(transparent)]
     TooManyScopes(#[from] TooManyScopes),
@@ -69,7 +71,7 @@ enum RefreshError {
     Fetch(#[from] HttpsError),
     #[error("the OpenID configuration is not a JSON object with issuer and jwks_uri")]
     Discovery,
-    #[error("the OpenID configuration is another issuer's")]
+    #[error("the OpenID configuration belongs to a different issuer")]
     OtherIssuer,
     #[error("the issuer's keys cannot be used: {0}")]
     Keys(#[from] KeySetError),
@@ -134,14 +136,14 @@ impl Issuer {
             // This is an answer, and it withdraws the earlier keys.
             Err(error @ RefreshError::Keys(KeySetError::NoneUsable)) => {
                 self.metrics.issuer_refresh_failures.inc();
-                warn!(issuer, %error, "all tokens of the issuer are refused");
+                warn!(issuer, %error, "the issuer has no usable keys; rejecting all of its tokens");
                 self.keys
                     .end_request(number, Some(VerificationKeys::default()));
                 None
             }
             Err(error) => {
                 self.metrics.issuer_refresh_failures.inc();
-                warn!(issuer, %error, "the issuer's keys cannot be fetched; the last ones are used for a day");
+                warn!(issuer, %error, "failed to fetch the issuer's keys; cached keys remain in use for up to a day");
                 self.keys.end_request(number, None);
                 None
             }

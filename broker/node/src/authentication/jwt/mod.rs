@@ -40,13 +40,15 @@ pub enum JwtError {
     TooLong,
     #[error("the token is not a signed JSON Web Token")]
     Malformed,
-    #[error("the token's header has critical extensions (crit), and this broker supports none")]
+    #[error(
+        "the token's header has critical extensions (crit), which this broker does not support"
+    )]
     Critical,
     #[error("the token's signature algorithm is not allowed")]
     Algorithm,
-    #[error("the issuer has no key with the token's key ID that fits its signature algorithm")]
+    #[error("none of the issuer's keys matches the token's key ID and signature algorithm")]
     UnknownKey,
-    #[error("the token's signature is wrong")]
+    #[error("the token's signature is invalid")]
     Signature,
 }
 
@@ -226,11 +228,11 @@ struct VerificationKey {
 /// Why a JSON Web Key Set cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum KeySetError {
-    #[error("the answer is not a JSON Web Key Set")]
+    #[error("the response is not a JSON Web Key Set")]
     Malformed,
     #[error("the key set has more than {ISSUER_KEYS} keys")]
     TooMany,
-    #[error("the key set has no key that verifies signatures")]
+    #[error("the key set contains no signature verification key")]
     NoneUsable,
 }
 

@@ -138,7 +138,7 @@ impl TokenReviews {
             self.permits.acquire(source_network(peer)),
         )
         .await
-        .map_err(|_| ReviewError::Unavailable("it is being asked about too many others".into()))
+        .map_err(|_| ReviewError::Unavailable("too many token reviews are in progress".into()))
     }
 
     /// Starts to review a token, unless that has begun.
@@ -244,8 +244,9 @@ async fn report_outage(reviews: Weak<TokenReviews>, problems: Problems) {
             break;
         };
         let message = format!(
-            "ServiceAccounts cannot log in, because the API server of Kubernetes reviews no tokens: {reason}. Check that the broker \
-             reaches the API server, and that its ServiceAccount may create TokenReviews. If that account was deleted, restart the broker"
+            "ServiceAccounts cannot log in, because token reviews by the Kubernetes API server are failing: {reason}. Check \
+             that the broker can reach the API server, and that its ServiceAccount is allowed to create TokenReviews. If \
+             that account was deleted, restart the broker"
         );
         problems.set(ProblemKind::TokenReviewFailed, message);
     }

@@ -42,7 +42,7 @@ pub(crate) enum NameError {
     Missing(CertificateLogin),
     #[error("the client's certificate has several common names; a login needs exactly one")]
     Ambiguous,
-    #[error("the name in the client's certificate has a control character")]
+    #[error("the name in the client's certificate contains a control character")]
     ControlCharacter,
     #[error("the name in the client's certificate is longer than {CERTIFICATE_USER_BYTES} bytes")]
     TooLong,

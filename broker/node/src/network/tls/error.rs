@@ -11,7 +11,7 @@ use crate::limits::TLS_FILE_BYTES;
 pub enum TlsError {
     /// A file cannot be read.
     #[error(
-        "cannot read {path}, which is {setting}: {reason}; configure a file that exists and that this process may read"
+        "cannot read {path} ({setting}): {reason}; configure a file that exists and that this process can read"
     )]
     Read {
         /// The file.
@@ -23,7 +23,7 @@ pub enum TlsError {
     },
     /// A file is not valid PEM.
     #[error(
-        "{path}, which is {setting}, is not a PEM file: {reason}; it needs lines -----BEGIN …----- and -----END …----- with base64 between them"
+        "{path} ({setting}) is not a PEM file: {reason}; expected base64 between -----BEGIN …----- and -----END …----- lines"
     )]
     Pem {
         /// The file.
@@ -35,7 +35,7 @@ pub enum TlsError {
     },
     /// A file lacks a required item.
     #[error(
-        "{path}, which is {setting}, has no {what}: the file needs a section that begins with -----BEGIN {label}-----"
+        "{path} ({setting}) has no {what}: the file needs a section that begins with -----BEGIN {label}-----"
     )]
     Missing {
         /// The file.
@@ -48,7 +48,7 @@ pub enum TlsError {
         label: &'static str,
     },
     /// A certificate cannot be read.
-    #[error("{path}, which is {setting}, is invalid: {reason}; issue a new one")]
+    #[error("{path} ({setting}) is invalid: {reason}; issue a new one")]
     Certificate {
         /// The file.
         path: PathBuf,
@@ -59,8 +59,7 @@ pub enum TlsError {
     },
     /// The key cannot be read.
     #[error(
-        "{path}, which is tls.key, has an invalid private key: {reason}; use an RSA, ECDSA \
-         or Ed25519 key without a password"
+        "{path} (tls.key) has an invalid private key: {reason}; use an RSA, ECDSA or Ed25519 key without a password"
     )]
     Key {
         /// The file.
@@ -70,8 +69,8 @@ pub enum TlsError {
     },
     /// The key has a password.
     #[error(
-        "{path}, which is tls.key, is encrypted, and the broker cannot decrypt keys; remove the password with \
-         `openssl pkey -in {path} -out key.pem`"
+        "{path} (tls.key) is encrypted, and the broker cannot decrypt keys; remove the password with `openssl pkey -in \
+         {path} -out key.pem`"
     )]
     EncryptedKey {
         /// The file.
@@ -79,8 +78,8 @@ pub enum TlsError {
     },
     /// Certificate and key do not match.
     #[error(
-        "the private key in {key}, which is tls.key, does not match the first certificate in {certificate}, which is \
-         tls.certificate; configure a matching pair"
+        "the private key in {key} (tls.key) does not match the first certificate in {certificate} (tls.certificate); \
+         configure a matching pair"
     )]
     Mismatch {
         /// The certificate's file.
@@ -90,7 +89,7 @@ pub enum TlsError {
     },
     /// A file exceeds the size limit.
     #[error(
-        "{path}, which is {setting}, is longer than the limit of {TLS_FILE_BYTES} bytes; check that the setting names the right file"
+        "{path} ({setting}) is longer than the limit of {TLS_FILE_BYTES} bytes; check that the setting names the right file"
     )]
     TooLong {
         /// The file.
@@ -100,7 +99,8 @@ pub enum TlsError {
     },
     /// The server certificate or one of its intermediate CAs has expired or is not yet valid.
     #[error(
-        "the certificate of '{subject}' in {path}, which is tls.certificate, has expired or is not yet valid; it is valid {period}; issue a new one"
+        "the certificate of '{subject}' in {path} (tls.certificate) has expired or is not yet valid; it is valid {period}; \
+         issue a new one"
     )]
     OutOfTime {
         /// The file.
@@ -111,17 +111,15 @@ pub enum TlsError {
         period: String,
     },
     /// The server certificate has X.509 version 1, which the settings do not allow.
-    #[error(
-        "the first certificate in {path}, which is tls.certificate, has X.509 version 1; {RENEWAL}"
-    )]
+    #[error("the first certificate in {path} (tls.certificate) has X.509 version 1; {RENEWAL}")]
     Version1 {
         /// The file.
         path: PathBuf,
     },
     /// No other certificate in the file has signed the first one.
     #[error(
-        "the first certificate in {path}, which is tls.certificate, is not signed by the certificates behind it: {reason}; add the \
-         intermediate certificates between it and its CA, or none"
+        "the first certificate in {path} (tls.certificate) is not signed by the certificates that follow it: {reason}; \
+         include either the complete chain of intermediate certificates or none"
     )]
     Chain {
         /// The file.
@@ -131,7 +129,7 @@ pub enum TlsError {
     },
     /// No CA certificate is valid now.
     #[error(
-        "no CA certificate in {path}, which is tls.ca, is valid now; add the current CAs that sign client certificates"
+        "no CA certificate in {path} (tls.ca) is currently valid; add the current CAs that sign client certificates"
     )]
     OldAuthorities {
         /// The file.
@@ -139,7 +137,7 @@ pub enum TlsError {
     },
     /// A certificate revocation list has expired.
     #[error(
-        "a certificate revocation list in {path}, which is tls.crl, has expired at {next_update}; install the current list"
+        "a certificate revocation list in {path} (tls.crl) expired at {next_update}; install the current list"
     )]
     OldList {
         /// The file.

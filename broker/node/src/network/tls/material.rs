@@ -426,7 +426,7 @@ fn revocation_lists(
     bytes: &[u8],
 ) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
     let wanted = PemItem {
-        what: "list of revoked certificates",
+        what: "certificate revocation list",
         label: "X509 CRL",
     };
     let found: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(bytes).collect();
@@ -478,9 +478,9 @@ fn unreadable(
             };
         }
         // The parser's own messages quote the invalid line, which may be part of the key.
-        pem::Error::MissingSectionEnd { .. } => "a section has no matching line -----END …-----",
+        pem::Error::MissingSectionEnd { .. } => "a section has no matching -----END …----- line",
         pem::Error::IllegalSectionStart { .. } => {
-            "a line -----BEGIN …----- is incomplete or has extra text"
+            "a -----BEGIN …----- line is incomplete or has extra text"
         }
         pem::Error::Base64Decode(_) => "a section is not valid base64",
         _ => "the file cannot be parsed",

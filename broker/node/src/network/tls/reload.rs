@@ -161,7 +161,7 @@ impl TlsReloader {
             Ok(server_configs) => (server_configs, None),
             Err(error) => {
                 let server_configs = material.server_configs(&config, None)?;
-                warn!(%error, "the TLS files are not valid now; handshakes that depend on the invalid part will fail");
+                warn!(%error, "the TLS files are not currently valid; handshakes that depend on the invalid part will fail");
                 (
                     server_configs,
                     Some(RejectedFiles {
@@ -231,7 +231,7 @@ impl TlsReloader {
             return problems.clear(ProblemKind::TlsExpired);
         }
         let message = format!(
-            "{setting} has expired, so TLS handshakes fail; replace the file, which needs no restart"
+            "{setting} has expired, so TLS handshakes are failing; replace the file (no restart is needed)"
         );
         problems.set(ProblemKind::TlsExpired, message);
     }
@@ -246,7 +246,7 @@ impl TlsReloader {
             self.rejected = None;
             self.metrics.problems.clear(ProblemKind::TlsReloadFailed);
             self.metrics.tls.material_refused.set(0);
-            info!("the rejected TLS files have been replaced by the ones in use");
+            info!("the rejected TLS files were reverted to the ones in use");
         }
     }
 
@@ -275,7 +275,8 @@ impl TlsReloader {
         }
         let error = &rejected.error;
         error!(%error, "the changed TLS files are invalid; the node keeps using the old ones");
-        let message = "the earlier TLS files are still in use; correct the changed ones, whose error is in the log";
+        let message = "the changed TLS files are invalid, so the previous ones are still in use; see the broker's logs for \
+            the error, and correct the files";
         self.metrics
             .problems
             .set(ProblemKind::TlsReloadFailed, message);

@@ -187,7 +187,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Transport<S> {
     ) -> Poll<io::Result<()>> {
         if self.allowed_bytes == 0 {
             let text = format!(
-                "the TLS handshake of the peer exceeds {HANDSHAKE_BYTES} bytes, or a later handshake message exceeds one record"
+                "the peer's TLS handshake exceeds {HANDSHAKE_BYTES} bytes, or a later handshake message exceeds one record"
             );
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::QuotaExceeded, text)));
         }

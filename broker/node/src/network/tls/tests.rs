@@ -148,9 +148,7 @@ fn error_names_the_invalid_file_and_its_setting() {
         let error = load(&config).expect_err(file).to_string();
         let path = files.directory.path().join(file).display().to_string();
         assert_eq!(
-            error
-                .matches(&format!("{path}, which is {setting}"))
-                .count(),
+            error.matches(&format!("{path} ({setting})")).count(),
             1,
             "{error}"
         );

@@ -26,7 +26,7 @@ const VERSION_3: &[u8] = &[0xa0, 3, 2, 1, 2];
 const FIELDS: usize = 6;
 
 /// The remedy for a refused certificate.
-pub(super) const RENEWAL: &str = "issue one of version 3 with `echo subjectAltName=DNS:localhost > names.ext; openssl x509 -x509toreq \
+pub(super) const RENEWAL: &str = "issue a version 3 certificate with `echo subjectAltName=DNS:localhost > names.ext; openssl x509 -x509toreq \
      -in old.crt -key old.key | openssl x509 -req -CA ca.crt -CAkey ca.key -days 365 -extfile names.ext -out new.crt`, \
      or set tls.allow_x509_version_1";
 

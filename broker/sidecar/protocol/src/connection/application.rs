@@ -1,4 +1,4 @@
-//! Distributes the frames of the application.
+//! Dispatches frames received from the application.
 
 use warren_amqp::{Frame, ReplyCode, ToClient, ToServer, basic, connection, decode_frame};
 
@@ -7,27 +7,29 @@ use crate::claims::Settlement;
 use crate::error::{Refusal, channel_not_open};
 use crate::limits::{APPLICATION_HEARTBEAT_SECS, CHANNEL_MAX, FRAME_MAX};
 
-/// Progress of the application's connection.
+/// State of the connection to the application.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ApplicationState {
-    /// The protocol header comes next.
+    /// Waiting for the protocol header.
     Header,
-    /// `connection.start-ok` comes next.
+    /// Waiting for `connection.start-ok`.
     StartOk,
-    /// `connection.tune-ok` comes next.
+    /// Waiting for `connection.tune-ok`.
     TuneOk,
-    /// `connection.open` comes next.
+    /// Waiting for `connection.open`.
     Open,
-    /// The application waits for the broker to accept it.
+    /// The application is waiting for `connection.open-ok` while the sidecar connects to the
+    /// broker.
     Opening,
     Running,
-    /// The application has sent `connection.close`, which is answered after the last confirm.
+    /// The application has sent `connection.close`. The reply is held back until the last confirm
+    /// arrives.
     Closing,
-    /// The application was sent `connection.close`.
+    /// The sidecar has sent `connection.close` to the application.
     Refused,
-    /// The last output was written. The socket can be closed.
+    /// No more output will be produced. The socket can be closed once it is flushed.
     Closed,
-    /// The application has closed its socket.
+    /// The application has disconnected or timed out.
     Left,
 }
 
@@ -99,7 +101,8 @@ impl Connection {
                 self.begin_opening();
             }
             (_, ToServer::ConnectionClose(_)) => self.application_closes(out),
-            // The sidecar logs in with its own token.
+            // The sidecar authenticates with the pod's token, so the application's secret is
+            // irrelevant.
             (ApplicationState::Running, ToServer::ConnectionUpdateSecret(_)) => {
                 ToClient::ConnectionUpdateSecretOk(connection::UpdateSecretOk)
                     .encode(0, out.application.end());
@@ -160,7 +163,10 @@ impl Connection {
                 self.send(number, method, out);
             }
             ToServer::ClaimRequest(_) | ToServer::ClaimSync(_) => {
-                let text = alloc::format!("the sidecar itself sends {}", method.name());
+                let text = alloc::format!(
+                    "{} is reserved for the sidecar and cannot be sent by applications",
+                    method.name()
+                );
                 return Err(Refusal::new(ReplyCode::NotImplemented, text));
             }
             ToServer::ChannelFlowOk(_) | ToServer::BasicCancelOk(_) => {}

@@ -1,4 +1,4 @@
-//! Distributes the frames of the broker.
+//! Dispatches frames received from the broker.
 
 use bytes::Bytes;
 use warren_amqp::{Frame, ToClient, basic, decode_frame};
@@ -9,23 +9,23 @@ use crate::content::unexpected_content;
 use crate::error::Refusal;
 use crate::limits::FRAME_MAX;
 
-/// Progress of the connection to the broker.
+/// State of the connection to the broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BrokerState {
     Disconnected,
-    /// `connection.start` comes next.
+    /// Waiting for `connection.start`.
     Start,
-    /// `connection.tune` comes next.
+    /// Waiting for `connection.tune`.
     Tune,
-    /// `connection.open-ok` comes next.
+    /// Waiting for `connection.open-ok`.
     OpenOk,
     Open,
-    /// `connection.close-ok` comes next.
+    /// Waiting for `connection.close-ok`.
     Closing,
 }
 
 impl BrokerState {
-    /// Returns true if the broker accepts frames on channels.
+    /// Returns true if the broker is ready for channel frames.
     pub(super) fn is_open(self) -> bool {
         self == Self::Open
     }
@@ -94,7 +94,7 @@ impl Connection {
             }
             ToClient::ConnectionClose(close) => self.broker_closes(close, out),
             ToClient::ConnectionCloseOk(_) => {
-                out.close_broker = Some("the connection is closed".into());
+                out.close_broker = Some("the connection was closed normally".into());
             }
             ToClient::ConnectionBlocked(_) | ToClient::ConnectionUnblocked(_)
                 if self.capabilities.connection_blocked && !self.is_blocked =>
@@ -114,7 +114,7 @@ impl Connection {
         out: &mut Output,
     ) -> Result<(), Refusal> {
         match method {
-            // The application has left the channel in the meantime.
+            // The channel was closed while this method was in flight.
             _ if !self.channels.contains_key(&number) => Ok(()),
             ToClient::BasicAck(ack) => self.confirm(number, *ack, false, out),
             ToClient::BasicNack(nack) => {

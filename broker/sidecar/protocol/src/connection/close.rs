@@ -1,4 +1,4 @@
-//! Opening and closing of channels, and the end of connections, by either side.
+//! Opens and closes channels and closes connections, whichever side initiates it.
 
 use alloc::vec::Vec;
 
@@ -12,20 +12,22 @@ use crate::error::{REGULAR_CLOSE, Refusal};
 use crate::limits::{DECLARED_MILLIS, HANDSHAKE_MILLIS};
 
 impl Connection {
-    /// Handles `connection.close`. The answer waits until all publishes are confirmed and all settlements committed.
+    /// Handles the application's `connection.close`. The reply is held back until all publishes are
+    /// confirmed and all settlements are committed.
     pub(super) fn application_closes(&mut self, out: &mut Output) {
         self.application = ApplicationState::Closing;
         self.stop_consuming();
         self.close_broker_if_settled(out);
     }
 
-    /// Answers `connection.close`.
+    /// Sends `connection.close-ok` to the application.
     pub(super) fn finish_application_close(&mut self, out: &mut Output) {
         ToClient::ConnectionCloseOk(connection::CloseOk).encode(0, out.application.end());
         self.application = ApplicationState::Closed;
     }
 
-    /// Waits for `connection.close-ok` and ignores all other frames.
+    /// Handles a frame that arrives after the sidecar has sent `connection.close`. Everything
+    /// except `connection.close-ok` and `connection.close` is ignored.
     pub(super) fn refused_frame(&mut self, frame: Frame<'_>) {
         if let Frame::Method {
             channel: 0,
@@ -38,7 +40,8 @@ impl Connection {
         }
     }
 
-    /// Ends the wait for an answer of the application. Kept publishes outlive its socket.
+    /// Stops waiting for the application to respond. Buffered publishes are still sent after its
+    /// socket closes.
     pub(super) fn end_application(&mut self) {
         self.deadline = None;
         self.application = if self.has_unconfirmed() {
@@ -48,7 +51,7 @@ impl Connection {
         };
     }
 
-    /// Closes the application's connection with a reason, and drops its publishes.
+    /// Closes the application's connection with an error and drops its buffered publishes.
     pub(super) fn refuse_application(&mut self, refusal: &Refusal, out: &mut Output) {
         self.send_refusal(refusal, out);
         self.drop_channels(out);
@@ -58,7 +61,7 @@ impl Connection {
     /// Sends `connection.close` to the application.
     pub(super) fn send_refusal(&mut self, refusal: &Refusal, out: &mut Output) {
         out.notices.push(alloc::format!(
-            "closing the connection of the application: {}",
+            "closing the application's connection: {}",
             refusal.text
         ));
         let text = refusal.reply_text();
@@ -67,8 +70,8 @@ impl Connection {
         self.deadline = Some(self.now.saturating_add(HANDSHAKE_MILLIS));
     }
 
-    /// Closes the connection to the broker if the application has ended and all publishes are
-    /// confirmed.
+    /// Closes the broker connection if the application is gone and nothing is left to confirm or
+    /// commit.
     pub(super) fn close_broker_if_settled(&mut self, out: &mut Output) {
         if self.needs_broker() {
             return;
@@ -81,7 +84,7 @@ impl Connection {
             BrokerState::Open => {
                 let close = connection::Close {
                     reply_code: ReplyCode::ReplySuccess.code(),
-                    reply_text: "the application has closed its connection",
+                    reply_text: "the application closed its connection",
                     class_id: 0,
                     method_id: 0,
                 };
@@ -89,12 +92,13 @@ impl Connection {
                 self.broker = BrokerState::Closing;
             }
             BrokerState::Start | BrokerState::Tune | BrokerState::OpenOk => {
-                out.close_broker = Some("the application has left".into());
+                out.close_broker = Some("the application disconnected".into());
             }
         }
     }
 
-    /// Handles `connection.close`. The application only learns of errors that it has caused.
+    /// Handles the broker's `connection.close`. Temporary errors lead to a reconnect and are hidden
+    /// from the application.
     pub(super) fn broker_closes(&mut self, close: &connection::Close<'_>, out: &mut Output) {
         ToServer::ConnectionCloseOk(connection::CloseOk).encode(0, out.broker.end());
         let code = ReplyCode::from_code(close.reply_code).unwrap_or(ReplyCode::InternalError);
@@ -102,7 +106,7 @@ impl Connection {
         out.close_broker = Some(close.reply_text.into());
         let is_open = self.broker.is_open();
         self.broker = BrokerState::Closing;
-        // The broker also closes connections when its memory is low. No method has caused that.
+        // A resource error with no failing method means that the broker is low on memory.
         let is_temporary = code == ReplyCode::ConnectionForced
             || code == ReplyCode::ResourceError && close.class_id == 0;
         let refusal = Refusal::new(code, text).caused_by((close.class_id, close.method_id));
@@ -114,10 +118,11 @@ impl Connection {
         }
     }
 
-    /// Drops the last publishes of an application that has ended, because the broker does not accept them.
+    /// Drops the remaining publishes of a disconnected application after the broker has refused
+    /// them.
     pub(super) fn drop_publishes(&mut self, refusal: &Refusal, out: &mut Output) {
         out.notices.push(alloc::format!(
-            "the broker refuses the last publishes of an application: {}",
+            "the broker refused the remaining publishes of a disconnected application: {}",
             refusal.text
         ));
         self.drop_channels(out);
@@ -126,7 +131,7 @@ impl Connection {
     fn drop_channels(&mut self, out: &mut Output) {
         if let count @ 1.. = self.entrusted_publishes() {
             out.notices.push(alloc::format!(
-                "dropping publishes that the broker has not confirmed: {count}"
+                "dropping publishes that the broker never confirmed: {count}"
             ));
         }
         for channel in core::mem::take(&mut self.channels).into_values() {
@@ -146,7 +151,8 @@ impl Connection {
         let mut channel = Channel::new(publisher);
         match self.remove_channel(number) {
             None => {}
-            // The broker closes the channel of the restoration before it opens this one.
+            // The number is in use for restoring declarations. That channel's `channel.close` has
+            // already been sent, so the broker will handle it before this `channel.open`.
             Some(restoring) if restoring.state == ChannelState::Restoring => {
                 channel.requests = restoring.requests;
             }
@@ -179,8 +185,8 @@ impl Connection {
         };
         match channel.state {
             ChannelState::Opening | ChannelState::Open => self.end_channel(number, out),
-            // The sidecar is closing the channel because of an error. The application's own request
-            // makes the error pointless.
+            // The sidecar was already closing the channel because of an error, which no longer
+            // needs reporting.
             ChannelState::Closing => channel.refusal = None,
             ChannelState::Restoring | ChannelState::Refused { .. } => {
                 let close_ok = ToClient::ChannelCloseOk(channel::CloseOk);
@@ -189,7 +195,7 @@ impl Connection {
         }
     }
 
-    /// Begins to close a channel, see [`Self::close_channel_if_settled`].
+    /// Starts closing a channel. [`Self::close_channel_if_settled`] finishes the job.
     pub(super) fn end_channel(&mut self, number: u16, out: &mut Output) {
         let Some(channel) = self.channels.get_mut(&number) else {
             return;
@@ -201,7 +207,8 @@ impl Connection {
         self.forget_ended_queues(consumers.into_values());
     }
 
-    /// Closes a channel at the broker if the application has closed it, and no publish or settlement can be lost with it.
+    /// Sends a closing channel's `channel.close` to the broker once no publish or settlement can be
+    /// lost by doing so.
     pub(super) fn close_channel_if_settled(&mut self, number: u16, out: &mut Output) {
         let Some(channel) = self.channels.get_mut(&number) else {
             return;
@@ -216,7 +223,8 @@ impl Connection {
         self.request(number, &close, Answer::Forward, out);
     }
 
-    /// Closes a channel of the application with a reason. `broker_waits`: the broker has closed it.
+    /// Closes the application's channel with an error. Set `broker_waits` if the broker initiated
+    /// the close and expects a `channel.close-ok`.
     pub(super) fn refuse_channel(
         &mut self,
         number: u16,
@@ -229,7 +237,7 @@ impl Connection {
         };
         if self.application == ApplicationState::Left && !channel.publishes.is_empty() {
             out.notices.push(alloc::format!(
-                "dropping publishes that the broker has not confirmed: {}; {}",
+                "dropping publishes that the broker never confirmed: {}; {}",
                 channel.publishes.len(),
                 close.reply_text
             ));
@@ -239,13 +247,14 @@ impl Connection {
         let before = core::mem::replace(&mut channel.state, refused);
         ToClient::ChannelClose(*close).encode(number, out.application.end());
         if before == ChannelState::Closing && channel.refusal.take().is_none() {
-            // Both sides close the channel, so the application gets an answer, too.
+            // Both sides are closing the channel at once, so the application expects a
+            // `channel.close-ok` too.
             ToClient::ChannelCloseOk(channel::CloseOk).encode(number, out.application.end());
         }
         self.unblock(out);
     }
 
-    /// Handles `channel.close` of the broker.
+    /// Handles the broker's `channel.close`.
     pub(super) fn broker_closes_channel(
         &mut self,
         number: u16,
@@ -267,7 +276,7 @@ impl Connection {
             out.close_broker = Some(close.reply_text.into());
         } else if state == ChannelState::Restoring {
             let text = alloc::format!(
-                "cannot restore the queues of this connection after an outage: {text}"
+                "failed to restore this connection's queues after an outage: {text}"
             );
             self.refuse_application(&Refusal::new(code, text), out);
         } else {
@@ -277,13 +286,13 @@ impl Connection {
         }
     }
 
-    /// Returns true if the restoration of a channel can succeed with the next connection.
+    /// Returns true if restoring a channel failed with an error that another reconnect may resolve.
     fn may_succeed_later(&self, code: ReplyCode) -> bool {
         match code {
-            // The broker may not have noticed yet that the old connection is gone, which still owns
-            // exclusive queues and consumers.
+            // The broker may not have noticed that the old connection is gone, in which case that
+            // connection still owns exclusive queues and consumers.
             ReplyCode::ResourceLocked | ReplyCode::AccessRefused => !self.is_time_over(),
-            // The application that declared the queue or exchange may not be connected again yet.
+            // The application that declares the queue or exchange may not have reconnected yet.
             ReplyCode::NotFound => self
                 .refused_since
                 .is_none_or(|since| self.now < since.saturating_add(DECLARED_MILLIS)),
@@ -291,8 +300,9 @@ impl Connection {
         }
     }
 
-    /// Handles `channel.close` of the broker after the application's own was sent. The broker answers that
-    /// one, too, so the application gets a single answer.
+    /// Handles a `channel.close` from the broker that crossed the application's own. The broker
+    /// will still reply to the application's close, and that reply is all the application needs to
+    /// see.
     fn both_close_channel(&mut self, number: u16, out: &mut Output) {
         if let Some(channel) = self.channels.get_mut(&number) {
             let close = channel.requests.pop_back();
@@ -304,7 +314,8 @@ impl Connection {
         self.check_restored(out);
     }
 
-    /// Handles `channel.close-ok`. The application gets it, or the error that has closed the channel.
+    /// Handles `channel.close-ok` by forwarding it, or by reporting the error that made the sidecar
+    /// close the channel.
     pub(super) fn channel_closed(&mut self, number: u16, raw: &[u8], out: &mut Output) {
         let channel = self.channels.get_mut(&number);
         let Some(refusal) = channel.and_then(|channel| channel.refusal.clone()) else {
@@ -316,7 +327,8 @@ impl Connection {
         self.refuse_channel(number, &refusal.channel_close(&text), false, out);
     }
 
-    /// Closes channels with transactions, whose outcome is unknown without the broker.
+    /// Closes all transactional channels after the broker connection is lost, because the outcome
+    /// of their transactions is unknown.
     pub(super) fn end_transactions(&mut self, out: &mut Output) {
         let ended: Vec<u16> = self
             .channels
@@ -326,7 +338,7 @@ impl Connection {
             .collect();
         let refusal = Refusal::new(
             ReplyCode::PreconditionFailed,
-            "the connection to the broker was lost during a transaction; open a new channel and repeat it",
+            "the connection to the broker was lost during a transaction; open a new channel and retry the transaction",
         );
         let text = refusal.reply_text();
         for number in ended {
@@ -335,7 +347,7 @@ impl Connection {
     }
 }
 
-/// Removes the name of the reply code, which [`Refusal::reply_text`] adds again.
+/// Strips the reply code prefix (such as `NOT_FOUND - `), which [`Refusal::reply_text`] adds back.
 fn without_code(text: &str) -> &str {
     match text.split_once(" - ") {
         Some((code, rest))

@@ -1,4 +1,4 @@
-//! Messages for the application, and the end of its consumers.
+//! Forwards messages from the broker to the application, and cleans up when consumers go away.
 
 use alloc::sync::Arc;
 
@@ -12,8 +12,8 @@ use crate::error::Refusal;
 use crate::limits::FRAME_MAX;
 
 impl Connection {
-    /// Handles the method of a message, which is at the start of `bytes`. Returns the consumed
-    /// bytes.
+    /// Handles a content-carrying method at the start of `bytes`. Returns the number of bytes
+    /// consumed.
     pub(super) fn message_method(
         &mut self,
         number: u16,
@@ -39,8 +39,9 @@ impl Connection {
         Ok(method_frame.len())
     }
 
-    /// Prepares a complete message for the application. `frames` begins with its method and header. Returns false if the
-    /// application does not get it.
+    /// Rewrites a complete message's delivery tag for the application and tracks the delivery.
+    /// `frames` must begin with the method and header frames. Returns false if the message should
+    /// not be forwarded.
     pub(super) fn message(&mut self, number: u16, frames: &mut [u8]) -> Result<bool, Refusal> {
         self.messages += 1;
         let Some(channel) = self.channels.get_mut(&number) else {
@@ -52,7 +53,8 @@ impl Connection {
         };
         let identity = channel.claims.identity.take();
         let (broker_tag, at, queue) = match ToClient::decode(payload)? {
-            // The application has ended or will end, so the broker keeps the message.
+            // The channel or the pod is shutting down. The message stays unacknowledged at the
+            // broker.
             ToClient::BasicDeliver(_) if self.is_stopping || !channel.is_usable() => {
                 return Ok(false);
             }
@@ -91,7 +93,7 @@ impl Connection {
     }
 }
 
-/// Returns the queue of a `basic.get`.
+/// Returns the queue name if the request is a `basic.get`.
 fn queue_of_get(request: &Request) -> Option<Arc<str>> {
     match decode(&request.frame)? {
         ToServer::BasicGet(get) => Some(get.queue.into()),
@@ -100,7 +102,7 @@ fn queue_of_get(request: &Request) -> Option<Arc<str>> {
 }
 
 impl Channel {
-    /// Gives a consumer the token that has come before its `basic.consume-ok`.
+    /// Assigns a consumer the token from the `claim.identity` that preceded its `basic.consume-ok`.
     pub(super) fn record_token(&mut self, consumer_tag: &str) {
         let identity = self.claims.identity.take();
         if let Some(consumer) = self.consumers.get_mut(consumer_tag) {
@@ -123,7 +125,7 @@ impl Channel {
     }
 }
 
-/// Returns the header `x-stream-offset`, which all messages of streams have.
+/// Returns the `x-stream-offset` header, which is present on every message from a stream.
 fn stream_offset(content: &[u8]) -> Option<i64> {
     let (frame, _) = decode_frame(content, FRAME_MAX).ok()??;
     let Frame::Header { payload, .. } = frame else {
@@ -134,7 +136,7 @@ fn stream_offset(content: &[u8]) -> Option<i64> {
 }
 
 impl Connection {
-    /// Forgets queues that the broker deletes after their last consumer.
+    /// Stops restoring auto-delete queues whose last consumer was among `consumers`.
     pub(super) fn forget_ended_queues(&mut self, consumers: impl Iterator<Item = Consumer>) {
         for consumer in consumers {
             let Some(ToServer::BasicConsume(consume)) = decode(&consumer.frame) else {
@@ -152,7 +154,7 @@ impl Connection {
         let Some(channel) = self.channels.get_mut(&number) else {
             return;
         };
-        // The queue was deleted.
+        // The broker cancels a consumer when its queue is deleted.
         if let Some(consumer) = channel.consumers.remove(tag)
             && let Some(ToServer::BasicConsume(consume)) = decode(&consumer.frame)
         {
@@ -160,12 +162,14 @@ impl Connection {
         }
     }
 
-    /// Drops the requests and unread messages of an application that reads no more. Its publishes may need the
-    /// other requests, such as `channel.open`.
+    /// Removes the consumers of an application that will read no more, along with unsent
+    /// `basic.consume` and `basic.get` requests. Other requests, such as `channel.open`, stay
+    /// because buffered publishes may depend on them.
     pub(super) fn stop_consuming(&mut self) {
         for channel in self.channels.values_mut() {
             channel.end_consumers();
-            // The broker answers all requests that it has got, in their order.
+            // Replies are matched to requests by order, so a request that the broker has received
+            // must stay queued.
             if !self.broker.is_open() {
                 self.buffered -= channel.drop_message_requests();
             }

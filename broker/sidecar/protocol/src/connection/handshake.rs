@@ -12,7 +12,7 @@ use super::{Connection, Output};
 use crate::error::Refusal;
 use crate::limits::{BROKER_HEARTBEAT_SECS, CHANNEL_MAX, FRAME_MAX};
 
-/// Capabilities of the application in `connection.start-ok`.
+/// Capabilities that the application announced in `connection.start-ok`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Capabilities {
     pub(super) consumer_cancel_notify: bool,
@@ -38,7 +38,7 @@ impl Connection {
             }
             Err(_) => {
                 out.notices.push(
-                    "the application does not speak AMQP 0-9-1 on this port; TLS is not needed here"
+                    "the application does not speak AMQP 0-9-1 on this port; connect to amqp://localhost without TLS"
                         .into(),
                 );
                 out.application.end().extend_from_slice(&PROTOCOL_HEADER);
@@ -48,7 +48,8 @@ impl Connection {
         }
     }
 
-    /// Keeps the application's properties for the broker, with those of the sidecar.
+    /// Builds the client properties to send to the broker by merging the application's with the
+    /// sidecar's.
     pub(super) fn start_ok(&mut self, properties: Table<'_>) -> Result<(), Refusal> {
         properties.validate(&limits::TABLE_BEFORE_LOGIN)?;
         self.capabilities = Capabilities {
@@ -90,13 +91,13 @@ impl Connection {
         Ok(())
     }
 
-    /// Answers `connection.open`.
+    /// Sends `connection.open-ok` to the application.
     pub(super) fn open_application(&mut self, out: &mut Output) {
         ToClient::ConnectionOpenOk(connection::OpenOk).encode(0, out.application.end());
         self.application = ApplicationState::Running;
     }
 
-    /// Sends the protocol header. `password` is for `connection.start-ok`.
+    /// Sends the protocol header, and saves `password` for `connection.start-ok`.
     pub(super) fn begin_broker_handshake(&mut self, password: &[u8], out: &mut Output) {
         // PLAIN, RFC 4616.
         self.sasl_response = [&[0], self.settings.user.as_bytes(), &[0], password].concat();
@@ -123,7 +124,7 @@ impl Connection {
         let allows_channels = tune.channel_max == 0 || tune.channel_max >= CHANNEL_MAX;
         if !allows_frames || !allows_channels {
             let text = alloc::format!(
-                "the broker's frame-max {} or channel-max {} is below the {} and {CHANNEL_MAX} of the sidecar",
+                "the broker's limits (frame-max {}, channel-max {}) are too low; the sidecar needs frame-max {} and channel-max {CHANNEL_MAX}",
                 tune.frame_max,
                 tune.channel_max,
                 self.tune.frame_max
@@ -145,21 +146,21 @@ impl Connection {
         self.broker = BrokerState::OpenOk;
     }
 
-    /// Keeps the reason why the broker does not accept the connection, and logs each new one.
+    /// Records why the broker refused the connection, and logs the reason if it has changed.
     pub(super) fn broker_refuses(&mut self, code: ReplyCode, text: &str, out: &mut Output) {
         let login_refused = &self.settings.login_refused;
         let text = match code {
             ReplyCode::AccessRefused => login_refused.clone(),
             ReplyCode::NotAllowed if is_missing_permission(text) => {
                 let vhost = &self.vhost;
-                alloc::format!("{login_refused}, with a permission for the virtual host {vhost}")
+                alloc::format!("{login_refused}, with permissions for virtual host {vhost}")
             }
             _ => text.into(),
         };
         let refusal = Refusal::new(code, text);
         if self.failure.as_ref() != Some(&refusal) {
             out.notices.push(alloc::format!(
-                "the broker refuses the connection: {}",
+                "the broker refused the connection: {}",
                 refusal.text
             ));
             self.record_refusal(refusal);
@@ -175,13 +176,15 @@ fn has_capability(properties: Table<'_>, name: &str) -> bool {
     matches!(capabilities.get(name), Ok(Some(Value::Bool(true))))
 }
 
-/// Returns true for the broker's text about a user without permissions in the virtual host. Users that
-/// do not exist have none. Other errors of `connection.open` have the same code.
+/// Returns true if the broker's reply text says that the user lacks permissions in the virtual
+/// host, which includes users that don't exist. The reply code isn't enough, because other
+/// `connection.open` errors share it.
 fn is_missing_permission(text: &str) -> bool {
     text.starts_with("access to vhost '") && text.ends_with('\'')
 }
 
-/// Capabilities of the sidecar, independent of those of the application.
+/// Capabilities that the sidecar announces to the broker, regardless of what the application
+/// supports.
 const BROKER_CAPABILITIES: [&str; 6] = [
     "publisher_confirms",
     "authentication_failure_close",

@@ -1,7 +1,8 @@
-//! The memory for messages, which all connections of a sidecar share.
+//! Accounting and backpressure for the message memory that all of a sidecar's connections share.
 //!
-//! While it is full, connections begin no further messages. One connection at a time has the *turn*: it may finish a
-//! message, so that incomplete messages cannot block each other.
+//! While memory is full, connections don't start reading new messages. To keep partially received
+//! messages from deadlocking each other, one connection at a time gets the *turn*: permission to
+//! exceed the limit until it has finished a message.
 
 use super::application::ApplicationState;
 use super::{Connection, Output};
@@ -10,31 +11,32 @@ use crate::content::Assembly;
 use crate::declarations::{Declarations, too_many_declarations};
 use crate::limits::{CONSUMER_BYTES, TURN_MILLIS};
 
-/// Memory of a connection in bytes.
+/// A connection's memory usage in bytes.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct UsedMemory {
-    /// Incomplete publishes, and publishes and requests without an answer.
+    /// Partially received publishes, plus publishes and requests awaiting the broker's reply.
     pub publishes: usize,
-    /// Messages that the application has not read.
+    /// Messages that the application hasn't read yet.
     pub deliveries: usize,
-    /// Exchanges, queues, bindings and consumers that a reconnect restores.
+    /// Exchanges, queues, bindings and consumers to restore after a reconnect.
     pub declarations: usize,
 }
 
 impl Connection {
-    /// Bytes of publishes and requests without an answer.
+    /// Returns the size in bytes of the publishes and requests awaiting the broker's reply.
     pub fn buffered(&self) -> usize {
         self.buffered
     }
 
-    /// Returns the memory of this connection.
+    /// Returns this connection's memory usage.
     pub fn used_memory(&self, out: &Output) -> UsedMemory {
         let incomplete = |assembly: fn(&Channel) -> Option<&Assembly>| {
             let assemblies = self.channels.values().filter_map(assembly);
             assemblies.map(Assembly::len).sum::<usize>()
         };
         let consumers: usize = self.channels.values().map(|it| it.consumers.len()).sum();
-        // Most output for the broker also is in `buffered`. Only transactions do not keep their publishes.
+        // Avoid double counting: output for the broker is also in `buffered`, except for
+        // transactional publishes.
         let sent = self.buffered.max(out.broker.used_memory());
         UsedMemory {
             publishes: sent + self.application_partial + incomplete(|it| it.publish.as_ref()),
@@ -45,7 +47,8 @@ impl Connection {
         }
     }
 
-    /// Closes the connection of an application, because the declarations of all connections need too much memory.
+    /// Closes the application's connection because the shared memory limit for declarations was
+    /// exceeded.
     pub fn refuse_declarations(&mut self, out: &mut Output) {
         if self.application == ApplicationState::Running {
             self.refuse_application(&too_many_declarations(), out);
@@ -53,7 +56,8 @@ impl Connection {
         }
     }
 
-    /// Stops reading from the application while the publishes of all connections need too much memory.
+    /// Pauses or resumes reading from the application, depending on whether the shared publish
+    /// buffer is full.
     pub fn set_buffer_full(&mut self, is_full: bool, out: &mut Output) {
         self.is_buffer_full = is_full;
         if is_full {
@@ -63,14 +67,16 @@ impl Connection {
         }
     }
 
-    /// Stops deliveries while those of all connections need too much memory.
+    /// Pauses or resumes deliveries, depending on whether the shared delivery buffer is full.
     pub fn set_deliveries_full(&mut self, is_full: bool) {
         self.are_deliveries_full = is_full;
     }
 
-    /// Returns true if the connection waits for its turn.
+    /// Returns true if the connection can only make progress by exceeding the memory limit. See
+    /// [`Self::begin_turn`].
     pub fn needs_turn(&self, out: &Output) -> bool {
-        // An application that waits for confirms may not read deliveries, and the confirms are behind them.
+        // An application that is waiting for confirms may not be reading, and the confirms are
+        // queued behind deliveries.
         let waits_for_confirms = self.buffered > 0 && !out.application.is_empty();
         let is_running = self.application == ApplicationState::Running;
         self.turn.is_none()
@@ -78,19 +84,23 @@ impl Connection {
                 || self.are_deliveries_full && (self.is_delivering() || waits_for_confirms))
     }
 
-    /// Lets the connection finish a message although the memory is full.
+    /// Allows the connection to finish a message even though memory is full. Only one connection
+    /// may do so at a time.
     pub fn begin_turn(&mut self, now: u64) {
         self.turn = Some(self.messages);
         self.turn_progress = now;
     }
 
-    /// Returns the time until which the application has to send more of its message, because others wait for the memory.
+    /// Returns the deadline for the application to send more of its partial message while others
+    /// are waiting for memory.
     pub(super) fn turn_deadline(&self) -> Option<u64> {
         let is_awaited = self.turn.is_some() && self.is_buffer_full && self.buffered == 0;
         (is_awaited && self.is_receiving()).then(|| self.turn_progress + TURN_MILLIS)
     }
 
-    /// Ends the turn if the message was finished and its memory is free. Returns true if the connection has no turn.
+    /// Gives up permission to exceed the memory limit once memory is available again, or the
+    /// message is finished and freed. Returns true if the connection no longer holds that
+    /// permission.
     pub fn end_turn(&mut self, out: &Output) -> bool {
         let is_full = self.is_buffer_full || self.are_deliveries_full;
         let is_free = self.buffered == 0 && out.application.is_empty();

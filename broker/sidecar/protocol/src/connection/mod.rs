@@ -1,4 +1,4 @@
-//! State and inputs of a connection.
+//! The [`Connection`] state machine: its state and the events that drive it.
 
 mod application;
 mod broker;
@@ -34,24 +34,27 @@ use settle::Sync;
 
 pub use memory::UsedMemory;
 
-/// Settings of all connections of a sidecar.
+/// Settings shared by all of a sidecar's connections.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// User name at the broker. Empty for a token, which names its user.
+    /// User name for the broker. Empty when logging in with a token, which identifies the user
+    /// itself.
     pub user: String,
-    /// Virtual host of applications that open the default `/`.
+    /// Virtual host to use when an application asks for the default, `/`.
     pub vhost: String,
     /// Maximum size of a message body in bytes.
     pub message_bytes: u64,
-    /// Time in milliseconds for the broker to accept a connection before the application gets an error.
+    /// How long the broker has to accept a connection before the application gets an error, in
+    /// milliseconds.
     ///
-    /// An application waits this long for the first connection. If the broker refuses a connection, for
-    /// example because the operator has not created the user yet, the time starts again. Once the
-    /// broker has accepted the application, an unreachable broker is awaited without a limit.
+    /// This bounds the wait for the first connection. The timeout restarts at the broker's first
+    /// refusal, which may only mean that the operator hasn't created the user yet. Once the
+    /// application has been accepted, the sidecar waits indefinitely for an unreachable broker.
     pub accept_millis: u64,
-    /// Message for the application and the log when the broker refuses the token.
+    /// Error text to log and send to the application when the broker rejects the token.
     pub login_refused: String,
-    /// Texts for `client-properties` that an application does not have itself, such as `connection_name`.
+    /// Default `client-properties`, such as `connection_name`. The application's own values take
+    /// precedence.
     pub properties: Vec<(String, String)>,
 }
 
@@ -62,28 +65,30 @@ impl Default for Settings {
             vhost: "/".into(),
             message_bytes: MESSAGE_BYTES,
             accept_millis: ACCEPT_MILLIS,
-            login_refused: "the broker has refused the login".into(),
+            login_refused: "the broker refused the login".into(),
             properties: Vec::new(),
         }
     }
 }
 
-/// Outputs of a connection. The caller sends the bytes and removes them.
+/// What a [`Connection`] wants the caller to do. The caller writes the queued bytes to the sockets
+/// and then removes them.
 #[derive(Debug, Default)]
 pub struct Output {
     /// Bytes for the application.
     pub application: SendQueue,
     /// Bytes for the broker.
     pub broker: SendQueue,
-    /// Reason to close the connection to the broker. Call [`Connection::broker_lost`] afterwards.
+    /// If set, the caller must close the broker connection for this reason and then call
+    /// [`Connection::broker_lost`].
     pub close_broker: Option<String>,
-    /// Events for the log.
+    /// Warnings for the caller to log.
     pub notices: Vec<String>,
 }
 
-/// A connection of an application, which outlives its connections to the broker.
+/// An application's AMQP connection, which stays open across reconnects to the broker.
 ///
-/// All times are milliseconds since the same arbitrary moment.
+/// All timestamps are in milliseconds since an arbitrary fixed epoch.
 #[derive(Debug)]
 pub struct Connection {
     settings: Arc<Settings>,
@@ -91,12 +96,12 @@ pub struct Connection {
     application: ApplicationState,
     broker: BrokerState,
     capabilities: Capabilities,
-    /// Set if the broker knows the class `claim`. One of an earlier release does not.
+    /// Whether the broker supports resuming deliveries (the `claim` class). Older releases don't.
     broker_has_claims: bool,
-    /// Number of further deliveries that the channels may keep for their claims.
+    /// How many more deliveries the channels may track for resuming.
     claim_room: usize,
     sync: Sync,
-    /// Response of the mechanism PLAIN, until the broker asks for it.
+    /// The SASL PLAIN response, held until the broker sends `connection.start`.
     sasl_response: Vec<u8>,
     /// Encoded `client-properties` for the broker.
     client_properties: Vec<u8>,
@@ -104,57 +109,61 @@ pub struct Connection {
     vhost: String,
     channels: BTreeMap<u16, Channel>,
     declarations: Declarations,
-    /// Unpredictable number, from which names and publisher IDs derive.
+    /// Random seed for consumer tags and publisher IDs.
     seed: u128,
     names: u64,
     /// Number of requests and publishes so far.
     order: u64,
-    /// Channel of the last publish. No other channel can have reached its limit.
+    /// The channel that published last, which is the only one that can be at its limit of
+    /// unconfirmed publishes.
     publishing: u16,
-    /// Bytes of publishes and requests without an answer.
+    /// Size in bytes of the publishes and requests awaiting the broker's reply.
     buffered: usize,
-    /// Received bytes of incomplete frames.
+    /// Bytes received but not yet consumed, such as an incomplete frame.
     application_partial: usize,
     broker_partial: usize,
     /// Number of complete messages in both directions.
     messages: u64,
-    /// Set while all connections together have too many bytes of publishes and requests.
+    /// Set while the shared buffer for publishes and requests is full.
     is_buffer_full: bool,
-    /// Set while all connections together have too many bytes of deliveries.
+    /// Set while the shared buffer for deliveries is full.
     are_deliveries_full: bool,
-    /// [`Self::messages`] when this connection began to finish its messages although memory is full.
+    /// Set while this connection may exceed the memory limit, to the value of [`Self::messages`]
+    /// when that began.
     turn: Option<u64>,
-    /// The last time at which the application sent bytes, or had to wait.
+    /// When the application last sent data or was held up by the sidecar.
     turn_progress: u64,
-    /// Set after `connection.blocked` of the sidecar itself.
+    /// Set while the sidecar itself has blocked the application with `connection.blocked`.
     is_blocked: bool,
-    /// Set after `connection.blocked` of the broker.
+    /// Set while a `connection.blocked` forwarded from the broker is in effect.
     broker_blocks: bool,
-    /// Set when the process ends. Applications get no more messages.
+    /// Set during shutdown, when no more messages are delivered to the application.
     is_stopping: bool,
     deadline: Option<u64>,
     /// The time of the last input or tick.
     now: u64,
-    /// The time since which the broker has not accepted a connection.
+    /// When the sidecar started waiting for the broker to accept and restore the connection.
     waiting_since: Option<u64>,
-    /// The time of the first refusal since then.
+    /// When the broker first refused the connection during the current wait.
     refused_since: Option<u64>,
-    /// Set when the broker has accepted the application for the first time.
+    /// Set once the broker has accepted the application for the first time.
     is_accepted: bool,
-    /// The last reason why the broker was not reached or refused the connection.
+    /// Why the last attempt to connect to the broker failed.
     failure: Option<Refusal>,
     application_heartbeat: u64,
     application_read: u64,
     broker_heartbeat: u64,
     broker_read: u64,
-    /// Time after [`Self::broker_read`] at which a silent connection ends. `None`: the broker is not silent.
+    /// How long after [`Self::broker_read`] to give up on an unresponsive broker. `None` while it
+    /// is responsive.
     silence_limit: Option<u64>,
-    /// When the last silence of the broker, or stall of the sidecar, ended.
+    /// When the last period without broker traffic ended, whether the broker or the sidecar had
+    /// stalled.
     silent_until: Option<u64>,
 }
 
 impl Connection {
-    /// Creates the state for an application that connected at `now`. `seed` is unpredictable.
+    /// Creates the state for an application that connected at `now`. `seed` must be random.
     pub fn new(settings: Arc<Settings>, seed: u128, now: u64) -> Self {
         Self {
             settings,
@@ -205,7 +214,8 @@ impl Connection {
         }
     }
 
-    /// Sets the version that the application sees, which should be the one that the broker announces.
+    /// Sets the RabbitMQ version announced to the application, which should match what the broker
+    /// announces.
     #[must_use]
     pub fn with_rabbitmq_version(self, rabbitmq_version: RabbitMqVersion) -> Self {
         Self {
@@ -214,8 +224,8 @@ impl Connection {
         }
     }
 
-    /// Handles bytes from the application. Returns the number of consumed bytes; the caller passes the
-    /// others again, together with later ones.
+    /// Handles bytes from the application and returns how many were consumed. The caller must pass
+    /// the rest in again, followed by any new data.
     pub fn read_application(&mut self, bytes: &[u8], now: u64, out: &mut Output) -> usize {
         self.now = now;
         self.application_read = now;
@@ -226,7 +236,7 @@ impl Connection {
                 Ok(0) => break,
                 Ok(len) => consumed += len,
                 Err(refusal) => {
-                    // The frames behind an invalid one cannot be found.
+                    // Framing can't be recovered after an invalid frame, so discard the rest.
                     consumed = bytes.len();
                     if self.application == ApplicationState::Refused {
                         self.end_application();
@@ -241,7 +251,7 @@ impl Connection {
         consumed
     }
 
-    /// Handles bytes from the broker, see [`Self::read_application`].
+    /// Handles bytes from the broker. Works like [`Self::read_application`].
     pub fn read_broker(&mut self, bytes: &[u8], now: u64, out: &mut Output) -> usize {
         self.now = now;
         self.end_silence(now);
@@ -269,8 +279,8 @@ impl Connection {
     pub fn reads_application(&self, out: &Output) -> bool {
         match self.application {
             ApplicationState::Running => self.may_publish() && out.broker.len() < OUTPUT_BYTES,
-            // An application that left in the middle of a frame is not refused, because its complete
-            // publishes still go to the broker.
+            // Stop parsing once the application has gone. A truncated last frame must not count as
+            // a protocol error, which would drop the complete publishes before it.
             ApplicationState::Opening
             | ApplicationState::Closing
             | ApplicationState::Closed
@@ -282,10 +292,12 @@ impl Connection {
     /// Returns true if the caller should read from the broker.
     pub fn reads_broker(&self, out: &Output) -> bool {
         if self.are_deliveries_full && self.turn.is_none() {
-            // A confirm may come next, which frees memory.
+            // Keep reading between messages, because the next frame may be a confirm that frees
+            // memory.
             return !self.broker.is_open() || out.application.is_empty() && !self.is_delivering();
         }
-        // An application that waits for confirms may not read deliveries, and the confirms are behind them.
+        // An application that is waiting for confirms may not be reading. Buffer more deliveries so
+        // as to reach the confirms queued behind them.
         let limit = if self.is_full() {
             HELD_OUTPUT_BYTES
         } else {
@@ -294,7 +306,7 @@ impl Connection {
         !self.broker.is_open() || out.application.len() < limit
     }
 
-    /// Returns true if the connection needs a connection to the broker.
+    /// Returns true if the caller should keep a broker connection open.
     pub fn needs_broker(&self) -> bool {
         match self.application {
             ApplicationState::Opening | ApplicationState::Running => true,
@@ -305,7 +317,7 @@ impl Connection {
         }
     }
 
-    /// Returns true if the socket of the application can be closed after the output was sent.
+    /// Returns true if the application's socket can be closed once its output is flushed.
     pub fn is_application_closed(&self) -> bool {
         matches!(
             self.application,
@@ -313,8 +325,8 @@ impl Connection {
         )
     }
 
-    /// Returns true if the application has closed its socket or sends no heartbeats. The caller should
-    /// close the socket.
+    /// Returns true if the application has disconnected or timed out. The caller should close the
+    /// socket.
     pub fn has_application_left(&self) -> bool {
         self.application == ApplicationState::Left
     }
@@ -340,7 +352,7 @@ impl Connection {
         self.failure = Some(Refusal::new(ReplyCode::ConnectionForced, reason));
     }
 
-    /// Handles the end of the connection to the broker.
+    /// Handles the loss or closure of the broker connection.
     pub fn broker_lost(&mut self, now: u64, out: &mut Output) {
         out.broker.clear();
         out.close_broker = None;
@@ -368,7 +380,7 @@ impl Connection {
             self.stop_consuming();
         }
         self.end_transactions(out);
-        // A new connection to the broker is not blocked at first.
+        // The next broker connection starts out unblocked.
         if core::mem::take(&mut self.broker_blocks) && self.application == ApplicationState::Running
         {
             ToClient::ConnectionUnblocked(connection::Unblocked).encode(0, out.application.end());
@@ -376,7 +388,8 @@ impl Connection {
         self.block_if_full(out);
     }
 
-    /// Handles the end of the application's socket. Its publishes and settlements are still delivered.
+    /// Handles the application disconnecting. Its buffered publishes and settlements are still sent
+    /// to the broker.
     pub fn application_left(&mut self, out: &mut Output) {
         if self.application == ApplicationState::Left {
             return;
@@ -403,25 +416,27 @@ impl Connection {
         }
     }
 
-    /// Returns true if the broker refuses the connection or a part of its restoration. The caller then
-    /// tries less often, because each attempt can deliver messages that return to their queues.
+    /// Returns true if the broker refused the connection or failed to restore part of it. The
+    /// caller should then retry less often, because each attempt can deliver messages only to
+    /// requeue them.
     pub fn is_refused(&self) -> bool {
         self.failure
             .as_ref()
             .is_some_and(|failure| failure.code != ReplyCode::ConnectionForced)
     }
 
-    /// Returns true if the broker has accepted the connection and answered the restoration.
+    /// Returns true once the broker has accepted the connection and all state has been restored.
     pub fn is_restored(&self) -> bool {
         self.broker.is_open() && self.waiting_since.is_none()
     }
 
-    /// Returns true if the application has declared queues that can end with the connection to the broker.
+    /// Returns true if the application has declared queues that may not survive a reconnect.
     pub fn has_temporary_queues(&self) -> bool {
         self.declarations.has_queues()
     }
 
-    /// Returns the number of publishes that only the sidecar has. Their application uses no confirms, so it will not repeat them.
+    /// Returns the number of buffered publishes on channels without publisher confirms. The
+    /// application won't resend these, so they are lost if the sidecar drops them.
     pub fn entrusted_publishes(&self) -> usize {
         let channels = self.channels.values();
         channels
@@ -430,12 +445,13 @@ impl Connection {
             .sum()
     }
 
-    /// Stops deliveries, because the process ends. Acknowledgements and publishes still pass.
+    /// Stops deliveries in preparation for shutdown. Acknowledgements and publishes are still
+    /// forwarded.
     pub fn stop(&mut self) {
         self.is_stopping = true;
     }
 
-    /// Ends the outage when the broker has answered all requests of the restoration.
+    /// Marks the outage as over once the broker has replied to all restore requests.
     fn check_restored(&mut self, out: &mut Output) {
         if self.waiting_since.is_some() && !self.channels.values().any(Channel::is_restoring) {
             self.waiting_since = None;
@@ -445,7 +461,7 @@ impl Connection {
         }
     }
 
-    /// Returns a number that was not used before.
+    /// Returns a fresh unique ID.
     fn unique(&mut self) -> u128 {
         self.names += 1;
         self.seed.wrapping_add(u128::from(self.names))

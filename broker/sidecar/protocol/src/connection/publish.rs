@@ -1,4 +1,4 @@
-//! Publishes of the application and their confirms.
+//! Buffers the application's publishes until the broker confirms them, and forwards the confirms.
 
 use alloc::vec::Vec;
 
@@ -13,7 +13,8 @@ use crate::error::{Refusal, channel_not_open};
 use crate::limits::FRAME_MAX;
 
 impl Connection {
-    /// Handles `basic.publish`, whose frame is at the start of `bytes`. Returns the consumed bytes.
+    /// Handles the `basic.publish` frame at the start of `bytes`. Returns the number of bytes
+    /// consumed.
     pub(super) fn publish_method(
         &mut self,
         number: u16,
@@ -35,7 +36,7 @@ impl Connection {
             self.publish(number, frames, Vec::new(), out);
             return Ok(len);
         }
-        // The content of a publish on a closed channel is ignored, too.
+        // On a closed channel, ignore the publish and its content frames.
         if channel.is_usable() {
             channel.publish = Some(Assembly::new(method_frame));
         }
@@ -72,7 +73,7 @@ impl Connection {
                 let first = parts.next().unwrap_or_default();
                 self.publish(number, first, parts.collect(), out);
             }
-            // The message is too large, which only ends the channel.
+            // An oversized message closes only the channel, not the connection.
             Err(refusal) if refusal.code == ReplyCode::PreconditionFailed => {
                 channel.refusal = Some(refusal.caused_by(basic::Publish::ID));
                 self.end_channel(number, out);
@@ -82,8 +83,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Limits the memory for incomplete messages on all channels together, before `more` bytes are
-    /// added. One message of the maximum size must be possible.
+    /// Checks that partially received messages on all channels stay within their memory limit if
+    /// `more` bytes are added. The limit leaves room for one message of the maximum size.
     fn check_incomplete(&self, more: usize) -> Result<(), Refusal> {
         let incomplete = self.channels.values().filter_map(|it| it.publish.as_ref());
         let bytes = incomplete.map(Assembly::len).sum::<usize>() + more;
@@ -91,11 +92,11 @@ impl Connection {
         if bytes as u64 <= self.settings.message_bytes + 2 * frame_max {
             return Ok(());
         }
-        let text = "unfinished messages on this connection are too large; complete them before you start more";
+        let text = "partially sent messages on this connection exceed the size limit; finish sending one message before starting another";
         Err(Refusal::new(ReplyCode::ResourceError, text))
     }
 
-    /// Sends a publish to the broker and keeps it until the confirm.
+    /// Sends a publish to the broker and buffers it until it is confirmed.
     fn publish(
         &mut self,
         number: u16,
@@ -130,10 +131,12 @@ impl Connection {
         self.block_if_full(out);
     }
 
-    /// Enables confirms for the sidecar's own use, unless the channel has them or uses transactions.
+    /// Enables publisher confirms for the sidecar's own use, unless the channel already uses
+    /// confirms or transactions.
     ///
-    /// The application's `confirm.select` follows as a second one. Only then may the broker nack a publish for lack of space,
-    /// because the sidecar can't pass a nack to an application without confirms.
+    /// If the application enables confirms too, the broker sees a second `confirm.select`. Only
+    /// then may it nack a publish for lack of space, because the sidecar can't pass a nack to an
+    /// application without confirms.
     pub(super) fn enable_confirms(&mut self, number: u16, out: &mut Output) {
         if let Some(channel) = self.channels.get_mut(&number)
             && channel.mode == Mode::Undecided
@@ -154,7 +157,8 @@ impl Connection {
         channel.is_some_and(Channel::is_full)
     }
 
-    /// Forwards a confirm for a publish that the application wants confirmed.
+    /// Handles a publisher confirm (a nack if `is_refused`), and forwards it if the application
+    /// enabled confirms.
     pub(super) fn confirm(
         &mut self,
         number: u16,
@@ -166,7 +170,10 @@ impl Connection {
             return Ok(());
         };
         let Some(confirmed) = channel.confirm(ack) else {
-            let text = alloc::format!("there is no publish {} to confirm", ack.delivery_tag);
+            let text = alloc::format!(
+                "received a confirm for unknown publish {}",
+                ack.delivery_tag
+            );
             return Err(Refusal::new(ReplyCode::UnexpectedFrame, text));
         };
         self.buffered -= confirmed.freed;
@@ -202,13 +209,13 @@ impl Connection {
         if is_running && self.is_full() && !self.is_blocked && self.capabilities.connection_blocked
         {
             self.is_blocked = true;
-            let reason = "the broker is not reachable, and the sidecar's buffer is full";
+            let reason = "the broker is unreachable and the sidecar's buffer is full";
             ToClient::ConnectionBlocked(connection::Blocked { reason })
                 .encode(0, out.application.end());
         }
     }
 
-    /// Ends `connection.blocked` of the sidecar when the buffer has room again.
+    /// Lifts the sidecar's own `connection.blocked` once the buffer has space again.
     pub(super) fn unblock(&mut self, out: &mut Output) {
         if self.is_blocked && !self.is_full() {
             self.is_blocked = false;

@@ -1,4 +1,4 @@
-//! Methods that the broker answers, such as `queue.declare`.
+//! Tracks synchronous methods, such as `queue.declare`, until the broker replies.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -13,7 +13,7 @@ use crate::declarations::decode;
 use crate::error::Refusal;
 
 impl Connection {
-    /// Handles a method that the broker answers.
+    /// Handles a synchronous method from the application.
     pub(super) fn channel_request(&mut self, number: u16, method: &ToServer<'_>, out: &mut Output) {
         let consumer_tag = alloc::format!("amq.ctag-{:032x}", self.unique());
         if matches!(method, ToServer::ConfirmSelect(_)) {
@@ -39,16 +39,16 @@ impl Connection {
         self.request(number, &method, answer, out);
     }
 
-    /// Sends a method that has no answer. Without a connection to the broker it has no effect,
-    /// because its delivery tags belong to the lost connection.
+    /// Sends a method that has no reply. While the broker is disconnected the method is dropped,
+    /// because any delivery tags in it belong to the lost connection.
     pub(super) fn send(&mut self, number: u16, method: &ToServer<'_>, out: &mut Output) {
         if self.broker.is_open() {
             method.encode(number, out.broker.end());
         }
     }
 
-    /// Sends a request to the broker, now or after the next reconnect, and keeps it until the
-    /// answer.
+    /// Sends a request to the broker, now or after the next reconnect, and keeps it until the reply
+    /// arrives.
     pub(super) fn request(
         &mut self,
         number: u16,
@@ -84,7 +84,7 @@ impl Connection {
         channel.requests.push_back(request);
     }
 
-    /// Handles the answer to the oldest request of a channel.
+    /// Handles the broker's reply to a channel's oldest pending request.
     pub(super) fn answered(
         &mut self,
         number: u16,
@@ -98,10 +98,10 @@ impl Connection {
         };
         let Some(request) = channel.requests.pop_front() else {
             if !is_running || !channel.is_usable() {
-                // The request was dropped when the application or the channel ended.
+                // The request was dropped when the connection or the channel closed.
                 return Ok(());
             }
-            let text = alloc::format!("{} answers no request", answer.name());
+            let text = alloc::format!("received {} with no request pending", answer.name());
             return Err(Refusal::new(ReplyCode::UnexpectedFrame, text));
         };
         if request.answer == Answer::Restored {
@@ -123,7 +123,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Records the effect of a successful request, for the next restoration.
+    /// Records the effect of a successful request so that it can be restored after a reconnect.
     fn complete(
         &mut self,
         number: u16,
@@ -164,7 +164,7 @@ impl Channel {
                 self.last_queue = Some(declared.queue.into());
             }
             (ToServer::ConfirmSelect(_), _) => self.is_confirming = true,
-            // The broker has also returned the deliveries that have arrived since the request.
+            // The broker also requeued any deliveries that arrived while the request was in flight.
             (ToServer::BasicRecover(_), _) => self.claims.forget_unsettled(),
             (ToServer::BasicQos(qos), _) if qos.global => {
                 self.channel_prefetch = qos.prefetch_count
@@ -185,8 +185,8 @@ impl Channel {
     }
 }
 
-/// Returns the method with explicit names and without `no-wait`, so that it can be repeated after a
-/// reconnect. Also returns whether the application waits for the answer.
+/// Makes a method safe to replay after a reconnect by filling in empty names and clearing
+/// `no-wait`. Also returns whether the application expects a reply.
 fn with_names<'a>(
     method: ToServer<'a>,
     last_queue: Option<&'a str>,
@@ -205,7 +205,7 @@ fn with_names<'a>(
             (ToServer::QueueDeclare(method), !declare.no_wait)
         }
         ToServer::QueueBind(bind) => {
-            // Without both names, RabbitMQ uses the queue's name as the routing key.
+            // If both are empty, RabbitMQ uses the queue name as the routing key.
             let routing_key = if bind.queue.is_empty() && bind.routing_key.is_empty() {
                 named("")
             } else {
@@ -266,7 +266,7 @@ fn with_names<'a>(
     }
 }
 
-/// Returns a method without names that may be empty, see [`with_names`].
+/// The part of [`with_names`] for methods that have no names to fill in.
 fn without_no_wait(method: ToServer<'_>) -> (ToServer<'_>, bool) {
     match method {
         ToServer::BasicCancel(cancel) => {
@@ -313,7 +313,7 @@ fn without_no_wait(method: ToServer<'_>) -> (ToServer<'_>, bool) {
 }
 
 impl Channel {
-    /// Returns true if requests of the restoration have no answer yet.
+    /// Returns true while restore requests are awaiting a reply.
     pub(super) fn is_restoring(&self) -> bool {
         self.requests
             .front()

@@ -1,4 +1,5 @@
-//! Restores channels, declarations and consumers after a reconnect, and repeats unanswered requests.
+//! Restores channels, declarations and consumers after a reconnect, and replays pending requests
+//! and publishes.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -16,10 +17,11 @@ use crate::declarations::{decode, payload};
 use crate::error::{REGULAR_CLOSE, Refusal};
 use crate::limits::CHANNEL_MAX;
 
-/// Bytes of a `claim.request` frame with empty fields: framing, method ID, token and three lengths.
+/// Size of a `claim.request` frame with empty fields: framing, method ID, token and three length
+/// prefixes.
 const CLAIM_FRAME_BYTES: usize = 8 + 4 + 8 + 1 + 4 + 4;
 
-/// The requests that restore a channel, in their order.
+/// The requests that restore a channel, in the order they are sent.
 #[derive(Debug)]
 struct Restoration {
     channel: u16,
@@ -56,11 +58,12 @@ impl Restoration {
         }));
     }
 
-    /// Adds a claim with as many deliveries as fit into a frame. `consume`: the `basic.consume` frame of its consumer, or empty.
+    /// Adds a `claim.request` that resumes as many deliveries as fit in one frame. `consume` is the
+    /// consumer's `basic.consume` frame, or empty if there is no consumer.
     fn claim(&mut self, claim: Claim, consume: &[u8], claims: &mut Claims, frame_max: u32) {
         let used = CLAIM_FRAME_BYTES + claim.queue.len() + consume.len();
         let Some(room) = (frame_max as usize).checked_sub(used) else {
-            // The arguments of the consumer fill the frame.
+            // The consumer's arguments leave no room for a claim, so send a plain `basic.consume`.
             claims.forget(&claim.tags);
             return self.frame(consume.into());
         };
@@ -74,12 +77,12 @@ impl Restoration {
             consume: payload(consume).unwrap_or_default(),
         }));
         if !consume.is_empty() {
-            // The broker also answers the `basic.consume` in the claim.
+            // Placeholder for the broker's separate reply to the embedded `basic.consume`.
             self.frame(Box::default());
         }
     }
 
-    /// Sends the requests and puts them before those that the channel already has.
+    /// Sends the requests and queues them ahead of the channel's pending ones.
     fn send(self, state: &mut Channel, out: &mut Vec<u8>) {
         for request in &self.requests {
             out.extend_from_slice(&request.frame);
@@ -91,8 +94,8 @@ impl Restoration {
 }
 
 impl Connection {
-    /// Sends all frames that a new connection to the broker needs. The broker handles them in their
-    /// order, so the sidecar does not wait for the answers.
+    /// Rebuilds the application's state on a new broker connection. The broker handles frames in
+    /// order, so they are pipelined without waiting for replies.
     pub(super) fn restore(&mut self, out: &mut Output) {
         let declaring = match self.restore_declarations(out.broker.end()) {
             Ok(declaring) => declaring,
@@ -107,7 +110,7 @@ impl Connection {
         self.channels.extend(declaring);
         let mut waiting: Vec<(u64, Bytes)> =
             self.channels.values().flat_map(Channel::waiting).collect();
-        // The parts of a publish have the same position and stay in their order.
+        // The parts of a publish share one position, so the sort must be stable.
         waiting.sort_by_key(|(order, _)| *order);
         for (_, part) in waiting {
             out.broker.push(&part);
@@ -115,10 +118,10 @@ impl Connection {
         self.close_settled_channels(out);
     }
 
-    /// Returns the channel on which the declarations are restored, if there are any.
+    /// Replays the declarations, if there are any, on a temporary channel and returns that channel.
     ///
     /// # Errors
-    /// The application uses all channels.
+    /// Fails if the application is using every channel number.
     fn restore_declarations(&self, out: &mut Vec<u8>) -> Result<Option<(u16, Channel)>, Refusal> {
         let mut frames = self.declarations.frames().peekable();
         if frames.peek().is_none() {
@@ -126,7 +129,7 @@ impl Connection {
         }
         let mut numbers = (1..=CHANNEL_MAX).rev();
         let Some(number) = numbers.find(|number| !self.channels.contains_key(number)) else {
-            let text = "the sidecar needs a free channel to declare queues again after an outage";
+            let text = "cannot redeclare queues after an outage: all channels are in use; leave one free for the sidecar";
             return Err(Refusal::new(ReplyCode::NotAllowed, text));
         };
         let mut restoration = Restoration::new(number);
@@ -149,11 +152,11 @@ impl Connection {
 }
 
 impl Channel {
-    /// Opens the channel again, with its prefetch limits, consumers and unacknowledged messages.
+    /// Reopens the channel with its prefetch limits, consumers and unacknowledged messages.
     fn restore(&mut self, number: u16, frame_max: u32, out: &mut Vec<u8>) {
         self.before_reconnect = self.first_publish - 1;
         if !matches!(self.state, ChannelState::Open | ChannelState::Closing) {
-            // An unanswered `channel.open` is repeated with the other requests.
+            // A pending `channel.open` is replayed along with the other requests.
             return;
         }
         let mut restoration = Restoration::new(number);
@@ -161,7 +164,8 @@ impl Channel {
         if self.is_confirming {
             let select = ToServer::ConfirmSelect(confirm::Select { no_wait: false });
             restoration.method(&select);
-            // The second one allows nacks, so the application must want confirms for all repeated publishes.
+            // A second `confirm.select` lets the broker nack, which is only safe if the application
+            // expects confirms for every replayed publish.
             if self
                 .confirms_from
                 .is_some_and(|from| from <= self.first_publish)
@@ -188,7 +192,7 @@ impl Channel {
                 restoration.frame(frame);
                 continue;
             };
-            // A claim without messages tells the queue that it need not wait for this consumer.
+            // An empty claim tells the queue to stop waiting for this consumer.
             let claim = claims.remove(&token).unwrap_or_else(|| Claim {
                 queue: Arc::clone(&consumer.queue),
                 token,
@@ -202,7 +206,7 @@ impl Channel {
         restoration.send(self, out);
     }
 
-    /// Forgets all tokens and deliveries, because the broker does not know claims.
+    /// Forgets all tokens and tracked deliveries, for a broker that doesn't support resuming.
     fn forget_claims(&mut self) {
         self.claims = Claims::default();
         for consumer in self.consumers.values_mut() {
@@ -210,8 +214,8 @@ impl Channel {
         }
     }
 
-    /// Returns the frames of publishes and of the application's requests without an answer, with their
-    /// positions.
+    /// Returns the frames of the pending publishes and requests to replay, each with its position
+    /// in the original order.
     fn waiting(&self) -> impl Iterator<Item = (u64, Bytes)> {
         let publishes = self
             .publishes
@@ -227,7 +231,8 @@ impl Channel {
 }
 
 impl Consumer {
-    /// Returns the `basic.consume` frame. A consumer of a stream continues behind its last message.
+    /// Returns the `basic.consume` frame that restores this consumer. A stream consumer continues
+    /// after the last message it received.
     fn restored(&self, number: u16) -> Box<[u8]> {
         let (StreamPosition::Last(last), Some(ToServer::BasicConsume(consume))) =
             (self.stream, decode(&self.frame))

@@ -1,4 +1,5 @@
-//! Settlements of the application, which the sidecar keeps until the broker has committed them.
+//! Forwards the application's settlements (acks, nacks and rejects) and keeps them until the broker
+//! has committed them.
 
 use alloc::vec::Vec;
 
@@ -10,14 +11,15 @@ use crate::channel::{ChannelState, Mode};
 use crate::claims::Settlement;
 use crate::limits::{SYNC_MILLIS, SYNC_SETTLEMENTS};
 
-/// Progress of `claim.sync`.
+/// State of `claim.sync`, which asks the broker to report when the settlements sent so far are
+/// committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sync {
-    /// The broker has reported the commit of all sent settlements.
+    /// All sent settlements are known to be committed.
     Idle,
-    /// The sidecar collects settlements until this time.
+    /// Settlements are being batched until this time.
     DueAt(u64),
-    /// The broker has not answered yet.
+    /// Waiting for `claim.sync-ok`.
     Sent,
 }
 
@@ -34,7 +36,7 @@ impl Connection {
         let Some(channel) = self.channels.get_mut(&number) else {
             return;
         };
-        // With `multiple`, 0 means all deliveries that the application has received.
+        // With `multiple`, tag 0 means every delivery that the application has received.
         let last = if tag == 0 && multiple {
             channel.last_tag
         } else {
@@ -52,7 +54,7 @@ impl Connection {
         }
     }
 
-    /// Handles `claim.request-ok`, and sends the settlements that have waited for it.
+    /// Handles `claim.request-ok`, and sends the settlements that were waiting for it.
     pub(super) fn claimed(&mut self, number: u16, answer: &claim::RequestOk<'_>, out: &mut Output) {
         let Some(channel) = self.channels.get_mut(&number) else {
             return;
@@ -69,14 +71,15 @@ impl Connection {
         }
         if granted.refused > 0 {
             out.notices.push(alloc::format!(
-                "the broker has not kept {} messages that the application still processes; consumers can get them again",
+                "failed to resume {} messages that the application is still processing; they may be redelivered",
                 granted.refused
             ));
         }
         self.close_channel_if_settled(number, out);
     }
 
-    /// Asks the broker to report the commit of the sent settlements, if enough have gathered or the application waits for that.
+    /// Sends `claim.sync` if the batch of settlements is full or old enough, or if a close is
+    /// waiting for their commit.
     pub(super) fn sync_if_due(&mut self, out: &mut Output) {
         if self.sync == Sync::Sent || !self.broker.is_open() {
             return;
@@ -123,7 +126,7 @@ impl Connection {
         self.close_broker_if_settled(out);
     }
 
-    /// Closes the channels at the broker that have only waited for their settlements.
+    /// Finishes closing the channels that were only waiting for their settlements to be committed.
     pub(super) fn close_settled_channels(&mut self, out: &mut Output) {
         let closing: Vec<u16> = self
             .channels

@@ -1,8 +1,9 @@
-//! Heartbeats, and the time in which application and broker have to answer.
+//! Heartbeats and timeouts for both the application and the broker.
 //!
-//! A silent broker may only have paused, and the end of its connection deletes the application's exclusive queues. So the
-//! sidecar keeps a silent connection until a broker has answered a second one, its *replacement*. If it does end, an application that has lost
-//! temporary queues or direct replies gets an error.
+//! An unresponsive broker may only have stalled, and closing the connection would delete the
+//! application's exclusive queues. The sidecar therefore keeps the connection until a broker
+//! answers a second one, the *replacement*. If the first connection does close, an application that
+//! lost temporary queues or direct replies gets an error.
 
 use warren_amqp::ReplyCode;
 use warren_amqp::frame::HEARTBEAT;
@@ -14,13 +15,14 @@ use crate::declarations::Declarations;
 use crate::error::Refusal;
 use crate::limits::{BROKER_HEARTBEAT_SECS, BROKER_SILENCE_MILLIS, OPEN_MILLIS};
 
-/// Milliseconds between heartbeats of the broker.
+/// The broker's heartbeat interval in milliseconds.
 const BROKER_HEARTBEAT: u64 = BROKER_HEARTBEAT_SECS as u64 * 1_000;
 
-/// Milliseconds without data after which the broker counts as silent (AMQP 0-9-1 §4.2.7).
+/// Milliseconds without traffic after which the broker is considered unresponsive (AMQP 0-9-1
+/// §4.2.7).
 const SILENT_AFTER: u64 = 2 * BROKER_HEARTBEAT;
 
-/// The pseudo-queue for direct replies. Its address changes with each connection to the broker.
+/// The pseudo-queue for direct reply-to. Its reply address changes with every broker connection.
 const DIRECT_REPLY_TO: &str = "amq.rabbitmq.reply-to";
 
 impl Connection {
@@ -46,8 +48,9 @@ impl Connection {
         deadlines.into_iter().flatten().min()
     }
 
-    /// Reports that the timer for [`Self::next_deadline`] has ended at `now`. If that is late, the sidecar has stalled and could
-    /// not read heartbeats. The delay therefore does not count as silence of the application or the broker.
+    /// Call this when the timer for [`Self::next_deadline`] fires. If it fired late, the sidecar
+    /// itself stalled and couldn't read heartbeats, so the delay isn't counted against the
+    /// application or the broker.
     pub fn discount_stall(&mut self, now: u64) {
         let delay = now.saturating_sub(self.next_deadline().unwrap_or(now));
         if delay > SILENT_AFTER {
@@ -57,12 +60,14 @@ impl Connection {
         self.broker_read = now.min(self.broker_read + delay);
     }
 
-    /// Sends heartbeats that are due and ends connections whose time has passed.
+    /// Sends any heartbeats that are due and handles expired timeouts.
     pub fn tick(&mut self, now: u64, out: &mut Output) {
         self.now = now;
         if self.deadline.is_some_and(|deadline| deadline <= now) {
-            out.notices
-                .push("the application has not answered in time".into());
+            out.notices.push(
+                "timed out waiting for the application to complete the open or close handshake"
+                    .into(),
+            );
             self.end_application();
         }
         if self.open_deadline().is_some_and(|deadline| deadline <= now) {
@@ -72,12 +77,13 @@ impl Connection {
             self.refuse_after_waiting(out);
         }
         if !self.reads_application(out) {
-            // The application waits for the broker, and cannot send more.
+            // The application can't send while the sidecar isn't reading, so don't count this time
+            // against it.
             self.turn_progress = now;
         }
         if self.turn_deadline().is_some_and(|deadline| deadline <= now) {
             out.notices.push(
-                "the application has not finished a message in time, and others wait for its memory"
+                "disconnecting the application: it stalled partway through a message while other connections were waiting for memory"
                     .into(),
             );
             self.application_left(out);
@@ -87,13 +93,13 @@ impl Connection {
         self.broker_heartbeats(out);
     }
 
-    /// Returns true if the application gets an error when the broker does not accept it in time.
+    /// Returns true if the accept timeout applies in the current state.
     fn gives_up(&self) -> bool {
         match self.application {
             ApplicationState::Running | ApplicationState::Closing => {
                 !self.is_accepted || self.is_refused()
             }
-            // The last publishes wait until the broker is reachable.
+            // A disconnected application's publishes wait indefinitely for an unreachable broker.
             ApplicationState::Left => self.is_refused() && !self.keeps_publishes(),
             _ => false,
         }
@@ -101,11 +107,11 @@ impl Connection {
 
     fn refuse_after_waiting(&mut self, out: &mut Output) {
         let reason = self.failure.clone().map_or_else(
-            || "the broker does not answer".into(),
+            || "the broker did not respond".into(),
             |failure| failure.text,
         );
         let text = alloc::format!(
-            "no connection to the broker within {} s: {reason}",
+            "failed to connect to the broker within {} s: {reason}",
             self.settings.accept_millis / 1_000
         );
         let refusal = Refusal::new(ReplyCode::NotAllowed, text);
@@ -123,8 +129,9 @@ impl Connection {
         }
     }
 
-    /// Returns whether publishes outlast a refusal, because their permission may return. They must not block the other
-    /// connections, or the end of the pod.
+    /// Returns whether to keep buffered publishes after the broker refuses the connection, in case
+    /// access is restored. They are dropped if they would block other connections or the pod's
+    /// shutdown.
     fn keeps_publishes(&self) -> bool {
         self.is_accepted
             && self.entrusted_publishes() > 0
@@ -132,7 +139,7 @@ impl Connection {
             && !self.is_stopping
     }
 
-    /// Milliseconds between heartbeats of the application, or 0 without heartbeats.
+    /// The application's heartbeat interval in milliseconds, or 0 if heartbeats are off.
     fn application_interval(&self) -> u64 {
         match self.application {
             ApplicationState::Opening | ApplicationState::Running | ApplicationState::Closing => {
@@ -153,13 +160,14 @@ impl Connection {
                 out.application.end().extend_from_slice(&HEARTBEAT);
             }
         }
-        // An application that neither reads nor can be read ends like one without heartbeats.
+        // Don't expect heartbeats while the sidecar isn't reading, unless the application has
+        // stopped reading too.
         if !self.reads_application(out) && (self.reads_broker(out) || out.application.is_empty()) {
             self.application_read = self.now;
         }
         if self.now.saturating_sub(self.application_read) > 3 * interval {
             out.notices
-                .push("the application has sent no heartbeat in time".into());
+                .push("disconnecting the application: missed heartbeats".into());
             self.application_left(out);
         }
     }
@@ -184,25 +192,26 @@ impl Connection {
         let limit = *self.silence_limit.get_or_insert(BROKER_SILENCE_MILLIS);
         let is_in_use = self.application == ApplicationState::Running && self.broker.is_open();
         if !is_in_use || silence > limit {
-            out.close_broker = Some("the broker has sent no heartbeat in time".into());
+            out.close_broker = Some("missed heartbeats from the broker".into());
         }
     }
 
-    /// Returns true while the broker is silent. The caller then opens a second connection, and calls
-    /// [`Self::replacement_answered`] when a broker answers it.
+    /// Returns true while the broker is unresponsive. The caller should then open a second
+    /// connection and call [`Self::replacement_answered`] when a broker answers it.
     pub fn needs_replacement(&self) -> bool {
         self.silence_limit.is_some()
     }
 
-    /// Limits the wait for the silent connection to one more heartbeat interval. A broker that continues after a pause
-    /// answers both connections in any order, and TCP repeats lost packets later than it sends new ones.
+    /// Gives the unresponsive connection one more heartbeat interval to recover. A broker that
+    /// comes back from a stall may answer the two connections in either order, and TCP
+    /// retransmissions can arrive later than new packets.
     pub fn replacement_answered(&mut self, now: u64) {
         if let Some(limit) = &mut self.silence_limit {
             *limit = now.saturating_sub(self.broker_read) + BROKER_HEARTBEAT;
         }
     }
 
-    /// Counts the silence of the broker from `now` on.
+    /// Resets the broker's heartbeat timeout at `now`.
     pub(super) fn end_silence(&mut self, now: u64) {
         if now.saturating_sub(self.broker_read) > SILENT_AFTER {
             self.silent_until = Some(now);
@@ -211,11 +220,14 @@ impl Connection {
         self.silence_limit = None;
     }
 
-    /// Closes the application's connection if the broker connection has ended because of a silence, and has taken temporary
-    /// queues or the direct reply address with it. Other clients kept sending there, and would have reached the application
-    /// without the sidecar. Client libraries recover from a lost connection, but not from a lost channel.
+    /// Closes the application's connection if a broker timeout cost it temporary queues or its
+    /// direct reply-to address.
+    ///
+    /// Other clients kept sending to those during the timeout, and without the sidecar their
+    /// messages would have arrived. The error closes the whole connection because client libraries
+    /// recover from that, but not from a closed channel.
     pub(super) fn report_loss_after_silence(&mut self, out: &mut Output) {
-        // When the network returns, old heartbeats arrive before the end of the connection.
+        // When the network recovers, stale heartbeats arrive just before the connection closes.
         let was_silent = self
             .silent_until
             .take()
@@ -235,20 +247,22 @@ impl Connection {
             None => return,
         };
         let text = alloc::format!(
-            "the connection to the broker timed out, so messages for '{queue}' may be lost; reconnect and repeat pending requests"
+            "the connection to the broker timed out, so messages for '{queue}' may have been lost; reconnect and retry pending requests"
         );
         self.refuse_but_keep_publishes(&Refusal::new(ReplyCode::ConnectionForced, text), out);
     }
 
-    /// Closes the application's connection, but still delivers its publishes and acknowledgements.
+    /// Closes the application's connection, but still sends its buffered publishes and
+    /// acknowledgements to the broker.
     fn refuse_but_keep_publishes(&mut self, refusal: &Refusal, out: &mut Output) {
         self.send_refusal(refusal, out);
         self.stop_consuming();
-        // The next connection of the application may own its exclusive queues by then.
+        // Don't restore exclusive queues, which the application's next connection may own by then.
         self.declarations = Declarations::default();
     }
 
-    /// Returns the time at which the broker becomes silent, or has been silent for too long.
+    /// Returns when the broker will be considered unresponsive or, if it already is, when to give
+    /// up on it.
     fn silence_deadline(&self) -> Option<u64> {
         if self.broker == BrokerState::Disconnected {
             return None;
@@ -256,33 +270,34 @@ impl Connection {
         Some(self.broker_read + self.silence_limit.unwrap_or(SILENT_AFTER) + 1)
     }
 
-    /// Starts the time in which the broker has to accept the application.
+    /// Starts the accept timeout.
     pub(super) fn begin_opening(&mut self) {
         self.application = ApplicationState::Opening;
         self.deadline = None;
         self.waiting_since = Some(self.now);
     }
 
-    /// Keeps the reason why the broker refuses the connection. The first refusal starts the time
-    /// limit again.
+    /// Records why the broker refused the connection. The first refusal restarts the accept
+    /// timeout.
     pub(super) fn record_refusal(&mut self, refusal: Refusal) {
         self.refused_since.get_or_insert(self.now);
         self.failure = Some(refusal);
     }
 
-    /// Returns the time at which the application gets `connection.open-ok`, also without a broker.
+    /// Returns when to send the application `connection.open-ok` even if the broker hasn't accepted
+    /// it yet.
     fn open_deadline(&self) -> Option<u64> {
         let since = self.waiting_since?;
         (self.application == ApplicationState::Opening).then(|| since.saturating_add(OPEN_MILLIS))
     }
 
-    /// Returns true if the broker has not accepted the connection in time.
+    /// Returns true if the accept timeout has expired.
     pub(super) fn is_time_over(&self) -> bool {
         self.accept_deadline()
             .is_some_and(|deadline| deadline <= self.now)
     }
 
-    /// Returns the time until which the broker has to accept the connection.
+    /// Returns when the accept timeout expires.
     fn accept_deadline(&self) -> Option<u64> {
         let since = self.refused_since.or(self.waiting_since)?;
         Some(since.saturating_add(self.settings.accept_millis))

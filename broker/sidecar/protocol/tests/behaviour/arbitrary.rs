@@ -1,4 +1,4 @@
-//! Applications and brokers that send any frames in any order.
+//! Property test in which the application and the broker send arbitrary frames in arbitrary order.
 
 use proptest::prelude::*;
 use warren_amqp::{

@@ -1,11 +1,12 @@
-//! Deliveries that the sidecar must not claim, or must return. The simulation of claims covers the others.
+//! Edge cases of resuming: deliveries that must not be resumed, or must be requeued. The `claims`
+//! simulation covers the rest.
 
 use warren_amqp::{BasicProperties, ToClient, ToServer, basic, channel, claim, connection, tx};
 use warren_sidecar_protocol::Settings;
 
 use super::script::Script;
 
-/// The ways in which an application ends its consumers.
+/// The ways in which an application can stop consuming.
 #[derive(Debug, Clone, Copy)]
 enum Ending {
     ChannelClose,
@@ -44,7 +45,7 @@ fn end(script: &mut Script, ending: Ending) {
     }
 }
 
-/// The broker delivers a message that the sidecar can claim.
+/// The broker delivers a resumable message.
 fn deliver(script: &mut Script) {
     script.broker(1, &IDENTITY);
     script.deliver(1, "c", &BasicProperties::default());
@@ -59,7 +60,7 @@ fn acknowledge(script: &mut Script) {
     script.application(1, &ToServer::BasicAck(ack));
 }
 
-/// After a reconnect, the broker opens the channel and grants the claim of one message with the token 3.
+/// After a reconnect, the broker opens the channel and resumes one message under the new token 3.
 fn grant(script: &mut Script) {
     script.broker(1, &ToClient::ChannelOpenOk(channel::OpenOk));
     let granted = claim::RequestOk {
@@ -70,14 +71,14 @@ fn grant(script: &mut Script) {
     script.broker(1, &ToClient::ClaimRequestOk(granted));
 }
 
-/// Returns the claims among the methods that the sidecar has sent since the last call.
+/// Returns the `claim.request`s that the sidecar has sent since the last call.
 fn sent_claims(script: &mut Script) -> Vec<String> {
     let mut sent = script.sent_to_broker();
     sent.retain(|it| it.starts_with("claim.request"));
     sent
 }
 
-/// Reconnects, and returns whether the sidecar claims a message.
+/// Reconnects, and returns whether the sidecar sends a `claim.request`.
 fn claims_after_a_reconnect(script: &mut Script) -> bool {
     script.reconnect();
     !sent_claims(script).is_empty()
@@ -147,7 +148,7 @@ fn queue_does_not_wait_for_a_consumer_that_has_ended_just_before_an_outage() {
     }
 }
 
-/// An empty claim with the first token would return the acknowledged message to its queue.
+/// An empty claim with the original token would requeue the acknowledged message.
 #[test]
 fn last_acknowledgement_of_an_ended_application_survives_a_second_outage() {
     for ending in ENDINGS {

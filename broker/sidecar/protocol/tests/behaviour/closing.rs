@@ -1,4 +1,4 @@
-//! The end of channels, connections and the process.
+//! Closing channels and connections, and shutting down.
 
 use warren_amqp::{BasicProperties, ToClient, ToServer, basic, channel, connection};
 use warren_sidecar_protocol::{Settings, limits};
@@ -80,7 +80,7 @@ fn application_that_vanishes_leaves_its_publishes() {
     );
 }
 
-/// The application ends before the broker runs. It had opened a channel, consumed and published.
+/// The application opens a channel, consumes, publishes and exits, all before the broker is up.
 #[test]
 fn publishes_of_an_ended_application_keep_the_requests_before_them() {
     let ends: [fn(&mut Script); 2] = [
@@ -109,7 +109,7 @@ fn publishes_of_an_ended_application_keep_the_requests_before_them() {
     }
 }
 
-/// The connection to the broker ends before the broker has answered `basic.consume`.
+/// The broker connection is lost while `basic.consume` is in flight.
 #[test]
 fn ended_application_does_not_consume_after_an_outage() {
     let mut script = Script::with_channel(Settings::default());

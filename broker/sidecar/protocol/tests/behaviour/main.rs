@@ -1,4 +1,4 @@
-//! The frames that a sidecar sends to its application and to the broker.
+//! Scripted tests of the frames that the sidecar sends to the application and to the broker.
 
 mod arbitrary;
 mod claims;

@@ -1,4 +1,4 @@
-//! Connections while the memory of the sidecar is full.
+//! Backpressure while the sidecar's memory is full.
 
 use warren_amqp::{BasicProperties, ToClient, ToServer, basic};
 use warren_sidecar_protocol::Settings;

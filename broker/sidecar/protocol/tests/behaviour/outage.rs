@@ -1,4 +1,4 @@
-//! Applications while the broker is not reachable, or refuses them.
+//! What applications see while the broker is unreachable or refuses them.
 
 use warren_amqp::{ToClient, ToServer, channel, connection, tx};
 use warren_sidecar_protocol::{Output, Settings, limits};
@@ -32,8 +32,7 @@ fn application_is_connected_before_the_broker_and_gets_the_reason_after_a_minute
             .all(|method| method == "heartbeat")
     );
     script.wait(1);
-    let expected =
-        "connection.close NOT_ALLOWED - no connection to the broker within 60 s: cannot connect";
+    let expected = "connection.close NOT_ALLOWED - failed to connect to the broker within 60 s: cannot connect";
     assert_eq!(script.sent_to_application(), [expected]);
     assert!(!script.connection.needs_broker());
     script.wait(1);
@@ -55,8 +54,8 @@ fn requests_before_the_first_connection_reach_the_broker() {
     assert!(script.connection.needs_broker());
 }
 
-/// The broker refuses tokens with 403 if the MessageQueue declares no account, and with 530 if it
-/// declares others.
+/// The broker rejects a token with 403 if the MessageQueue lists no ServiceAccounts, and with 530
+/// if it only lists other ones.
 #[test]
 fn refused_login_names_the_remedy() {
     let settings = Settings {
@@ -68,7 +67,7 @@ fn refused_login_names_the_remedy() {
         (
             530,
             "NOT_ALLOWED - access to vhost '/' refused for user 'system:serviceaccount:shop:worker'",
-            "add the account, with a permission for the virtual host /",
+            "add the account, with permissions for virtual host /",
         ),
         (530, "NOT_ALLOWED - vhost / not found", "vhost / not found"),
     ] {
@@ -81,7 +80,7 @@ fn refused_login_names_the_remedy() {
             assert!(script.output.close_broker.is_some());
             script.disconnect();
         }
-        let notice = format!("the broker refuses the connection: {reason}");
+        let notice = format!("the broker refused the connection: {reason}");
         assert_eq!(script.output.notices, [notice]);
         assert!(
             script.connection.needs_broker(),
@@ -118,7 +117,7 @@ fn unreachable_broker_is_awaited_without_limit_and_refusal_is_not() {
         .broker_connected(b"token", script.now, &mut script.output);
     script.broker(0, &refused(530, "NOT_ALLOWED - vhost / not found"));
     script.disconnect();
-    // The operator of the cluster creates a lost virtual host again.
+    // The operator gets this long to recreate a lost virtual host.
     script.wait(limits::ACCEPT_MILLIS - 1);
     let kept = script.sent_to_application().concat();
     assert!(!kept.contains("connection.close"), "{kept}");
@@ -127,7 +126,8 @@ fn unreachable_broker_is_awaited_without_limit_and_refusal_is_not() {
     assert!(closed.contains("vhost / not found"), "{closed}");
 }
 
-/// A broker that starts slowly accepts logins a moment before the operator has created the users.
+/// A broker that is slow to start can be reachable shortly before the operator has created the
+/// users.
 #[test]
 fn first_refusal_starts_the_time_limit_again() {
     let settings = Settings {
@@ -147,7 +147,7 @@ fn first_refusal_starts_the_time_limit_again() {
     }
     let closed = script.sent_to_application().concat();
     assert!(
-        closed.contains("within 10 s: the broker has refused"),
+        closed.contains("within 10 s: the broker refused"),
         "{closed}"
     );
 }
@@ -185,7 +185,8 @@ fn full_buffer_blocks_the_application_until_the_broker_is_back() {
     assert!(script.connection.reads_application(&script.output));
 }
 
-/// The sidecar closes the connection of an application without heartbeats, but keeps its publishes.
+/// When an application misses its heartbeats, the sidecar closes the connection but keeps the
+/// publishes.
 #[test]
 fn publishes_of_a_silent_application_reach_the_broker_after_a_long_outage() {
     let mut script = Script::with_channel(Settings::default());
@@ -251,7 +252,7 @@ fn errors_of_the_application_reach_it_and_shutdowns_do_not() {
     assert_eq!(script.sent_to_application(), expected);
 }
 
-/// Returns a connection whose broker has just been silent for two heartbeat intervals.
+/// Returns a connection whose broker has just missed two heartbeat intervals.
 fn with_silent_broker() -> Script {
     let mut script = Script::with_channel(Settings::default());
     script.wait(1_500);
@@ -288,7 +289,7 @@ fn silent_connection_that_continues_is_not_replaced() {
         &mut script.output,
     );
     assert!(!script.connection.needs_replacement());
-    // The answer does not count for the next pause.
+    // The earlier replacement must not shorten the timeout for the next stall.
     script.wait(20_000);
     assert_eq!(script.output.close_broker, None);
 }
@@ -323,11 +324,11 @@ fn stall_of_the_sidecar_is_not_the_silence_of_the_broker() {
     assert!(script.connection.needs_replacement());
 }
 
-/// The ways in which a connection that has been silent for ten seconds ends.
+/// The ways in which a broker connection can end after ten seconds without traffic.
 const ENDS_OF_SILENCE: [fn(&mut Script); 3] = [
     // The sidecar replaces it.
     |script| script.wait(10_000),
-    // The network returns, and the broker has given up meanwhile.
+    // The network recovers, but the broker has already given up on the connection.
     |script| {
         script.wait(10_000);
         let heartbeat = &warren_amqp::frame::HEARTBEAT;
@@ -342,7 +343,8 @@ const ENDS_OF_SILENCE: [fn(&mut Script); 3] = [
     },
 ];
 
-/// Returns whether the application gets an error when a silent connection ends, after `prepare`.
+/// Runs `prepare`, then returns whether the application gets an error for each of
+/// [`ENDS_OF_SILENCE`].
 fn errors_after_silence(prepare: impl Fn(&mut Script)) -> [bool; 3] {
     ENDS_OF_SILENCE.map(|end| {
         let mut script = Script::with_channel(Settings::default());
@@ -393,7 +395,8 @@ fn alarm_of_the_broker_ends_with_its_connection() {
     assert_eq!(script.sent_to_application(), expected);
 }
 
-/// An application publishes twice while the broker refuses it, until the sidecar closes its connection.
+/// An application publishes twice while the broker is refusing it, then waits until the sidecar
+/// closes its connection.
 fn refused_publisher(has_confirms: bool) -> Script {
     let mut script = Script::with_channel(Settings::default());
     if has_confirms {
@@ -452,7 +455,7 @@ fn refused_publishes_block_neither_other_connections_nor_the_end_of_the_pod() {
         assert!(script.connection.is_finished());
         assert_eq!(
             script.output.notices.last().unwrap(),
-            "dropping publishes that the broker has not confirmed: 2"
+            "dropping publishes that the broker never confirmed: 2"
         );
     }
 }

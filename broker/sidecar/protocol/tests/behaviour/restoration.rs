@@ -1,4 +1,4 @@
-//! State that a new connection to the broker gets.
+//! What the sidecar restores on a new broker connection.
 
 use warren_amqp::{
     BasicProperties, Table, TableBuilder, ToClient, ToServer, basic, channel, queue,
@@ -174,7 +174,8 @@ fn queue_of_the_old_connection_is_awaited() {
     );
 }
 
-/// Queues that are not durable end with a single broker. Each application declares its own again.
+/// Non-durable queues are lost when a single-node broker restarts, and each application redeclares
+/// its own.
 #[test]
 fn queue_of_another_application_is_awaited_for_a_moment() {
     let mut script = Script::with_channel(Settings::default());

@@ -1,4 +1,4 @@
-//! A connection whose application and broker are played by the test.
+//! Test harness that plays both the application and the broker of a [`Connection`].
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use warren_sidecar_protocol::{Connection, Output, SendQueue, Settings, limits};
 
 const FRAME_MAX: u32 = 131_072;
 
-/// Removes all bytes of a queue and returns them.
+/// Drains a send queue.
 fn take(queue: &mut SendQueue) -> Vec<u8> {
     let mut bytes = Vec::new();
     while !queue.is_empty() {
@@ -30,7 +30,7 @@ pub(crate) struct Script {
 }
 
 impl Script {
-    /// Starts the handshake of an application up to `connection.open`.
+    /// Runs the application's handshake up to `connection.open`.
     pub(crate) fn opening(settings: Settings) -> Self {
         let mut script = Self {
             connection: Connection::new(Arc::new(settings), 7, 0),
@@ -69,7 +69,7 @@ impl Script {
         script
     }
 
-    /// An application with the open channel 1.
+    /// Returns a connected application with channel 1 open.
     pub(crate) fn with_channel(settings: Settings) -> Self {
         let mut script = Self::opening(settings);
         script.connect();
@@ -112,13 +112,13 @@ impl Script {
         self.connection.broker_lost(self.now, &mut self.output);
     }
 
-    /// Loses the connection to the broker, and opens another one.
+    /// Drops the broker connection and opens a new one.
     pub(crate) fn reconnect(&mut self) {
         self.disconnect();
         self.connect();
     }
 
-    /// Lets time pass.
+    /// Advances the clock and runs the timers.
     pub(crate) fn wait(&mut self, millis: u64) {
         self.now += millis;
         self.connection.tick(self.now, &mut self.output);
@@ -145,7 +145,8 @@ impl Script {
         self.application_bytes(&bytes);
     }
 
-    /// Ends the application with an error. If it has left, the broker refuses its login until the sidecar stops.
+    /// Makes the sidecar close the application's connection with an error. If the application has
+    /// already disconnected, the broker rejects its login until the sidecar shuts down.
     pub(crate) fn refuse(&mut self) {
         let invalid = [0; 8];
         self.connection.set_buffer_full(false, &mut self.output);
@@ -218,7 +219,7 @@ impl Script {
         assert_eq!(read, bytes.len(), "{:?}", self.output.close_broker);
     }
 
-    /// Returns the methods for the application since the last call.
+    /// Returns the methods sent to the application since the last call.
     pub(crate) fn sent_to_application(&mut self) -> Vec<String> {
         let bytes = take(&mut self.output.application);
         frames(&bytes, |payload| {
@@ -226,7 +227,7 @@ impl Script {
         })
     }
 
-    /// Returns the methods for the broker since the last call.
+    /// Returns the methods sent to the broker since the last call.
     pub(crate) fn sent_to_broker(&mut self) -> Vec<String> {
         let bytes = take(&mut self.output.broker);
         frames(&bytes, |payload| {
@@ -304,7 +305,7 @@ pub(crate) fn encode_content(
     encode_body_frames(channel, body, FRAME_MAX, out);
 }
 
-/// Describes the method frames. Content frames belong to the method before them.
+/// Describes each method and heartbeat frame, skipping content frames.
 fn frames(mut bytes: &[u8], describe: impl Fn(&[u8]) -> String) -> Vec<String> {
     let mut methods = Vec::new();
     while let Some((frame, len)) = decode_frame(bytes, FRAME_MAX).expect("a frame") {

@@ -1,4 +1,4 @@
-//! A broker in memory with durable queues, publisher numbers and exclusive queues.
+//! A minimal in-memory broker with durable queues, exclusive queues and publish deduplication.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,7 +14,7 @@ const FRAME_MAX: u32 = 131_072;
 #[derive(Debug, Default)]
 pub(crate) struct Broker {
     queues: BTreeMap<String, Queue>,
-    /// Last number of each publisher.
+    /// Last publish number seen from each publisher.
     publishers: BTreeMap<String, u64>,
     session: Session,
 }
@@ -52,7 +52,7 @@ struct Channel {
 }
 
 impl Broker {
-    /// Ends the connection. Unacknowledged messages return to their queues.
+    /// Drops the connection and requeues unacknowledged messages.
     pub(crate) fn disconnect(&mut self) {
         for channel in std::mem::take(&mut self.session).channels.into_values() {
             for (queue, mut message) in channel.unacked.into_values().rev() {
@@ -63,7 +63,7 @@ impl Broker {
         self.queues.retain(|_, queue| !queue.is_exclusive);
     }
 
-    /// Handles bytes of the sidecar.
+    /// Handles bytes from the sidecar.
     pub(crate) fn read(&mut self, bytes: &[u8]) {
         self.session.input.extend_from_slice(bytes);
         let input = std::mem::take(&mut self.session.input);
@@ -100,7 +100,7 @@ impl Broker {
             if let Frame::Method { channel, payload } = frame {
                 let method = ToServer::decode(payload).expect("a valid method");
                 if matches!(method, ToServer::BasicPublish(_)) {
-                    // Its content is incomplete.
+                    // The publish's content hasn't fully arrived yet.
                     break;
                 }
                 self.method(channel, &method);

@@ -1,4 +1,5 @@
-//! An application keeps its connection while the broker is lost again and again, at any byte.
+//! Property test: an application stays connected while the broker connection is repeatedly cut at
+//! arbitrary bytes.
 
 mod broker;
 
@@ -28,7 +29,7 @@ struct Application {
     /// Received messages.
     received: BTreeSet<u64>,
     last_tag: u64,
-    /// Flag of the last delivery.
+    /// The `redelivered` flag of the last delivery.
     is_redelivered: bool,
     is_closed: bool,
 }
@@ -40,20 +41,20 @@ struct World {
     application: Application,
     broker: Broker,
     is_connected: bool,
-    /// Bytes of the broker that the sidecar has not consumed.
+    /// Bytes from the broker that the sidecar hasn't consumed yet.
     received: Vec<u8>,
     now: u64,
 }
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// The application publishes this number of messages.
+    /// The application publishes this many messages.
     Publish(u8),
-    /// This number of bytes passes from the sidecar to the broker.
+    /// This many bytes travel from the sidecar to the broker.
     ToBroker(u16),
-    /// This number of bytes passes from the broker to the sidecar.
+    /// This many bytes travel from the broker to the sidecar.
     FromBroker(u16),
-    /// The application reads all output and acknowledges this number of deliveries at most.
+    /// The application reads all output and acknowledges up to this many deliveries.
     Acknowledge(u8),
     Disconnect,
     Connect,
@@ -69,7 +70,7 @@ impl Application {
         method.encode(channel, &mut self.output);
     }
 
-    /// Opens and uses both channels without waiting for answers.
+    /// Opens and sets up both channels without waiting for replies.
     fn start(&mut self) {
         self.output.extend_from_slice(&PROTOCOL_HEADER);
         self.send(
@@ -266,7 +267,7 @@ impl World {
         }
     }
 
-    /// Passes bytes from the broker. The rest waits in `received`.
+    /// Passes up to `len` bytes from the broker to the sidecar. The rest stays in `received`.
     fn read_from_broker(&mut self, len: usize) {
         if !self.is_connected {
             return;
@@ -304,7 +305,7 @@ impl World {
         }
     }
 
-    /// Passes all bytes until all answers have arrived.
+    /// Exchanges data until all replies have arrived.
     fn settle(&mut self) {
         for _ in 0..20 {
             self.connect();

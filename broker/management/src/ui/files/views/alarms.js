@@ -7,22 +7,25 @@ import { marker, objectLink } from '../layout.js';
 import { connectionLink } from './clients.js';
 import { loadQueues } from './queues.js';
 
-/** Queues and clients in the explanation of an alarm. */
+/** Number of top queues and clients to list for an alarm. */
 const SHOWN = 3;
 
-/** Returns the `resource` and the `node` of each alarm that blocks publishers. This needs no tag `monitoring`. */
+/** Returns the `resource` and `node` of each alarm that is blocking publishers. Works without the `monitoring` tag. */
 export async function loadActiveAlarms(signal) {
   try {
     await get('health/checks/alarms', {}, signal);
     return [];
   } catch (error) {
-    // A proxy can answer with the same status.
+    // Check the body rather than the status, which a proxy could also return.
     if (error.body?.alarms) return error.body.alarms;
     throw error;
   }
 }
 
-/** Loads the levels and the causes of the `active` alarms. `nodes`: the leader first, or none without the tag `monitoring`. */
+/**
+ * Loads usage levels and likely causes for the `active` alarms. `nodes` lists the leader first, and is empty if the
+ * user lacks the `monitoring` tag.
+ */
 export function loadAlarms(active, nodes, signal) {
   if (!nodes.length) return [];
   return Promise.all(
@@ -56,7 +59,7 @@ function memoryAlarm({ mem_used: used, mem_limit: limit }) {
   };
 }
 
-/** `name`: the leader, or a follower that its commits need. */
+/** Describes a disk alarm on node `name`, which is either the leader or a follower needed for the quorum. */
 function diskAlarm(name, nodes) {
   const { disk_free: free, disk_free_limit: limit } = nodes.find((node) => node.name === name) ?? {};
   const level = limit

@@ -23,7 +23,7 @@ import { problemList } from './problems.js';
 
 const RESTORE = 'warren/backup/queue-restore';
 
-/** Key of the last report of a running or failed restore. The broker forgets its report at a restart. */
+/** Storage key for the last report of a running or failed restore, which the broker forgets when it restarts. */
 const INCOMPLETE_KEY = storageKey('restore');
 
 export const backup = {
@@ -101,7 +101,7 @@ function diagnose(state, problems) {
   };
 }
 
-/** Times keep the format that a restore accepts. */
+/** Lists the backup's status. Times are left unformatted so that they can be pasted into a restore. */
 function facts(state) {
   return pairs({
     Destination: state.destination,
@@ -144,7 +144,7 @@ function restoreSection(report, place) {
     page.items.length > 0 &&
       table(
         ['Queue', '#Confirmed', '#Corrupt'],
-        page.items.map(({ name, restored, damaged }) => [exactText(name), count(restored), count(damaged)]),
+        page.items.map(({ name, restored, corrupt }) => [exactText(name), count(restored), count(corrupt)]),
       ),
     page.items.length > 0 &&
       hint(
@@ -183,7 +183,7 @@ function diagnoseRestore({ state, reason, time, handled, total, queues, lost }) 
       remedy: (handled > 0 || queues.length > 0) && `It processed ${progress}.`,
     };
   }
-  if (lost.length || queues.some(({ damaged }) => damaged > 0)) {
+  if (lost.length || queues.some(({ corrupt }) => corrupt > 0)) {
     return {
       severity: 'critical',
       explanation: 'Some messages are corrupt and could not be restored.',
@@ -273,7 +273,7 @@ function continueRestore(report) {
     action: 'Continue the restore',
     isDangerous: true,
     async run() {
-      // After a restart, neither has an id.
+      // After a broker restart, both IDs are missing and so compare equal.
       requireUnchanged((await find(RESTORE)) ?? {}, report, ['id']);
       remember(await send('POST', RESTORE, { ...request, append: true, skip: handled, total }));
     },

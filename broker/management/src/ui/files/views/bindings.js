@@ -1,4 +1,4 @@
-// The bindings of a queue or an exchange. An `end` is such an object: its `kind`, `vhost` and `name`.
+// Lists and edits the bindings of a queue or an exchange. An `end` is either one, as { kind, vhost, name }.
 
 import { get, path, send } from '../api.js';
 import { argumentList, argumentsField, readArguments } from '../arguments.js';
@@ -30,7 +30,7 @@ export const END_OF_BINDING =
 /** Maximum number of bindings to draw as a diagram. */
 const DRAWN = 12;
 
-/** The vertical distance of two bindings in the diagram, in pixels. */
+/** Vertical spacing between bindings in the diagram, in pixels. */
 const STEP = 44;
 
 const MATCH = ['x-match', 'String', 'For a headers exchange: whether all or any of the other entries must match.'];
@@ -61,7 +61,7 @@ export function inboundSection(end, page, ownerOf, place) {
   );
 }
 
-/** The bindings that begin at an exchange. */
+/** The bindings whose source is this exchange. */
 export function outboundSection({ vhost, name }, page, ownerOf, place) {
   const add = (kind) => () =>
     bind(`Add a binding from ${name}`, objectField(`To ${kind}`, 'destination', { kind, vhost }), {
@@ -135,7 +135,7 @@ function pathOf(binding) {
   return path('bindings', binding.vhost, 'e', binding.source, kind, binding.destination, binding.properties_key);
 }
 
-/** `known`: the fields of the binding that `otherEnd` does not ask for. */
+/** Opens the dialog to add a binding. `known` holds the binding's fields that `otherEnd` doesn't ask for. */
 function bind(title, otherEnd, known) {
   ask({
     title,

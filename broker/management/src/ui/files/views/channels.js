@@ -1,4 +1,4 @@
-// Channels, those with the most unacknowledged messages first.
+// Channel list and details. The list is sorted by unacknowledged messages.
 
 import { get, path } from '../api.js';
 import { count, rate } from '../format.js';

@@ -1,4 +1,4 @@
-// Parts of the views of connections, channels and consumers.
+// Components shared by the connection, channel and consumer views.
 
 import { element } from '../elements.js';
 import { count, counted } from '../format.js';
@@ -24,7 +24,7 @@ export function stateText({ state }) {
   return STATES[state] ?? state;
 }
 
-/** The name that a client gave its connection, and its address. A client can send values of any type. */
+/** Shows a connection's client-provided name and its address. Clients can send values of any type. */
 export function clientName({ user_provided_name: own, client_properties: client, peer_host: host, peer_port: port }) {
   const name = [own, client?.product].find((text) => text && typeof text === 'string');
   const address = `${host}:${port}`;
@@ -35,7 +35,7 @@ export function connectionLink(connection) {
   return link(['connections', connection.name], clientName(connection));
 }
 
-/** The consumers of a queue or a channel. `other`: `Client` or `Queue`, the end that differs between them. */
+/** Lists the consumers of a queue or a channel. `other` picks the first column: `Client` or `Queue`. */
 export function consumerSection({ consumer_details: all = [] }, other, place) {
   if (!all.length) return null;
   const page = pageOf(all, place.query, (consumer) => consumer.consumer_tag);

@@ -1,4 +1,4 @@
-// Client connections, those with the most traffic first.
+// Connection list and details. The list is sorted by traffic.
 
 import { get, path, send } from '../api.js';
 import { argumentList } from '../arguments.js';
@@ -27,7 +27,7 @@ export const END_OF_CONNECTION = [
   'Unacknowledged messages are requeued, and may then be dropped by a TTL, length limit or delivery limit.',
 ];
 
-/** The fields that the filter examines. */
+/** The fields that the filter searches. */
 const NAMES = 'name,user_provided_name,client_properties.product,user';
 
 const COLUMNS = `${NAMES},vhost,state,channels,peer_host,peer_port,recv_oct_details.rate,send_oct_details.rate`;
@@ -118,7 +118,7 @@ function close(details) {
     vhost: details.vhost,
     consequence: 'Most clients reconnect automatically.',
     sideEffects: END_OF_CONNECTION,
-    // The reason travels in an HTTP header.
+    // The reason is sent in an HTTP header, so it must be ASCII.
     fields: textField('Reason for the client', 'reason', {
       value: 'Closed in the management UI',
       pattern: '[ -~]*',

@@ -1,11 +1,11 @@
-// The export and import of definitions. Files pass through the UI unchanged.
+// Definitions export and import. Files pass through the UI unchanged.
 
 import { get, path, request, send } from '../api.js';
 import { ask, requireConsent } from '../dialog.js';
 import { selectField, textField } from '../fields.js';
 import { actions, button, download, heading, hint, section } from '../layout.js';
 
-/** The lists of a file. */
+/** The top-level lists in a definitions file. */
 const GLOBAL_LISTS = ['vhosts', 'users', 'permissions', 'topic_permissions', 'global_parameters'];
 const VHOST_LISTS = ['parameters', 'policies', 'queues', 'exchanges', 'bindings'];
 const LISTS = [...GLOBAL_LISTS, ...VHOST_LISTS];
@@ -83,7 +83,7 @@ function importFile(place) {
   });
 }
 
-/** Like RabbitMQ, the API accepts any JSON object. */
+/** Parses a file and checks that it contains definitions, because the API, like RabbitMQ's, accepts any JSON object. */
 async function parseFile(file) {
   let content;
   try {
@@ -96,7 +96,10 @@ async function parseFile(file) {
   return content;
 }
 
-/** Like RabbitMQ, the API puts the objects of all virtual hosts into the chosen one. */
+/**
+ * Throws if the file doesn't fit the import scope. Like RabbitMQ, the API would put objects from every virtual host
+ * into the chosen one.
+ */
 function checkScope(content, vhost) {
   const foreign = LISTS.flatMap((list) => content[list]).find((entry) => entry?.vhost && entry.vhost !== vhost);
   if (vhost && foreign) {
@@ -112,13 +115,13 @@ function checkScope(content, vhost) {
   }
 }
 
-/** Returns a sentence for each way in which the `target` differs from the virtual host of an export. */
+/** Returns a warning for each difference between `target` and the virtual host that the file was exported from. */
 function describeDifferences({ original_vhost_name: original, metadata }, target) {
   const sentences = [];
   if (original && original !== target.name)
     sentences.push(`The file was exported from ${original}, not ${target.name}.`);
   const type = metadata?.default_queue_type;
-  // RabbitMQ exports the word undefined for a virtual host without a default.
+  // RabbitMQ exports the string "undefined" for a virtual host without a default queue type.
   if (type && type !== 'undefined' && type !== target.default_queue_type) {
     sentences.push(
       `The file’s default queue type is ${type}, but ${target.name} will keep ${target.default_queue_type}. Declaring a queue without a type may then fail, so change the virtual host’s default first.`,
@@ -127,7 +130,7 @@ function describeDifferences({ original_vhost_name: original, metadata }, target
   return sentences;
 }
 
-/** Limits have several places in a file, and are objects or lists of pairs. */
+/** Searches the serialized file, because limits can appear in several places, as objects or as lists of pairs. */
 function hasConnectionLimitZero(content) {
   return /"max-connections"[:,]0\b/.test(JSON.stringify(content));
 }

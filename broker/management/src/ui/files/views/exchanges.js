@@ -37,7 +37,7 @@ const ARGUMENTS = [
   ['hash-header', 'String', 'For x-consistent-hash: the header to hash instead of the routing key.'],
 ];
 
-/** The types that the broker offers. They never change. */
+/** The broker's exchange types, cached because they never change. */
 let types;
 
 export const exchanges = {

@@ -16,7 +16,7 @@ const VHOST_LIMITS = [
   ['max-published-bytes-per-second', 'Publishers are throttled.'],
 ];
 
-/** `subject`: a `user` or a `vhost`, and its `owner`. `values`: the limits that are set, by name. */
+/** `subject` has either a `user` or a `vhost`, plus its `owner`. `values` maps limit names to their current values. */
 export function limitSection(subject, values, place) {
   const limits = subject.user ? USER_LIMITS : VHOST_LIMITS;
   return section(

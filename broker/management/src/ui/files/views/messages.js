@@ -1,4 +1,4 @@
-// The messages of a queue with their exact properties, headers and payloads.
+// Message browser: shows a queue's messages with their exact properties, headers and payloads.
 
 import { get } from '../api.js';
 import { attempt } from '../dialog.js';
@@ -7,13 +7,13 @@ import { bytes, count, counted, time } from '../format.js';
 import { indent, stringify } from '../json.js';
 import { actions, button, download, exactText, hint, pairs, section, valueText } from '../layout.js';
 
-/** Messages that one click reads. */
+/** Number of messages to fetch per click. */
 const PEEKED = 20;
 
-/** Characters of a payload in a closed row. */
+/** Length of the payload preview in a collapsed row, in characters. */
 const PREVIEW = 160;
 
-/** Bytes of each payload that the UI requests. */
+/** Maximum number of bytes to fetch from each payload. */
 const TRUNCATED = 20000;
 
 const DEATH_REASONS = new Map([
@@ -23,10 +23,10 @@ const DEATH_REASONS = new Map([
   ['delivery_limit', 'it exceeded the delivery limit'],
 ]);
 
-/** The last read: the `target` of its queue, `skip`, its time `at`, the `messages`, and those that are `opened`. */
+/** The last fetch: the queue's `target`, `skip`, the time `at`, the `messages`, and which of them are `opened`. */
 let peeked = null;
 
-// After a purge or a move, the queue may no longer have these messages.
+// After a purge or a move, the fetched messages may no longer be in the queue.
 document.addEventListener('changed', () => {
   peeked = null;
 });
@@ -76,7 +76,7 @@ export function messageSection(queue, { refresh }) {
   );
 }
 
-/** A row that opens to show the whole message. Only opened ones get their content, which can have thousands of elements. */
+/** An expandable message row. The content is rendered lazily, because it can have thousands of elements. */
 function openable(message, { target, opened }) {
   const payload = decode(message);
   const ontoggle = ({ currentTarget: details }) => {
@@ -104,7 +104,7 @@ function preview(text) {
   return valueText(text.length > PREVIEW ? `${text.slice(0, PREVIEW)}…` : text);
 }
 
-/** Returns the received `octets` of a payload, and its `text` or null. */
+/** Returns a payload's raw `octets`, and its `text` (null if it isn't UTF-8). */
 function decode({ payload, payload_encoding: encoding, payload_bytes: size }) {
   const octets =
     encoding === 'string'
@@ -112,7 +112,7 @@ function decode({ payload, payload_encoding: encoding, payload_bytes: size }) {
       : Uint8Array.from(atob(payload), (character) => character.charCodeAt(0));
   const isCut = octets.length < size;
   try {
-    // The cut can be inside a character.
+    // Truncation may have split a character, which `stream` tolerates.
     return {
       octets,
       isCut,
@@ -186,7 +186,7 @@ function headerList(fields) {
   );
 }
 
-/** AMQP's timestamps are seconds, but some publishers send milliseconds. Those get no date. */
+/** Appends the date to an AMQP timestamp in seconds. Some publishers send milliseconds, which are shown as is. */
 function withDate(seconds) {
   return Number(seconds) < 1e11 ? `${seconds} (${time(Number(seconds) * 1000)})` : String(seconds);
 }
@@ -206,7 +206,10 @@ async function save(message, target) {
   download(`message-${message.place + 1}`, decode(whole).octets);
 }
 
-/** The API addresses a message by its place, which another message can have by now. A restart can also reuse the id. */
+/**
+ * Identifies a message by its content. The API addresses messages by position, which may have shifted, and IDs can be
+ * reused after a restart.
+ */
 function fingerprint(message) {
   const start = decode(message).octets.slice(0, TRUNCATED);
   return stringify([message.id, message.routing_key, message.properties, message.payload_bytes, hexadecimal(start)]);

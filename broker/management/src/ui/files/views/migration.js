@@ -1,4 +1,4 @@
-// The migration of virtual hosts from another broker: its plan, its steps and its progress.
+// Plans, controls and monitors the migration of virtual hosts from another broker.
 
 import { get, send } from '../api.js';
 import { ask } from '../dialog.js';
@@ -43,7 +43,7 @@ const PHASES = {
   aborted: { step: 'abort', next: ['Finish'] },
 };
 
-/** The last `plan` with its `source`. That includes a password, so it is dropped when the user leaves this view. */
+/** The last `plan` and its `source`. The source includes a password, so this is cleared on leaving the view. */
 let planned = null;
 addEventListener('hashchange', () => {
   planned = null;
@@ -66,7 +66,7 @@ export const migration = {
   ],
 };
 
-/** Returns a notice about the virtual hosts that a migration has copied from a source that still serves them, or null. */
+/** Returns a notice if a migration has copied virtual hosts that the source broker is still serving, or null. */
 export async function loadCopyNotice(signal) {
   const status = await get(TARGET, { columns: 'phase,vhosts' }, signal);
   if (!['prepared', 'aborted'].includes(status?.phase) || !status.vhosts.length) return null;
@@ -80,7 +80,7 @@ function stepButtons(status) {
   const planButton = button('Plan a migration', plan, { class: 'primary' });
   if (!status || status.phase === 'finished') return planButton;
   const { step, next } = PHASES[status.phase];
-  // Repeating a step changes the maximum pause, and retries the queues that have failed.
+  // Repeating a step lets the user change the maximum pause and retry failed queues.
   const current = { cutover: 'Cutover', abort: 'Abort' }[step];
   return actions(
     current && !status.complete && button(`Repeat the ${step}`, () => requestStep(current, status)),
@@ -102,7 +102,7 @@ function progress({ source, vhosts, phase, serving, problem, complete, losses, w
     diagnosis({ severity, explanation: `${outcome} ${SERVING[serving]}`, remedy: problem }),
     pairs({ Source: source, 'Virtual hosts': vhosts.join(', '), Phase: phase }),
     problemList(losses, 'loss report'),
-    // The warnings about the running step follow those of the plan, so none is folded.
+    // Don't collapse the list, because warnings about the current step come last, after the plan's.
     problemList(warnings, 'warning', 'warning', warnings.length),
     page.items.length > 0 &&
       table(
@@ -117,7 +117,7 @@ function progress({ source, vhosts, phase, serving, problem, complete, losses, w
   ];
 }
 
-/** The address of the source, and the login for it. `known`: the values at the start, except the password. */
+/** Fields for the source broker's URL and credentials. `known` prefills everything except the password. */
 function loginFields(known = {}) {
   return [
     textField('Source management URL', 'management_uri', {
@@ -141,7 +141,7 @@ function amqpFields(known = {}) {
 }
 
 function readSource({ management_uri: address, ...values }, vhosts) {
-  // An address from the browser's bar ends with a view, such as #/queues.
+  // A URL copied from the address bar may end in a fragment such as #/queues.
   return { ...filled(values), management_uri: address.split('#')[0], vhosts };
 }
 

@@ -50,7 +50,7 @@ export const nodes = {
   ],
 };
 
-/** Both lists have the followers in the same order. Their names can be equal, if they share a host. */
+/** Joins nodes with cluster members by position, because followers that share a host can have the same name. */
 function withRoles([leader, ...others], members, release) {
   const followers = members
     .filter(({ role }) => role !== 'leader')
@@ -79,7 +79,7 @@ function nodeRow(node, alarms) {
 function state(node, alarms) {
   if (!node.answers) return marked('critical', 'Unresponsive');
   if (node.mem_alarm) return marked('critical', 'Memory alarm');
-  // The leader also has the alarm that a follower causes.
+  // A follower's disk alarm is also raised on the leader, so find the node that caused it.
   const cause = alarms.find(({ resource }) => resource === 'disk')?.node;
   if (cause === node.name) return marked('critical', 'Disk alarm');
   if (cause && node.role === 'leader') return marked('critical', 'Blocking publishers');

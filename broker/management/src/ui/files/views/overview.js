@@ -1,4 +1,4 @@
-// The overview: what needs attention, and the rates of the node.
+// The overview page: anything that needs attention, and the node's message rates.
 
 import { get } from '../api.js';
 import { historyCharts } from '../chart.js';
@@ -10,13 +10,13 @@ import { loadNodeProblems, problemList, vhostProblems } from './problems.js';
 import { addQueueButton, loadQueues, queueTable } from './queues.js';
 import { loadScaling, scaling } from './scaling.js';
 
-/** Queues on this view. */
+/** Number of queues to list. */
 const SHOWN = 6;
 
-/** Samples in the charts: an hour. */
+/** Number of samples in the charts, covering one hour. */
 const SAMPLES = 720;
 
-/** Samples by name, oldest first. Each refresh adds the new ones. */
+/** Chart samples by series name, oldest first. Each refresh appends the new ones. */
 let history = { at: [] };
 
 export const overview = {

@@ -1,4 +1,4 @@
-// The permissions of a user, or in a virtual host. A `subject` has either a `user` or a `vhost`.
+// Lists and edits permissions for a user or a virtual host. A `subject` has either a `user` or a `vhost`.
 
 import { find, get, path, requireUnchanged, send } from '../api.js';
 import { loadOwners } from '../declared.js';
@@ -41,7 +41,7 @@ export async function loadPermissions(subject, signal) {
     get(`${target}/topic-permissions`, {}, signal),
     loadOwners('user', undefined, signal),
   ]);
-  // The declaration of a user contains its permissions.
+  // The operator declares permissions as part of the user, so they share the user's owner.
   const withOwner = (entry) => ({ ...entry, owner: ownerOf({ name: entry.user }) });
   return { subject: withOwner(subject), plain: plain.map(withOwner), topic: topic.map(withOwner) };
 }
@@ -76,7 +76,7 @@ function describe(kind, { user, exchange }) {
   return [kind.title.toLowerCase(), user && `for ${user}`, exchange && `on ${exchange}`].filter(Boolean).join(' ');
 }
 
-/** `known`: an entry or a subject. The dialog asks for its missing fields. */
+/** Opens the dialog to set permissions. `known` is an existing entry or a subject, and the dialog asks for the rest. */
 function set(kind, known, place) {
   ask({
     title: `Set ${describe(kind, known)}`,

@@ -48,7 +48,7 @@ const OPERATOR_POLICY = {
   keys: QUEUE_KEYS.filter(([, type]) => type === 'Number'),
 };
 
-/** Matching queues or exchanges whose current policy the dialog examines: the largest page of the API. */
+/** How many matching queues or exchanges to check for an existing policy. This is the API's maximum page size. */
 const CHECKED_OBJECTS = 500;
 
 const DEAD_LETTERS = 'If a queue loses its dead-letter exchange, pending dead letters are dropped.';

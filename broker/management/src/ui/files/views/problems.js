@@ -1,4 +1,4 @@
-// Problems of nodes and virtual hosts, as `warren doctor` reports them.
+// Health issues of nodes and virtual hosts, as reported by `warren doctor`.
 
 import { get } from '../api.js';
 import { element } from '../elements.js';
@@ -8,7 +8,7 @@ import { marker } from '../layout.js';
 /** Number of issues to show before collapsing the rest. */
 const SHOWN = 10;
 
-/** Returns a sentence for each problem of the nodes. Needs the tag `monitoring`. */
+/** Returns a message for each health issue in the cluster. Requires the `monitoring` tag. */
 export async function loadNodeProblems(signal) {
   const [problems, members, { demoted }] = await Promise.all([
     get('warren/problems', {}, signal),

@@ -1,4 +1,4 @@
-// The dialog that publishes a message.
+// The dialog for publishing a message.
 
 import { path, send } from '../api.js';
 import { argumentsField, readArguments } from '../arguments.js';

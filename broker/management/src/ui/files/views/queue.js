@@ -1,4 +1,4 @@
-// One queue: its diagnosis, its consumers, its messages, and what can be done with it.
+// The queue details page: diagnosis, consumers, messages and actions.
 
 import { get, path } from '../api.js';
 import { argumentList } from '../arguments.js';
@@ -81,7 +81,7 @@ function statistics(details) {
   ]);
 }
 
-/** Arguments and policies are separate lists, because the key decides which of two values applies. */
+/** Lists arguments and policy values separately, because which one takes precedence depends on the key. */
 function settings(details) {
   return section(
     'Settings',

@@ -1,4 +1,4 @@
-// Actions on a queue. Each dialog says what will happen.
+// Queue actions and their confirmation dialogs.
 
 import { find, get, path, send } from '../api.js';
 import { ask, explain, PartialFailure, requireConsent } from '../dialog.js';
@@ -8,10 +8,10 @@ import { actions, button, dangerButton, open } from '../layout.js';
 import { END_OF_BINDING } from './bindings.js';
 import { publish } from './publish.js';
 
-/** Messages in one request that moves or removes them. */
+/** Number of messages to move or remove per request. */
 const BATCH = 200;
 
-/** Buttons for the actions that the queue and the user's tags allow. `queue.target`: its path in the API. */
+/** Buttons for the actions that the queue and the user's tags allow. `queue.target` is the queue's API path. */
 export function queueActions(queue, { user }) {
   const opens =
     (dialog, ...more) =>
@@ -19,7 +19,7 @@ export function queueActions(queue, { user }) {
       ask({ vhost: queue.vhost, ...dialog(queue, ...more) });
   const purgeButton = dangerButton('Purge', opens(purge));
   const publishButton = button('Publish', () => publish({ vhost: queue.vhost, queue: queue.name }));
-  // The queue of a delayed exchange allows no other change.
+  // A delayed exchange's internal queue can only be purged.
   if (queue.delayed_exchange) return actions(purgeButton);
   if (queue.exclusive) return actions(publishButton);
   return actions(
@@ -38,8 +38,8 @@ export function queueActions(queue, { user }) {
 }
 
 /**
- * Handles messages in several requests, and returns a sentence with their number. `request` handles at most as many as
- * its argument, and resolves to their number. `progress`: see `ask`.
+ * Processes up to `total` messages in batches and returns a summary. `request(count)` processes at most `count`
+ * messages and resolves to the actual number. For `progress`, see `ask`.
  */
 async function inBatches(total, verb, progress, request) {
   let done = 0;
@@ -101,7 +101,7 @@ function move({ vhost, name, target, messages_ready: ready }) {
   };
 }
 
-/** Returns the reasons why a queue can drop messages that nobody has consumed. */
+/** Returns the ways in which a queue can lose unconsumed messages. */
 function risksOfLoss(queue) {
   const has = (key) => `x-${key}` in queue.arguments || key in queue.effective_policy_definition;
   return [
@@ -167,7 +167,10 @@ function resume({ name, target, owner, messages_ready: ready, consumers }) {
   };
 }
 
-/** Asks again if a dialog has shown no messages, and the queue or virtual host has some by now. `field`: the number in the API. */
+/**
+ * Asks for confirmation again if the dialog showed an empty queue or virtual host but messages have arrived since.
+ * `field` is the API field with the message count.
+ */
 export async function confirmLateMessages(form, target, field, shown) {
   if (shown > 0) return;
   const current = await get(target, { columns: field });

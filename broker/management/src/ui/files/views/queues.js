@@ -1,4 +1,4 @@
-// The list of queues, those that need attention first.
+// The queue list, with queues that need attention first.
 
 import { create, get, path } from '../api.js';
 import { argumentsField, QUEUE_KEYS, readArguments } from '../arguments.js';
@@ -36,7 +36,7 @@ const COLUMNS = [
   'message_stats.ack_details.rate',
 ].join();
 
-/** The numbers in a row: label, name for `sort`, and text. */
+/** The numeric columns, as [label, sort key, formatter]. */
 const NUMBERS = [
   ['Ready', 'messages_ready', (queue) => count(queue.messages_ready)],
   ['Unacknowledged', 'messages_unacknowledged', (queue) => count(queue.messages_unacknowledged)],
@@ -83,7 +83,7 @@ function typeFilter({ query, go }) {
   );
 }
 
-/** A table of queues. With a `place`, a click on a column sorts it. */
+/** A table of queues. If `place` is given, clicking a column header sorts by it. */
 export function queueTable(items, place = undefined) {
   return element(
     'table',

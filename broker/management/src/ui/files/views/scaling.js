@@ -5,13 +5,13 @@ import { element } from '../elements.js';
 import { count } from '../format.js';
 import { objectLink, section, table } from '../layout.js';
 
-/** Loads the consumers of one virtual host, or of all. */
+/** Loads the autoscaled consumers in one virtual host, or in all. */
 export async function loadScaling(vhost, signal) {
   const consumers = await get('warren/scaling', {}, signal);
   return consumers.filter((consumer) => !vhost || consumer.vhost === vhost);
 }
 
-/** The numbers of pods, and the figures behind them. Nothing without such consumers. */
+/** A table of pod counts and the figures behind them. Returns null if there are no autoscaled consumers. */
 export function scaling(consumers) {
   if (!consumers.length) return null;
   return section(

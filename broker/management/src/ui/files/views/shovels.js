@@ -1,4 +1,4 @@
-// Shovels with their states.
+// Lists and manages shovels.
 
 import { create, get, path, send } from '../api.js';
 import { argumentsField, readArguments } from '../arguments.js';
@@ -93,7 +93,7 @@ function isConfirmed(definition) {
   return (definition['ack-mode'] ?? 'on-confirm') === 'on-confirm';
 }
 
-/** A queue or an exchange with the addresses of its broker. `side`: `src` or `dest`. */
+/** Describes one end of a shovel: its queue or exchange, and its broker URIs. `side` is `src` or `dest`. */
 function end(definition, side) {
   const kind = ['queue', 'exchange'].find((known) => `${side}-${known}` in definition);
   return [
@@ -141,7 +141,7 @@ function add(place) {
     action: 'Add',
     async run({ vhost, name, ...ends }, form) {
       const value = readArguments(form);
-      // Its other values are words, so its field has the type String.
+      // The field is a String because it also accepts keywords, so convert numeric values here.
       if (/^\d{1,15}$/.test(value['src-delete-after'])) value['src-delete-after'] = Number(value['src-delete-after']);
       for (const side of ['src', 'dest']) {
         value[`${side}-uri`] = ends[`${side}-uri`] || `amqp:///${path(vhost)}`;
@@ -156,7 +156,7 @@ function add(place) {
   });
 }
 
-/** Returns whether both ends are the same queue, or the same exchange without another routing key. */
+/** Returns whether both ends are the same queue, or the same exchange with the routing key unchanged. */
 function isCircle(definition) {
   const isSame = (part) => definition[`src-${part}`] === definition[`dest-${part}`];
   const changesKey = 'dest-exchange-key' in definition && !isSame('exchange-key');

@@ -139,7 +139,7 @@ function changePassword({ name, owner, isSelf }) {
     fields: passwordFields(),
     action: 'Save',
     async run(values) {
-      // The API replaces the whole user, whose tags may have changed since the dialog opened.
+      // The API replaces the whole user, so refetch the tags in case they changed while the dialog was open.
       const { tags } = await get(path('users', name));
       await send('PUT', path('users', name), { ...readPassword(values), tags });
       return 'Password changed.';
@@ -155,10 +155,10 @@ function changeTags({ name, tags, owner, isSelf }) {
     fields: tagFields(tags),
     action: 'Save',
     async run(values) {
-      // Without the hash, the API would remove the password.
+      // Resend the password hash, or the API would remove the password.
       const current = await getUnchanged(path('users', name), { tags }, ['tags']);
       const password = { password_hash: current.password_hash, hashing_algorithm: current.hashing_algorithm };
-      // With an unchanged hash, any number of seconds lets a rotation of the password continue.
+      // As long as the hash is unchanged, any `previous_password_seconds` keeps an ongoing password rotation alive.
       await send('PUT', path('users', name), { ...password, previous_password_seconds: 1, tags: readTags(values) });
       return 'Tags changed.';
     },

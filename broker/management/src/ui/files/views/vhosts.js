@@ -57,7 +57,7 @@ export const vhost = {
   title: 'Virtual host',
   async load({ names: [name], user }, signal) {
     const [all, limits, ownerOf, permissions] = await Promise.all([
-      // The path of one virtual host is only for administrators.
+      // Fetch the whole list, because only administrators may get a single virtual host.
       get('vhosts', {}, signal),
       get(path('vhost-limits', name), {}, signal),
       loadOwners('vhost', name, signal),
