@@ -214,9 +214,12 @@ impl Queue {
         let sequence = self.store.next_sequence();
         let body_len = arrival.publish.body_len;
         let position = self.push(arrival, attributes);
-        let deferred = Transition::Deferred { redelivered: false };
-        self.store
-            .transition(position, State::Ready, deferred, context.settlements);
+        self.store.transition(
+            position,
+            State::Ready,
+            Transition::Refused,
+            context.settlements,
+        );
         if let Some(features) = &mut self.features {
             features.refused.add(body_len);
         }
@@ -234,7 +237,7 @@ impl Queue {
             // The rejection is in the log already, so drop the settlement.
             let removed = self.store.transition(
                 position,
-                State::Deferred,
+                State::Refused,
                 Transition::Removed,
                 &mut SettlementLog::default(),
             );

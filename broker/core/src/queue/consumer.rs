@@ -256,6 +256,13 @@ impl Consumer {
         assigned.positions.push_back(position);
     }
 
+    /// Returns the number of assigned messages.
+    pub(super) fn assigned(&self) -> u32 {
+        self.assigned
+            .as_ref()
+            .map_or(0, |it| it.positions.len() as u32)
+    }
+
     pub(super) fn assigned_mut(&mut self) -> Option<&mut AssignedMessages> {
         self.assigned.as_deref_mut()
     }

@@ -804,6 +804,31 @@ impl Consumers {
             .take_while(move |(key, _)| key.connection == connection)
     }
 
+    /// Asserts that the holders account for exactly the messages that the store has for them: `held`
+    /// by holder token, and `assigned` in total.
+    pub(super) fn assert_holds(&self, held: &BTreeMap<HolderToken, u32>, assigned: u64) {
+        let mut sent: BTreeMap<u32, u32> = BTreeMap::new();
+        for (token, count) in held {
+            *sent.entry(number_of(*token)).or_default() += count;
+        }
+        let (mut consumers, mut total_held, mut total_assigned) = (0, 0, 0);
+        for (key, number) in &self.numbers {
+            let entry = self.entry(*number);
+            assert_eq!(entry.key, *key);
+            let assigned = entry.consumer.as_ref().map_or(0, Consumer::assigned);
+            let sent = sent.remove(number).unwrap_or(0);
+            assert_eq!(entry.held, sent + assigned, "messages of {key:?}");
+            consumers += usize::from(entry.consumer.is_some());
+            total_held += u64::from(entry.held);
+            total_assigned += u64::from(assigned);
+        }
+        assert!(sent.is_empty(), "messages without a holder: {sent:?}");
+        assert_eq!(self.entries.values().count(), self.numbers.len());
+        assert_eq!((self.consumers, self.held), (consumers, total_held));
+        assert_eq!((self.assigned, total_assigned), (assigned, assigned));
+        assert_eq!(self.unassigned, [], "each dispatch requeues these");
+    }
+
     /// Returns the channel that holds a message.
     #[cfg(test)]
     pub(super) fn channel_of(&self, token: HolderToken) -> Option<ChannelKey> {

@@ -160,7 +160,7 @@ impl Queue {
         };
         features.returning_bytes = 0;
         for (_, position) in core::mem::take(&mut features.returning).iter() {
-            self.remove(position, State::Deferred, context);
+            self.remove(position, State::RetryDelay, context);
         }
     }
 
@@ -191,11 +191,11 @@ impl Queue {
             self.remove(position, State::Held, context);
         }
         for position in waiting {
-            self.remove(position, State::Deferred, context);
+            self.remove(position, State::DeadLetter, context);
         }
     }
 
-    /// Deletes the message at `position` if its state is `from`, and frees its ordering key.
+    /// Deletes the message at `position`, whose state is `from`, and frees its ordering key.
     pub(super) fn remove(&mut self, position: u64, from: State, context: &mut QueueContext<'_>) {
         self.store
             .transition(position, from, Transition::Removed, context.settlements);

@@ -83,25 +83,22 @@ impl Queue {
         if let Some(order) = self.key_order() {
             order.start_dead_letter(position);
         }
-        // A deferred message was counted before it began to wait.
-        if from != State::Deferred {
+        // A waiting dead letter has been counted already.
+        if from != State::DeadLetter {
             self.count_dead_letters(reason, 1, context);
         }
         if !self.dead_letters_messages() {
             // Quorum queues have a delivery limit by default, so their users may not expect this drop.
-            if from == State::Deferred || reason == DeadLetterReason::DeliveryLimit {
+            if from == State::DeadLetter || reason == DeadLetterReason::DeliveryLimit {
                 *context.out.dropped_dead_letters.entry(self.id).or_default() += 1;
             }
             self.remove(position, from, context);
         } else if self.can_leave(context.budget) {
             self.send_to_router(position, from, reason, context);
         } else if let Some(features) = &mut self.features
-            && let Some(FoundMessage { bytes, .. }) = self.store.transition(
-                position,
-                from,
-                Transition::Deferred { redelivered: false },
-                context.settlements,
-            )
+            && let Some(FoundMessage { bytes, .. }) =
+                self.store
+                    .transition(position, from, Transition::DeadLetter, context.settlements)
         {
             features.dead.push_waiting(PendingDeadLetter {
                 position,
@@ -207,11 +204,10 @@ impl Queue {
 
     /// Takes a large message back from the router until other dead letters have freed their memory.
     fn wait_for_memory(&mut self, dead_letter: PendingDeadLetter, context: &mut QueueContext<'_>) {
-        let deferred = Transition::Deferred { redelivered: false };
         self.store.transition(
             dead_letter.position,
             State::Held,
-            deferred,
+            Transition::DeadLetter,
             context.settlements,
         );
         if let Some(features) = &mut self.features {
@@ -240,10 +236,14 @@ impl Queue {
             return;
         };
         let position = dead_letter.position;
-        let deferred = Transition::Deferred { redelivered: false };
         if self
             .store
-            .transition(position, State::Held, deferred, context.settlements)
+            .transition(
+                position,
+                State::Held,
+                Transition::DeadLetter,
+                context.settlements,
+            )
             .is_some()
         {
             features.dead.push_retry(
@@ -276,7 +276,7 @@ impl Queue {
         {
             self.dead_letter(
                 dead_letter.position,
-                State::Deferred,
+                State::DeadLetter,
                 dead_letter.reason,
                 context,
             );

@@ -144,7 +144,7 @@ impl FeatureState {
         self.expired = true;
     }
 
-    /// Records that a deferred message waits for the `end` of its retry delay.
+    /// Records that a message waits for the `end` of its retry delay.
     pub(super) fn start_retry_delay(&mut self, end: u64, message: &FoundMessage) {
         self.returning.insert(end, message.position);
         self.returning_bytes += u64::from(message.bytes);

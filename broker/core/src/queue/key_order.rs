@@ -120,6 +120,11 @@ impl KeyOrder {
         false
     }
 
+    /// Returns the number of messages in the state [`State::BehindKey`].
+    pub(super) fn waiting(&self) -> u64 {
+        self.behind + self.due.len() as u64
+    }
+
     /// Records that a message has become a dead letter. It keeps its key until [`Self::finish`].
     pub(super) fn start_dead_letter(&mut self, position: u64) {
         self.due.remove(&position);

@@ -23,7 +23,7 @@ const RETRY_DELAY_BYTES: u64 = 16;
 const STREAM_INDEX_COPIES: u64 = 2;
 
 /// The memory of one queue, or of all queues of a shard.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct MemoryUse {
     /// See [`Shard::pageable_bytes`].
     pub(super) pageable_bytes: u64,

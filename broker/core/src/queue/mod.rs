@@ -88,6 +88,8 @@ mod number_table;
 mod packed_pairs;
 mod packed_ranges;
 
+// Checks for tests.
+mod invariants;
 #[cfg(test)]
 mod tests;
 
@@ -505,6 +507,10 @@ impl Queue {
         context: &mut QueueContext<'_>,
     ) -> Option<Delivery> {
         self.record_use(context.now_ms);
+        // The times in a delayed queue are due times, which the code below would mistake for expiry times.
+        if self.settings.kind == QueueKind::Delayed {
+            return None;
+        }
         if self.features.is_some() {
             // A request that has waited for memory is repeated before the deadline of the queue.
             self.assign_if_due(context);
@@ -520,7 +526,7 @@ impl Queue {
             None
         };
         let mut got = None;
-        if self.settings.kind != QueueKind::Delayed && !self.is_stopped() && !is_drained {
+        if !self.is_stopped() && !is_drained {
             let mut scanned = 0;
             while got.is_none()
                 && self.store.ready() > 0
@@ -618,7 +624,7 @@ impl Queue {
             let from = State::Ready;
             let to = Transition::Removed;
             self.store
-                .transition(position, from, to, context.settlements)
+                .try_transition(position, from, to, context.settlements)
         });
         if removed.is_some() {
             context.out.damaged.push(self.id);

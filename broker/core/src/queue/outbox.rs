@@ -249,6 +249,7 @@ impl Outbox {
 
     /// Removes the oldest entry in flight and returns its timestamp and steps.
     pub(super) fn committed(&mut self) -> (u64, Vec<CommittedStep>) {
+        debug_assert!(!self.in_flight.is_empty(), "a commit without an entry");
         let (now_ms, due) = self.in_flight.pop_front().unwrap_or_default();
         self.unapplied -= due.len();
         for step in &due {

@@ -9,8 +9,8 @@ use super::PositionRange;
 use super::paging::Pager;
 use super::settlement_log::SettlementLog;
 use super::store::{
-    AckMode, Amount, Body, Extra, FoundMessage, Held, LoggedMessage, Recipient, SharedStore, State,
-    StopReason, Store, Transition,
+    AckMode, Amount, Body, Census, Extra, FoundMessage, Held, LoggedMessage, Recipient,
+    SharedStore, State, StopReason, Store, Transition,
 };
 use crate::command::SequenceRange;
 use crate::limits::PRIORITY_BYTES;
@@ -307,8 +307,24 @@ impl PriorityStore {
         self.heads().last().map(|(position, _)| position)
     }
 
-    /// Changes the state of the message at `position` if its state is `from`. Returns the message.
+    /// Changes the state of the message at `position`, which must be `from`, and returns the message.
+    ///
+    /// In any other state, a debug build panics. A release build changes nothing and returns `None`.
+    #[track_caller]
     pub(super) fn transition(
+        &mut self,
+        position: u64,
+        from: State,
+        to: Transition,
+        settlements: &mut SettlementLog,
+    ) -> Option<FoundMessage> {
+        let found = self.try_transition(position, from, to, settlements);
+        debug_assert!(found.is_some(), "message {position} is not {from:?}");
+        found
+    }
+
+    /// Like [`Self::transition`], for a message that may be in another state.
+    pub(super) fn try_transition(
         &mut self,
         position: u64,
         from: State,
@@ -441,6 +457,13 @@ impl PriorityStore {
             .collect();
         levels.sort_unstable_by_key(|(priority, _)| *priority);
         levels
+    }
+
+    /// Counts all messages one by one, see [`Store::count`].
+    pub(super) fn census(&self) -> Census {
+        let mut census = Census::default();
+        self.stores().for_each(|store| store.count(&mut census));
+        census
     }
 
     #[cfg(test)]

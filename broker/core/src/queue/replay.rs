@@ -352,7 +352,7 @@ impl Queue {
         }
     }
 
-    /// Defers the messages whose retry delay had not ended when the log did.
+    /// Restarts the retry delays that were still running at the end of the log.
     pub(super) fn restore_delays(&mut self) {
         let Some(features) = &mut self.features else {
             return;
@@ -366,11 +366,10 @@ impl Queue {
             let Some(position) = self.store.position_of(sequence) else {
                 continue;
             };
-            let deferred = Transition::Deferred { redelivered: true };
             let settlements = &mut SettlementLog::default();
-            let found = self
-                .store
-                .transition(position, State::Ready, deferred, settlements);
+            let found =
+                self.store
+                    .transition(position, State::Ready, Transition::RetryDelay, settlements);
             if let Some(found) = found {
                 features.start_retry_delay(end, &found);
             }

@@ -280,10 +280,9 @@ impl Queue {
             let ready_at = ready_at.unwrap_or_default();
             context.settlements.fail(sequence, delivery_count, ready_at);
         }
-        let redelivered = true;
         let to = match ready_at {
-            Some(_) => Transition::Deferred { redelivered },
-            None => self.returned(position, redelivered),
+            Some(_) => Transition::RetryDelay,
+            None => self.returned(position, true),
         };
         let found = self
             .store
@@ -302,7 +301,7 @@ impl Queue {
             let to = self.returned(position, true);
             let found = self
                 .store
-                .transition(position, State::Deferred, to, context.settlements);
+                .transition(position, State::RetryDelay, to, context.settlements);
             if let (Some(found), Some(features)) = (found, &mut self.features) {
                 features.returning_bytes -= u64::from(found.bytes);
             }

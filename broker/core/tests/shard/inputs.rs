@@ -305,11 +305,13 @@ impl World {
             };
             let Process { shard, log, .. } = &mut self.process;
             shard.handle(input, log, &mut output);
+            shard.assert_invariants();
         }
         while self.take_entry() || !self.process.in_flight.is_empty() {
             let at = self.commit_in_model().expect("an entry is in flight");
             let Process { shard, log, .. } = &mut self.process;
             shard.committed(at, log, &mut output);
+            shard.assert_invariants();
         }
         self.check_events(output, Some(connection));
         self.consumers

@@ -20,12 +20,14 @@ impl<E: Default> Process<E> {
     pub(crate) fn handle(&mut self, input: ShardInput) -> ShardOutput {
         let mut output = ShardOutput::default();
         self.shard.handle(input, &mut self.log, &mut output);
+        self.shard.assert_invariants();
         output
     }
 
     pub(crate) fn tick(&mut self, now_ms: u64) -> ShardOutput {
         let mut output = ShardOutput::default();
         self.shard.tick(now_ms, &mut self.log, &mut output);
+        self.shard.assert_invariants();
         output
     }
 
@@ -54,6 +56,7 @@ impl<E: Default> Process<E> {
     pub(crate) fn committed(&mut self, at: Location) -> ShardOutput {
         let mut output = ShardOutput::default();
         self.shard.committed(at, &mut self.log, &mut output);
+        self.shard.assert_invariants();
         output
     }
 
@@ -95,6 +98,7 @@ impl<E: Default> Process<E> {
             };
             replayed.expect("a shard can read its own records");
         }
+        shard.assert_invariants();
         shard
     }
 }

@@ -56,7 +56,7 @@ pub struct Shard {
     /// Clock of the first [`Self::tick`].
     pub(super) started_ms: u64,
     /// Next deadline of each queue that has one.
-    deadlines: BTreeSet<(u64, QueueId)>,
+    pub(super) deadlines: BTreeSet<(u64, QueueId)>,
     epoch_starts: bool,
     /// The messages that queues wait for, see [`Self::loaded`].
     loads: BTreeMap<QueueId, Location>,

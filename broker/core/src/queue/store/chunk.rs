@@ -29,8 +29,12 @@ pub(in crate::queue) enum State {
     Assigned,
     /// Held by a client or by the dead-letter router.
     Held,
-    /// Waits for a retry, for the dead-letter router or for the commit of its rejection.
-    Deferred,
+    /// Returned by a client, and waiting for its retry delay to end.
+    RetryDelay,
+    /// A dead letter that is waiting to be sent to the router.
+    DeadLetter,
+    /// A rejected publish, which stays until its rejection is committed.
+    Refused,
     /// Removed.
     Removed,
 }
@@ -63,7 +67,7 @@ pub(super) struct Slot {
     /// one.
     pub(super) sequence: u16,
     /// Token of the holder, valid only in the state [`State::Held`].
-    holder: u32,
+    pub(super) holder: u32,
     pub(super) state: State,
     pub(super) flags: u8,
 }
@@ -142,7 +146,7 @@ pub(super) struct Chunk {
     /// Number of ready slots, and of all that are not removed.
     pub(super) ready: u16,
     pub(super) live: u16,
-    /// True if a message has ever been assigned, held or deferred. This decides whether snapshots [share](super::shared) the chunk.
+    /// True if a message has ever been in a state other than ready. This decides whether snapshots [share](super::shared) the chunk.
     pub(super) had_unready: bool,
     /// Size of the bodies of ready messages.
     pub(super) ready_bytes: u64,
@@ -272,14 +276,14 @@ impl Chunk {
         has_changed
     }
 
-    /// Size of the bodies of messages that are assigned, held or deferred.
+    /// Size of the bodies of messages that are not ready.
     pub(super) fn unready_bytes(&self) -> u64 {
         if self.live == self.ready {
             return 0;
         }
         self.slots
             .iter()
-            .filter(|slot| matches!(slot.state, State::Assigned | State::Held | State::Deferred))
+            .filter(|slot| !slot.state.is_ready() && slot.state != State::Removed)
             .map(|slot| u64::from(slot.body_len))
             .sum()
     }
@@ -404,7 +408,7 @@ impl Chunk {
         let index = self.slots.iter().position(|slot| match slot.state {
             State::Ready | State::BehindKey | State::Assigned => true,
             State::Held => slot.holder != ignored_holder,
-            State::Deferred | State::Removed => false,
+            State::RetryDelay | State::DeadLetter | State::Refused | State::Removed => false,
         })?;
         Some(self.position + index as u64)
     }
@@ -496,10 +500,12 @@ impl Chunk {
                 self.ready += 1;
                 self.ready_bytes += u64::from(bytes);
             }
-            Transition::Deferred { redelivered } => {
-                slot.state = State::Deferred;
-                slot.flags |= if redelivered { REDELIVERED } else { 0 };
+            Transition::RetryDelay => {
+                slot.state = State::RetryDelay;
+                slot.flags |= REDELIVERED;
             }
+            Transition::DeadLetter => slot.state = State::DeadLetter,
+            Transition::Refused => slot.state = State::Refused,
             Transition::Held(holder) => (slot.state, slot.holder) = (State::Held, holder),
             Transition::Removed => {
                 slot.state = State::Removed;

@@ -12,6 +12,7 @@
 //! Snapshots [share chunks](shared) with the store.
 
 mod arrivals;
+mod census;
 mod chunk;
 mod shared;
 mod slots;
@@ -30,6 +31,7 @@ use crate::command::{Message, Publish, SequenceRange};
 use crate::limits::{EXPIRY_SCAN, READ_AHEAD_SCAN};
 use crate::location::Location;
 use arrivals::Arrivals;
+pub(super) use census::Census;
 pub use chunk::Amount;
 pub(super) use chunk::State;
 use chunk::{CHUNK_SLOTS, Chunk, Scan};
@@ -135,7 +137,9 @@ pub(super) enum Transition {
     Ready { redelivered: bool },
     BehindKey { redelivered: bool },
     Held(u32),
-    Deferred { redelivered: bool },
+    RetryDelay,
+    DeadLetter,
+    Refused,
     Removed,
 }
 

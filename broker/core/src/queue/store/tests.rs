@@ -385,22 +385,17 @@ fn transition_requires_the_expected_state() {
     let ready = Transition::Ready { redelivered: true };
     assert!(
         store
-            .transition(1, State::Held, Transition::Removed, &mut settlements)
+            .try_transition(1, State::Held, Transition::Removed, &mut settlements)
             .is_none()
     );
     assert!(
         store
-            .transition(7, State::Ready, Transition::Removed, &mut settlements)
+            .try_transition(7, State::Ready, Transition::Removed, &mut settlements)
             .is_none()
     );
     assert!(
         store
-            .transition(
-                1,
-                State::Ready,
-                Transition::Deferred { redelivered: false },
-                &mut settlements
-            )
+            .transition(1, State::Ready, Transition::DeadLetter, &mut settlements)
             .is_some()
     );
     assert_eq!(
@@ -409,7 +404,7 @@ fn transition_requires_the_expected_state() {
     );
     assert!(
         store
-            .transition(1, State::Deferred, ready, &mut settlements)
+            .transition(1, State::DeadLetter, ready, &mut settlements)
             .is_some()
     );
     assert_eq!((store.ready(), hold(&mut store, 9, 7)), (1, vec![1]));

@@ -276,6 +276,7 @@ impl World {
     }
 
     pub(super) fn collect(&mut self, mut out: ShardOutput) {
+        self.shard.assert_invariants();
         for (connection, events) in out.take_events() {
             self.events
                 .extend(events.into_iter().map(|event| (connection, event)));

@@ -260,6 +260,9 @@ fn queues_share_the_key_entries_of_a_memory_alarm() {
         });
     }
     world.shard.set_memory_alarm(true);
+    // Pretend that another queue has used up all entries.
+    let other = world.shard.queues.get_mut(&QueueId(QUEUE.0 + 1));
+    other.expect("a queue").memory_use.key_entries += KEY_ENTRIES_DURING_ALARM;
     world.shard.memory_use.key_entries += KEY_ENTRIES_DURING_ALARM;
     world.subscribe(consumer(1), false, 2);
     (1..100).for_each(|second| world.tick(NOW + second * 1_000));

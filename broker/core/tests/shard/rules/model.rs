@@ -470,10 +470,10 @@ impl Model {
     /// Applies a `basic.get`.
     pub(crate) fn get(&mut self, key: ConsumerKey, no_ack: bool) {
         self.used();
-        self.expire(true);
         if self.settings.kind == QueueKind::Delayed {
             return;
         }
+        self.expire(true);
         if let Some(head) = self.heads().first().copied() {
             self.hand(head, key);
             if no_ack {

@@ -204,6 +204,7 @@ impl World {
         let (at, ()) = self.process.write().expect("an entry is in flight");
         let Process { shard, log, .. } = &mut self.process;
         shard.committed(at, log, output);
+        shard.assert_invariants();
         true
     }
 
@@ -226,6 +227,7 @@ impl World {
     fn put(&mut self, input: ShardInput, output: &mut ShardOutput) {
         let Process { shard, log, .. } = &mut self.process;
         shard.handle(input, log, output);
+        shard.assert_invariants();
     }
 
     fn publish(&mut self, most: u64, output: &mut ShardOutput) -> String {
@@ -542,6 +544,7 @@ impl World {
         };
         let Process { shard, log, .. } = &mut self.process;
         shard.tick(self.now, log, output);
+        shard.assert_invariants();
         for model in self.models.values_mut() {
             model.now = self.now;
             if model.deadline().is_some_and(|at| at <= self.now) {
@@ -649,6 +652,7 @@ impl World {
         self.create_queues(&mut output);
         let Process { shard, log, .. } = &mut self.process;
         shard.tick(self.now, log, &mut output);
+        shard.assert_invariants();
         for model in self.models.values_mut() {
             model.dispatch();
             if model.deadline().is_some_and(|at| at <= self.now) {
