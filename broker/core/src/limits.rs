@@ -1,186 +1,192 @@
-//! Limits of the broker's state machines and the behaviour at each limit.
+//! Resource limits of the broker's state machines, and what happens when each is reached.
 
-/// Messages between a queue and the socket of one consumer. Further messages wait in the queue.
+/// Maximum messages in flight from a queue to one consumer's socket. The rest wait in the queue.
 pub const DELIVERY_CREDIT_MESSAGES: u32 = 8_192;
 
-/// Bytes between a queue and the socket of one consumer. The message that reaches the limit is the
-/// last one.
+/// Maximum bytes in flight from a queue to one consumer's socket. The last message may overshoot.
 pub const DELIVERY_CREDIT_BYTES: u64 = 1 << 20;
 
-/// Messages between a queue and the socket of one consumer while memory for output is low. Sessions
-/// return delivery credit for this number of messages.
+/// Reduced [`DELIVERY_CREDIT_MESSAGES`] that applies while output memory is low. Sessions also
+/// replenish delivery credit after sending this many messages.
 pub const DELIVERY_CREDIT_MIN_MESSAGES: u32 = 256;
 
-/// Bytes between a queue and the socket of one consumer while memory for output is low. Sessions
-/// return delivery credit for this number of bytes.
+/// Reduced [`DELIVERY_CREDIT_BYTES`] that applies while output memory is low. Sessions also
+/// replenish delivery credit after sending this many bytes.
 pub const DELIVERY_CREDIT_MIN_BYTES: u64 = 32 << 10;
 
-/// Messages that a classic queue assigns to one consumer, so that they do not expire or overflow before it can send them.
-/// RabbitMQ's classic queues allow as many unsent messages for a channel.
+/// Maximum messages that a classic queue assigns to one consumer ahead of sending them, which
+/// protects them from expiry and overflow. Matches RabbitMQ's limit on unsent messages per channel.
 pub const ASSIGNED_IN_CLASSIC_QUEUE: u16 = 200;
 
-/// Like [`ASSIGNED_IN_CLASSIC_QUEUE`], but only for a consumer that acknowledges and has no prefetch limit. RabbitMQ's quorum
-/// queues give such a consumer this prefetch.
+/// The quorum queue counterpart of [`ASSIGNED_IN_CLASSIC_QUEUE`]. Applies only to consumers with
+/// manual acknowledgement and no prefetch limit, to which RabbitMQ gives this prefetch.
 pub const ASSIGNED_IN_QUORUM_QUEUE: u16 = 2_000;
 
-/// Assigned messages of all consumers of a queue.
+/// Maximum assigned messages across all consumers of a queue.
 pub const ASSIGNED_OF_QUEUE: u64 = 65_536;
 
 /// Replaces [`ASSIGNED_OF_QUEUE`] during a memory alarm, because each assigned message needs 8 more bytes.
 pub const ASSIGNED_DURING_ALARM: u64 = 64;
 
-/// Positions of one priority that a queue examines to find the next expiry of a message that it could assign.
+/// Maximum positions per priority that a queue scans for the next assignable message to expire.
 pub const EXPIRY_SCAN: usize = 2_000;
 
-/// Share of the free memory for deliveries that one turn of a shard may use for small messages without a reservation. A node
-/// has 32 shards.
+/// In one pass, a shard may spend 1/N of the free delivery memory on small messages without
+/// reserving it. N matches the 32 shards of a node.
 pub const UNRESERVED_DELIVERY_SHARE: u64 = 32;
 
-/// Estimated memory of a delivery on its way to a session, without its message.
+/// Estimated memory overhead of a delivery in flight to a session, excluding the message.
 pub const DELIVERY_BYTES: u64 = 128;
 
-/// Milliseconds after which a queue tries again to deliver a message that was too large for the
-/// memory of deliveries.
+/// Delay before a queue retries a delivery that did not fit into the delivery memory budget.
 pub const DELIVERY_RETRY_MILLIS: u64 = 20;
 
-/// Default milliseconds for which a queue keeps the messages of a sidecar after its connection has failed, or after a new leader has
-/// begun. Then other consumers get them.
+/// Default time that a sidecar has to resume its unacknowledged messages after a connection failure
+/// or a leader change. After that, they go to other consumers.
 pub const CLAIM_TIMEOUT_MILLIS: u64 = 10_000;
 
-/// Consumers of failed connections whose messages a shard keeps for their claims. The messages of further ones return to their
-/// queues at once.
+/// Maximum disconnected consumers per shard whose messages are held for a resume. Beyond that,
+/// messages are requeued immediately.
 pub const DISCONNECTED_CLAIMANTS: usize = 4_096;
 
-/// Messages that a queue with an ordering key reads after a restart, to find the first one of each key. Later ones cannot be claimed.
+/// Maximum messages that a queue with an ordering key scans after a restart to find the first
+/// message for each key. Messages beyond the scan cannot be resumed.
 pub const CLAIM_SCAN_MESSAGES: usize = 16_384;
 
-/// The same limit in bytes. Other queues wait for these reads.
+/// Like [`CLAIM_SCAN_MESSAGES`], in bytes. The scan blocks other queues.
 pub const CLAIM_SCAN_BYTES: usize = 32 << 20;
 
-/// Busy ordering keys and messages behind them that the queues of a shard keep during a memory alarm. Later messages stay in
-/// line, even if their key is free.
+/// Maximum busy ordering keys, plus messages waiting on them, that a shard tracks during a memory
+/// alarm. Later messages wait even if their key is free.
 pub const KEY_ENTRIES_DURING_ALARM: u64 = 16_384;
 
-/// Share of a shard's [memory for busy keys](crate::queue::Shard::set_key_memory) that they may use during a memory alarm.
+/// During a memory alarm, a shard's
+/// [memory budget for busy keys](crate::queue::Shard::set_key_memory) is divided by this number.
 pub const KEY_MEMORY_SHARE_DURING_ALARM: u64 = 4;
 
-/// Busy ordering keys that each queue may have, also if others have used up the limits of the shard.
+/// Busy ordering keys guaranteed to each queue, even if other queues have exhausted the shard's
+/// budget.
 pub const KEY_ENTRIES_OF_QUEUE: u64 = 8;
 
-/// Arrival times that a queue keeps for each priority, for the age of its oldest message. Each needs 16 bytes. A queue that
-/// needs more merges two of them, and the age becomes less exact.
+/// Maximum arrival timestamps (16 bytes each) that a queue keeps per priority to report the age of
+/// its oldest message. At the limit, two are merged and the age loses precision.
 pub const ARRIVAL_MARKS: usize = 32;
 
 /// Messages that arrive within this time share one of [`ARRIVAL_MARKS`].
 pub const ARRIVAL_MARK_MILLIS: u64 = 1_000;
 
-/// A first settlement within this time after the delivery counts as immediate. It allows for the network and for the
-/// dispatch in the client.
+/// A message first settled within this time of delivery counts as settled immediately. The margin
+/// covers network latency and dispatch in the client.
 pub const IMMEDIATE_SETTLEMENT_MILLIS: u64 = 50;
 
-/// Bytes at the start of a message on disk that statistics read for its property `timestamp`. The second length applies if
-/// the header is longer than the first. A message whose header ends behind both has no `head_message_timestamp`.
+/// How much of an on-disk message is read to find its `timestamp` property for statistics. The
+/// second size is tried if the header exceeds the first. If it exceeds both, the queue reports no
+/// `head_message_timestamp`.
 pub const HEAD_READ_BYTES: [u32; 2] = [4 << 10, 256 << 10];
 
-/// Reads for `head_message_timestamp` that may wait for the disk, in one request to a shard. Further queues have no
-/// timestamp until a later request.
+/// Maximum blocking disk reads for `head_message_timestamp` per shard request. The remaining queues
+/// report no timestamp until a later request.
 pub const HEAD_READ_WAITS: u32 = 16;
 
-/// Bytes of commands and linked messages in one log entry. The command that reaches the limit is the last one.
+/// Maximum bytes of commands and linked messages per log entry. The last command may overshoot.
 pub const ENTRY_BYTES: usize = 256 << 10;
 
-/// Commands in one log entry. The publish batch that reaches the limit is the last one.
+/// Maximum commands per log entry. The last publish batch may overshoot.
 pub const ENTRY_COMMANDS: u32 = 1_024;
 
-/// Ranges in one settle command. Further ranges go into another command.
+/// Maximum ranges per settle command. Longer lists are split across commands.
 pub const SETTLE_RANGES: usize = 4_096;
 
-/// Dead letters and due messages of one queue that are in flight or wait for a retry. Further ones
-/// wait in the queue.
+/// Maximum dead letters and due delayed messages per queue that are in flight or awaiting a retry.
+/// The rest wait in the queue.
 pub const DEAD_LETTERS_IN_FLIGHT: usize = 256;
 
-/// Dead letters of one queue that wait to be in flight, at 16 bytes each. Expired messages beyond
-/// the limit stay in the queue and block the messages behind them. Rejected messages may exceed the
-/// limit.
+/// Maximum dead letters per queue waiting to be sent, at 16 bytes each. At the limit, expired
+/// messages stay in the queue and block those behind them. Rejected messages may exceed it.
 pub const DEAD_LETTERS_WAITING: usize = 64 << 10;
 
-/// The least of that limit, for a queue in a shard with many queues and little memory.
+/// Floor for [`DEAD_LETTERS_WAITING`] when a shard with many queues and little memory scales it
+/// down.
 pub const DEAD_LETTERS_WAITING_MIN: usize = 16;
 
-/// Waiting dead letters of a full queue. Publishes that are rejected beyond the limit are not
+/// Once a full queue has this many dead letters waiting, the publishes it rejects are no longer
 /// dead-lettered.
 pub const REFUSED_DEAD_LETTERS: usize = 4_096;
 
-/// Deduplication keys of one queue, for logged and for transient messages. A new key replaces the
-/// oldest one.
+/// Maximum deduplication keys per queue, for logged and transient messages. At the limit, the
+/// oldest key is evicted.
 pub const DEDUPLICATION_KEYS: usize = 1 << 20;
 
-/// Highest priority in a quorum queue, as in RabbitMQ 4.3. Higher ones are reduced to it.
+/// Highest priority in a quorum queue, as in RabbitMQ 4.3. Higher priorities are clamped.
 pub const QUORUM_PRIORITY_MAX: u8 = 31;
 
-/// Bytes of recently committed messages that a shard caches. Older messages are read from the log.
+/// Size of a shard's cache of recently committed messages. Older ones are read from the message
+/// log.
 pub const MESSAGE_CACHE_BYTES: usize = 1 << 20;
 
-/// Messages that a cold queue first requests from the disk. Each further batch may have twice as many.
+/// Size of a cold queue's first read-ahead batch. Each subsequent batch may double.
 pub const READ_AHEAD_MIN_MESSAGES: u16 = 16;
 
-/// Maximum messages that a cold queue requests from the disk at once. It is at most two batches ahead of its consumers.
+/// Maximum size of a cold queue's read-ahead batch. The queue reads at most two batches ahead of
+/// its consumers.
 pub const READ_AHEAD_MESSAGES: u16 = 512;
 
-/// Bytes of a batch for each message that it may have, so at most 1 MiB. The message that reaches the limit is the last one.
+/// Byte budget of a read-ahead batch per requested message, so at most 1 MiB in total. The last
+/// message may overshoot.
 pub const READ_AHEAD_BYTES_PER_MESSAGE: u32 = 2 << 10;
 
-/// Messages of one priority or of a stream that a queue examines to find the next batch.
+/// Maximum messages scanned, per priority or stream, to find the next read-ahead batch.
 pub const READ_AHEAD_SCAN: usize = 8_192;
 
-/// Used queues that a connection tracks individually. Beyond the limit it tracks shards, and
-/// detaches from all their queues.
+/// Maximum queues that a connection tracks individually for detaching on close. Beyond that, it
+/// tracks whole shards and detaches from all queues in them.
 pub const TRACKED_QUEUES: usize = 1_024;
 
-/// Consumers of one stream. The broker rejects further ones with 406.
+/// Maximum consumers per stream. More are rejected with 406.
 pub const STREAM_CONSUMERS: u32 = 1 << 16;
 
-/// Messages or chunks that a stream scans at a time for a consumer with a filter. The scan
-/// continues after other consumers.
+/// Messages or chunks that a stream scans for a filtering consumer before yielding to other
+/// consumers.
 pub const STREAM_SCAN: u32 = 1 << 14;
 
-/// Traced publishes and traced deliveries of a connection that are not settled. Further ones are
+/// Maximum open publish spans, and separately delivery spans, per connection. Further messages are
 /// not traced.
 pub const OPEN_SPANS: usize = 1_024;
 
-/// Bytes of the header `tracestate`. Longer ones are ignored (W3C Trace Context §3.3.1.5).
+/// Maximum length of the `tracestate` header. Longer ones are ignored (W3C Trace Context §3.3.1.5).
 pub const TRACESTATE_BYTES: usize = 512;
 
-/// Bytes of incomplete messages on all channels of a connection, with their headers. The limit is at
-/// least one message of the maximum size. The broker closes the connection with 506 beyond it.
+/// Maximum bytes of partially received messages per connection, including headers. Raised if
+/// necessary to fit one maximum-size message. Exceeding it closes the connection with 506.
 pub const UNFINISHED_BYTES: u64 = 64 << 20;
 
-/// Factor by which the buffer of an incomplete body grows, up to the announced size.
+/// Growth factor of the buffer for a partially received body, capped at the announced size.
 pub const BODY_GROWTH: usize = 16;
 
-/// Bytes of publishes that wait for `tx.commit` on all channels of a connection. The broker closes
-/// the channel with 406 beyond the limit. A single publish may exceed it.
+/// Maximum bytes of uncommitted publishes per connection. Exceeding it closes the channel with 406,
+/// unless there is only one such publish.
 pub const TRANSACTION_BYTES: u64 = 64 << 20;
 
-/// Maximum size of a message that each of its shards gets a copy of, in bytes with names, properties and the ids
-/// of its queues. A link would not be much shorter. A larger message exists once for all its queues.
+/// Messages up to this size, including names, properties and queue IDs, are copied to each target
+/// shard, because a link would save little. Larger messages are stored once and shared by all
+/// queues.
 pub const COPIED_MESSAGE_BYTES: usize = 256;
 
-/// Estimated memory of a new message in a queue, without the message itself.
+/// Estimated per-message memory overhead in a queue.
 pub const SLOT_BYTES: usize = 32;
 
-/// Estimated memory that a queue keeps in its shard after its last message and consumer.
+/// Estimated shard memory used by a queue with no messages or consumers.
 ///
-/// It includes the state of optional features, because a policy can add them at any time.
+/// Includes the state of optional features, because a policy can enable them at any time.
 pub const IDLE_QUEUE_BYTES: usize = 1_200;
 
-/// The same for an empty stream.
+/// Estimated shard memory used by an empty stream.
 pub const IDLE_STREAM_BYTES: usize = 1_600;
 
-/// Estimated memory of the first message of a priority in a queue, without the message itself.
+/// Estimated memory overhead of the first message at each priority in a queue.
 pub const PRIORITY_BYTES: usize = 512;
 
-/// Bytes of commands and linked messages in one publish batch. The publish that reaches the limit is the last one.
+/// Maximum bytes of commands and linked messages per publish batch. The last publish may overshoot.
 pub const PUBLISH_BATCH_BYTES: usize = 64 << 10;
 
 /// Default maximum size of a message body in bytes. The broker closes the channel with 406 when the
@@ -193,10 +199,10 @@ pub const MESSAGE_BYTES_MAX: u64 = 128 << 20;
 /// Maximum sizes of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MessageLimits {
-    /// Bytes of the body. The broker closes the channel with 406 when the header of a larger message
-    /// arrives.
+    /// Maximum body size. A content header that announces a larger body closes the channel with
+    /// 406.
     pub body_bytes: u64,
-    /// Bytes of the table `headers`. The broker closes the channel with 406 beyond the limit.
+    /// Maximum size of the `headers` table. Exceeding it closes the channel with 406.
     pub header_bytes: usize,
 }
 
@@ -209,59 +215,61 @@ impl Default for MessageLimits {
     }
 }
 
-/// Bytes of publishes that a session encodes for shards before it stops reading. The publish that
-/// reaches the limit is the last one. Without the limit, one read of small publishes to a topic with
-/// many subscribers could fill the memory.
+/// A session stops reading once it has buffered this many bytes of publishes for shards. The last
+/// publish may overshoot. Without this limit, a single read of small publishes to a topic with many
+/// subscribers could exhaust memory.
 pub const OUTPUT_BYTES: usize = 1 << 20;
 
-/// Body size in bytes that a content header may announce. The broker closes the connection with 501
-/// beyond the limit, as in RabbitMQ.
+/// Largest body size that a content header may announce. Exceeding it closes the connection with
+/// 501, as in RabbitMQ.
 pub const ANNOUNCED_BODY_BYTES: u64 = 512 << 20;
 
-/// Queues that a shard remembers after their deletion with the condition `no_messages`, so that it can refuse late publishes.
-/// A publish to a queue that it has forgotten is confirmed, as after any other deletion.
+/// Number of queues deleted under the `no_messages` condition that a shard remembers in order to
+/// nack late publishes. Once a queue is forgotten, such publishes are confirmed, as after any
+/// deletion.
 pub const REMEMBERED_DELETIONS: usize = 64;
 
 /// Delay in milliseconds before an undeliverable at-least-once dead letter is retried.
 pub const DEAD_LETTER_RETRY_MILLIS: u64 = 5_000;
 
-/// Milliseconds for which no dead letter of a queue has found room, after which a deletion or another change no longer
-/// waits for them.
+/// If a queue's dead letters make no progress for this long, a deletion or other change stops
+/// waiting for them.
 pub const DEAD_LETTER_STALL_MILLIS: u64 = 3 * DEAD_LETTER_RETRY_MILLIS;
 
-/// Dead letters that were delivered to some of their queues and rejected by others. Beyond the
-/// limit, the oldest is forgotten, and its retry may duplicate the message.
+/// Maximum tracked dead letters that some target queues accepted and others rejected. At the limit,
+/// the oldest is forgotten, so retrying it may create duplicates.
 pub const PARTIAL_DELIVERIES: usize = 4_096;
 
-/// Queues that have accepted these dead letters, in total. The same applies beyond this limit.
+/// Maximum total number of accepting queues recorded for [`PARTIAL_DELIVERIES`], with the same
+/// eviction.
 pub const PARTIAL_DELIVERY_QUEUES: usize = 1 << 18;
 
-/// Milliseconds by which a shard's clock moves forward at once only if it was corrected. Queue expiry and
-/// consumer timeouts then start again.
+/// A shard treats a larger forward jump as a clock correction, and restarts queue expiry and
+/// consumer timeouts.
 pub const CLOCK_JUMP_MILLIS: u64 = 300_000;
 
-/// Milliseconds by which a shard's clock can be behind that of the previous leader, whose time it continues.
+/// Maximum time by which a shard's clock may lag behind that of the previous leader, from which it
+/// continues.
 pub const CLOCK_LAG_MILLIS: u64 = 1_000;
 
-/// Bytes of the header `x-death`. Beyond the limit, its oldest entries are removed. Without an
-/// entry for a rejection, the message is then dropped, because it may be in a cycle.
+/// Maximum size of the `x-death` header. At the limit, the oldest entries are removed. If no entry
+/// records a rejection, the message is dropped, because it may be in a cycle.
 pub const X_DEATH_BYTES: usize = 64 << 10;
 
-/// Binary logarithm of the number of copies that dead-lettering may make of one message without a
-/// client, which is 16,384 copies. Beyond the limit, the message is dropped. Queues that dead-letter
-/// expired messages to each other through a fanout exchange would otherwise fill the memory with
-/// copies of a single message. The first dead-letter exchange may have more queues.
+/// Base-2 logarithm of the maximum copies (16,384) that dead-lettering may make of one message
+/// without client involvement. Beyond that, the message is dropped. Otherwise, queues that
+/// dead-letter expired messages to each other through a fanout exchange would exhaust memory. The
+/// first dead-letter exchange may fan out further.
 pub const DEAD_LETTER_DOUBLINGS: u8 = 14;
 
-/// Bytes of dead letters in flight from one shard. The message that reaches the limit is the last
-/// one. Further messages wait in their queues.
+/// Maximum bytes of dead letters in flight per shard. The last message may overshoot, and the rest
+/// wait in their queues.
 pub const DEAD_LETTERS_IN_FLIGHT_BYTES: u64 = 2 << 20;
 
-/// Queues whose dead-letter targets the router caches. The cache is cleared at the limit.
+/// Maximum queues in the router's cache of dead-letter targets. The cache is cleared when full.
 pub const DEAD_LETTER_TARGETS: usize = 1_024;
 
-/// Maximum of the property `expiration` in milliseconds: ten years, as in RabbitMQ. The broker
-/// rejects larger values with 406.
+/// Maximum `expiration` property: ten years, as in RabbitMQ. Larger values are rejected with 406.
 pub const EXPIRATION_MILLIS: u64 = 315_360_000_000;
 
 /// Highest channel number of a connection.
@@ -279,162 +287,162 @@ pub const CONSUMER_TIMEOUT_MILLIS: u64 = 1_800_000;
 /// Default heartbeat interval in `connection.tune` in seconds, as in RabbitMQ.
 pub const HEARTBEAT_SECS: u16 = 60;
 
-/// Time in milliseconds from accept to `connection.open`. The broker drops slower connections.
+/// Time allowed from accepting a connection to `connection.open`. Slower connections are dropped.
 pub const HANDSHAKE_MILLIS: u64 = 10_000;
 
-/// Time in milliseconds by which a connection may outlive its token while the broker checks a newer
-/// one. The session handles no frames of the client meanwhile.
+/// How long a connection may outlive its token while the broker validates the replacement. The
+/// session reads no frames in the meantime.
 pub(crate) const RENEWAL_GRACE_MILLIS: u64 = 30_000;
 
-/// Time in milliseconds in which a client must answer `connection.close`.
+/// Time allowed for a client to answer `connection.close`.
 pub const CLOSE_MILLIS: u64 = 5_000;
 
-/// Time in milliseconds between two checks for channels that stay at their prefetch limit. Messages wait for such a channel
-/// at most twice as long, and then go to other consumers.
+/// Interval between checks for channels stuck at their prefetch limit. Messages wait at most two
+/// intervals for such a channel before going to other consumers.
 pub const FULL_CHANNEL_MILLIS: u64 = 100;
 
-/// Bindings of one subscriber that a message may compare. Beyond them, its copies are dropped, so that a subscriber cannot
-/// slow down the publishers of another virtual host.
+/// Maximum bindings of one subscriber that a message is matched against. Beyond that, the
+/// subscriber's copies are dropped, so that it cannot slow down publishers in another virtual host.
 pub const SUBSCRIBER_ROUTING_COST: usize = 500;
 
-/// Consumers of one channel. The broker rejects further ones with 406.
+/// Maximum consumers per channel. More are rejected with 406.
 pub const CONSUMERS_PER_CHANNEL: usize = 10_000;
 
-/// Consumers of one connection. The broker rejects further ones with 406. Together with the
-/// delivery credit, this bounds the deliveries in flight to a connection.
+/// Maximum consumers per connection. More are rejected with 406. Together with delivery credit,
+/// this bounds the deliveries in flight to a connection.
 pub const CONSUMERS_PER_CONNECTION: usize = 65_536;
 
-/// Values in the argument `x-stream-filter`. The broker rejects more with 406.
+/// Maximum values in the `x-stream-filter` argument. More are rejected with 406.
 pub const STREAM_FILTERS: usize = 64;
 
-/// Unconfirmed publishes of one connection. At the limit, the broker stops reading until some are
-/// confirmed.
+/// Maximum unconfirmed publishes per connection. At the limit, the broker stops reading until some
+/// are confirmed.
 pub const UNCONFIRMED_PUBLISHES: u64 = 131_072;
 
-/// Publishers whose repeated publishes a shard detects, separately for logged messages, transient
-/// messages and transient messages in logged queues. Beyond the limit, the shard forgets those of the
-/// virtual host with the most that published longest ago. A power of two.
+/// Maximum publishers that a shard tracks to detect retransmissions, counted separately for logged
+/// messages, transient messages, and transient messages in logged queues. At the limit, the shard
+/// evicts the least recently active publishers of the virtual host that has the most. Must be a
+/// power of two.
 pub const PUBLISHERS: usize = 4_096;
 
-/// Publishers for which a shard knows exactly which publishes its queues have rejected, at 1 KiB each.
-/// Further ones may get `basic.nack` for a repeated publish that was accepted.
+/// Maximum publishers for which a shard records exactly which publishes were rejected, at 1 KiB
+/// each. Others may get `basic.nack` when they retransmit a publish that was accepted.
 pub const REFUSING_PUBLISHERS: usize = 64;
 
-/// Milliseconds after its last publish for which a shard remembers a publisher at least, unless
-/// there are more than [`PUBLISHERS`].
+/// Minimum time that a shard remembers an idle publisher, unless [`PUBLISHERS`] is exceeded.
 pub const PUBLISHER_MILLIS: u64 = 86_400_000;
 
-/// Publishes that a publisher may repeat after a reconnect. A shard forgets earlier rejections.
+/// Maximum publishes that a publisher may retransmit after a reconnect. Shards forget rejections
+/// older than this window.
 pub const REPEATED_PUBLISHES: u64 = 8_192;
 
-/// Numbered duplicates that a shard remembers during a replay, once for each queue. A repetition of an earlier one gets
-/// `basic.nack`.
+/// Maximum numbered duplicates that a shard remembers during replay, counted once per queue.
+/// Retransmitting an older one gets `basic.nack`.
 pub const REPLAYED_DUPLICATES: usize = 1_024;
 
-/// Routes that a connection caches until the topology changes. A new route replaces the oldest one.
+/// Size of a connection's route cache. The oldest route is evicted first, and a topology change
+/// clears the cache.
 pub const CACHED_ROUTES: usize = 16;
 
-/// Queues of a cached route. Longer routes are looked up for each message.
+/// Maximum queues in a cached route. Larger routes are looked up for each message.
 pub const QUEUES_PER_CACHED_ROUTE: usize = 64;
 
-/// Queues that one step deletes with their connection or virtual host. Other requests are handled between
-/// the steps.
+/// Batch size for deleting the queues of a connection or virtual host. Other requests are handled
+/// between batches.
 pub const QUEUES_DELETED_AT_ONCE: usize = 100;
 
-/// Bytes of the name of an exchange, queue or virtual host and of a binding key (a short string,
+/// Maximum length of an exchange, queue or virtual host name, or of a binding key (a short string,
 /// AMQP 0-9-1 §4.2.5.3).
 pub const NAME_BYTES: usize = 255;
 
-/// Bytes of the arguments of an exchange, queue or binding. The broker rejects more with 406.
+/// Maximum size of the arguments of an exchange, queue or binding. Larger ones are rejected with
+/// 406.
 pub const ARGUMENTS_BYTES: usize = 16 << 10;
 
-/// Maximum of the argument `x-stream-max-segment-size-bytes`. The broker rejects larger values with
-/// 406, as in RabbitMQ.
+/// Maximum `x-stream-max-segment-size-bytes`. Larger values are rejected with 406, as in RabbitMQ.
 pub const STREAM_SEGMENT_BYTES: i64 = 3_000_000_000;
 
-/// Default number of deduplication keys of a queue.
+/// Default number of deduplication keys per queue.
 pub const DEDUPLICATION_KEYS_DEFAULT: u32 = 128;
 
 /// Maximum weight of a binding to a consistent-hash exchange. The broker rejects larger values with
 /// 406, as in RabbitMQ.
 pub const HASH_WEIGHT: i64 = 10_000;
 
-/// Wildcards `#` in a binding key of a topic exchange. The broker rejects more with 406, as in
-/// RabbitMQ 4.3.
+/// Maximum `#` wildcards in a topic binding key. More are rejected with 406, as in RabbitMQ 4.3.
 pub const TOPIC_MULTI_WILDCARDS: usize = 2;
 
-/// Number of global parameters. The broker rejects further ones with 406. The operator needs about one for each
+/// Maximum global parameters. More are rejected with 406. The operator needs about one per
 /// namespace that uses the broker.
 pub const GLOBAL_PARAMETERS: usize = 1_024;
 
-/// Bytes of a global parameter as JSON. The broker rejects longer ones with 406.
+/// Maximum JSON size of a global parameter. Larger ones are rejected with 406.
 pub const GLOBAL_PARAMETER_BYTES: usize = 16 << 10;
 
-/// Shovels of all virtual hosts. The broker rejects further ones with 406.
+/// Maximum shovels across all virtual hosts. More are rejected with 406.
 pub const SHOVELS: usize = 1_000;
 
-/// Maximum number of shovels of one policymaker.
+/// Maximum shovels per policymaker.
 pub const USER_SHOVELS: usize = 50;
 
-/// Bytes of the definition of a shovel as JSON. The broker rejects longer ones with 406.
+/// Maximum JSON size of a shovel definition. Larger ones are rejected with 406.
 pub const SHOVEL_BYTES: usize = 16 << 10;
 
-/// Bytes of the description of a virtual host. The broker rejects longer ones.
+/// Maximum length of a virtual host's description.
 pub const DESCRIPTION_BYTES: usize = 1_024;
 
-/// Tags of a user or virtual host. The broker rejects more.
+/// Maximum tags per user or virtual host.
 pub const TAGS: usize = 64;
 
-/// Bytes of a pattern of a permission or policy. The broker rejects longer ones.
+/// Maximum length of a permission or policy pattern.
 pub const PATTERN_BYTES: usize = 1_024;
 
-/// Bytes of memory that a compiled pattern uses to match names faster. Beyond them, it starts again with
-/// an empty cache.
+/// Size of a compiled pattern's match cache. The cache is cleared when full.
 pub const PATTERN_CACHE_BYTES: usize = 64 << 10;
 
-/// Bytes of a compiled pattern. The broker rejects patterns with more repetitions.
+/// Maximum size of a compiled pattern. Patterns that exceed it through repetition are rejected.
 pub const PATTERN_PROGRAM_BYTES: usize = 128 << 10;
 
-/// Bindings, and parts of binding keys, that one message may be compared with. The broker rejects
-/// topic bindings that would need more, with 406, and messages that do, with 406.
+/// Maximum comparisons, of bindings and binding key segments, to route one message. Topic bindings
+/// and messages that would need more are rejected with 406.
 pub const ROUTING_COST: usize = 250_000;
 
-/// Routing keys in the headers `CC` and `BCC` of a message. Each one is routed like a message of its own. The broker rejects
-/// a message with more, with 406.
+/// Maximum routing keys in a message's `CC` and `BCC` headers, because each is routed like a
+/// separate message. A message with more is rejected with 406.
 pub const CC_BCC_ROUTING_KEYS: usize = 1_024;
 
-/// Bytes of headers that count as one compared binding, at each exchange that reads the headers.
+/// Each exchange that inspects headers charges one binding comparison per this many header bytes.
 pub const HEADER_BYTES_PER_BINDING: usize = 256;
 
-/// Work of routing in one turn, as compared bindings. After it, the session handles no further frames
-/// until the caller has taken the output, so that other connections have their turn.
+/// Routing budget, in binding comparisons, after which a session yields to other connections. It
+/// reads no more frames until the caller has drained the output.
 pub const ROUTING_COST_OF_TURN: usize = 1_000;
 
-/// Compared bindings from which a route counts for [`ROUTING_COST_OF_TURN`]. Messages with cheaper routes
-/// stay together in one output.
+/// Routes that need fewer comparisons don't count towards [`ROUTING_COST_OF_TURN`], so that cheap
+/// publishes stay batched in one output.
 pub const CHEAP_ROUTE: usize = 16;
 
-/// Limits of the topology. The broker rejects objects beyond them with 406.
+/// Limits on the size of the topology. Objects that exceed them are rejected with 406.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TopologyLimits {
-    /// Queues of one virtual host.
+    /// Maximum queues per virtual host.
     pub queues: usize,
-    /// Exchanges of one virtual host, including predeclared ones.
+    /// Maximum exchanges per virtual host, including predeclared ones.
     pub exchanges: usize,
-    /// Bindings of one virtual host.
+    /// Maximum bindings per virtual host.
     pub bindings: usize,
-    /// Bindings that one message can match at one exchange: all bindings of a fanout, topic or
-    /// headers exchange, or those of one binding key at a direct exchange.
+    /// Maximum bindings that one message can match at one exchange: all bindings of a fanout, topic
+    /// or headers exchange, or those with the same key at a direct exchange.
     pub matching_bindings: usize,
-    /// Estimated bytes of memory for all exchanges, queues and bindings.
+    /// Maximum estimated memory for all exchanges, queues and bindings.
     pub memory_bytes: u64,
-    /// Virtual hosts.
+    /// Maximum number of virtual hosts.
     pub vhosts: usize,
-    /// Users.
+    /// Maximum number of users.
     pub users: usize,
-    /// Permissions and topic permissions of all users.
+    /// Maximum permissions and topic permissions across all users.
     pub permissions: usize,
-    /// Policies and operator policies of one virtual host.
+    /// Maximum policies and operator policies per virtual host.
     pub policies: usize,
     /// Default limit of connections per user. It does not apply to the broker's own user.
     pub user_connections: u32,
@@ -463,6 +471,6 @@ impl Default for TopologyLimits {
     }
 }
 
-/// Scopes of a token that apply to this broker. Tokens with more are rejected, because each check
-/// may scan all scopes.
+/// Maximum scopes in a token that apply to this broker. Tokens with more are rejected, because each
+/// permission check may scan them all.
 pub const TOKEN_SCOPES: usize = 512;

@@ -10,10 +10,10 @@ use std::task::{Context, Poll};
 
 use tokio::task::{JoinError, JoinHandle, spawn_blocking};
 
-/// The result of blocking work, or an error if the work has panicked.
+/// A future for the result of blocking work. Resolves to an error if the work panicked.
 ///
-/// A runtime that shuts down cancels work that has not started. The future then stays pending until the runtime drops its
-/// task, so that no caller mistakes the shutdown for a failure of the disk.
+/// At shutdown, the runtime cancels work that hasn't started. This future then stays pending until
+/// its task is dropped, so that callers don't mistake the shutdown for a disk failure.
 #[derive(Debug)]
 pub struct BlockingWork<T>(Option<JoinHandle<T>>);
 
@@ -34,10 +34,10 @@ impl<T> Future for BlockingWork<T> {
     }
 }
 
-/// Runs blocking work that is limited by a semaphore. The work holds `permit` until it ends.
+/// Runs blocking work, holding a semaphore `permit` until the work finishes.
 ///
-/// Dropping the future does not stop work that has started. A permit in the future would therefore admit more work than
-/// the semaphore allows when clients disconnect early.
+/// Dropping the future doesn't stop work that has started. If the future owned the permit, clients
+/// that disconnect early could therefore start more work than the semaphore allows.
 ///
 /// # Errors
 /// The work panicked.
@@ -52,8 +52,8 @@ pub async fn run_with_permit<P: Send + 'static, T: Send + 'static>(
     .await
 }
 
-/// Runs blocking work without a permit. Only the node's own tasks may use it, or work of a few
-/// system calls. For work that clients can start many times, use [`run_with_permit`].
+/// Runs blocking work with no concurrency limit. Use this only for the node's own tasks or for a
+/// few system calls. For work that clients can trigger repeatedly, use [`run_with_permit`].
 ///
 /// # Errors
 /// The work panicked.

@@ -27,7 +27,7 @@ use tokio_rustls::TlsConnector;
 use crate::blocking;
 use crate::limits::{ANSWER_BYTES, ANSWER_TIMEOUT};
 
-/// The files in which operating systems keep their trusted CA certificates.
+/// Where common operating systems keep their CA bundle.
 const SYSTEM_AUTHORITIES: [&str; 3] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -42,9 +42,9 @@ pub static AUTHORITY_READS: Semaphore = Semaphore::const_new(4);
 pub struct HttpsClient {
     /// The CAs that may have signed a server's certificate.
     pub authorities: Authorities,
-    /// True if URLs may begin with `http://`.
+    /// Which servers may be reached over `http://`.
     pub plain_http: PlainHttp,
-    /// The time for a whole request, from connecting to the last byte of the response.
+    /// Timeout for the whole request, from connecting to the last byte of the response.
     pub timeout: Duration,
     /// The maximum size of a response body.
     pub max_response_bytes: usize,
@@ -53,11 +53,11 @@ pub struct HttpsClient {
 /// Trusted CA certificates.
 #[derive(Debug, Clone)]
 pub enum Authorities {
-    /// Those of the operating system.
+    /// The operating system's CA bundle.
     System,
-    /// Those of a PEM file, which is read for each request.
+    /// A PEM file, reread for each request.
     File(PathBuf),
-    /// Those of a text in PEM.
+    /// Inline PEM text.
     Text(Arc<str>),
 }
 
@@ -88,7 +88,7 @@ pub enum UrlError {
     DotSegment,
 }
 
-/// The reason why a request has failed. No variant contains text from the server.
+/// Why a request failed. No variant contains text from the server.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpsError {
     /// The URL cannot be used.
@@ -108,10 +108,10 @@ pub enum HttpsError {
     /// TLS cannot be configured.
     #[error("cannot configure TLS: {0}")]
     Tls(#[from] rustls::Error),
-    /// The TCP connection has failed.
+    /// The TCP connection failed.
     #[error("cannot connect: {0}")]
     Connect(io::Error),
-    /// The TLS handshake has failed.
+    /// The TLS handshake failed.
     #[error("cannot connect: {0}")]
     Handshake(io::Error),
     /// The connection broke before the response arrived. The server may have carried out the request.
@@ -194,7 +194,8 @@ fn client_builder(tls: Arc<ClientConfig>) -> ClientBuilder {
 }
 
 impl HttpsClient {
-    /// Creates a client for requests of the node itself. `ca`: a PEM file; `None` for the CAs of the operating system.
+    /// Creates a client with default limits for the node's own requests. `ca` is a PEM file, or
+    /// `None` to use the system CAs.
     pub fn new(ca: Option<PathBuf>, plain_http: PlainHttp) -> Self {
         Self {
             authorities: ca.map_or(Authorities::System, Authorities::File),
@@ -204,13 +205,13 @@ impl HttpsClient {
         }
     }
 
-    /// Returns the document at a URL.
+    /// Fetches `url` and returns the response body.
     pub async fn get(&self, url: &str) -> Result<Bytes, HttpsError> {
         self.send_successfully(url, Request::get("/").body(Full::default()))
             .await
     }
 
-    /// Posts a JSON document and returns the response body. `bearer`: the token that authorizes the request.
+    /// Posts a JSON document, with an optional bearer token, and returns the response body.
     pub async fn post_json(
         &self,
         url: &str,
@@ -307,7 +308,7 @@ async fn load_tls_config(authorities: Authorities) -> Result<Arc<ClientConfig>, 
         .map_err(|error| HttpsError::Connect(io::Error::other(error)))?
 }
 
-/// Returns the settings of a TLS client that trusts these CAs.
+/// Builds a TLS client configuration that trusts `authorities`.
 pub fn tls_config(authorities: &Authorities) -> Result<Arc<ClientConfig>, HttpsError> {
     tls_config_trusting(trusted_roots(authorities)?)
 }
@@ -320,10 +321,10 @@ fn tls_config_trusting(roots: RootCertStore) -> Result<Arc<ClientConfig>, HttpsE
     Ok(Arc::new(config))
 }
 
-/// Reads the certificates of these CAs. Blocks the thread.
+/// Loads the CA certificates. Blocks the thread.
 ///
 /// # Errors
-/// There are none, or a configured one is invalid.
+/// No certificates were found, or a configured one is invalid.
 pub fn trusted_roots(authorities: &Authorities) -> Result<RootCertStore, HttpsError> {
     Ok(match authorities {
         Authorities::File(path) => configured_authorities(path)?,
@@ -341,17 +342,17 @@ pub fn trusted_roots(authorities: &Authorities) -> Result<RootCertStore, HttpsEr
     })
 }
 
-/// Maximum size of a file with CA certificates. That of Debian has 220 KB.
+/// Maximum size of a CA file. For comparison, Debian's bundle is 220 KB.
 const AUTHORITIES_BYTES: u64 = 4 << 20;
 
-/// Returns an error if a configured file has no CA certificates.
+/// Checks that a configured CA file is readable and holds valid certificates.
 pub fn check_authorities(path: &Path) -> Result<(), HttpsError> {
     configured_authorities(path).map(drop)
 }
 
-/// Reads a configured file, in which each certificate has to be valid.
+/// Reads a user-configured CA file, failing on any invalid certificate.
 fn configured_authorities(path: &Path) -> Result<RootCertStore, HttpsError> {
-    // A device or a pipe may never end.
+    // Reading a device or a pipe might never finish.
     let size =
         std::fs::metadata(path).map(|file| if file.is_file() { file.len() } else { u64::MAX });
     match size {
@@ -366,7 +367,7 @@ fn configured_authorities(path: &Path) -> Result<RootCertStore, HttpsError> {
     valid_authorities(path, certificates)
 }
 
-/// Returns these certificates, which all have to be valid. `path`: where they come from.
+/// Builds a root store, failing on any invalid certificate. `path` is used only in errors.
 fn valid_authorities(
     path: &Path,
     certificates: impl Iterator<Item = Result<CertificateDer<'static>, pem::Error>>,
@@ -384,7 +385,8 @@ fn valid_authorities(
     Ok(roots)
 }
 
-/// Reads a file of the operating system and skips invalid certificates, which an administrator of the broker cannot repair.
+/// Reads the system CA bundle. Invalid certificates are skipped, because the broker's administrator
+/// cannot fix them.
 fn system_authorities(path: &Path) -> Result<RootCertStore, HttpsError> {
     let mut roots = RootCertStore::empty();
     let certificates =

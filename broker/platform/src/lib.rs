@@ -1,19 +1,20 @@
-//! The operating system for the broker, its sidecar and its command line: threads, time, logs and sockets.
+//! Operating system services shared by the broker, the sidecar and the CLI: threads, time, logging
+//! and sockets.
 //!
-//! This crate knows nothing of queues, and imports no other crate of Warren. A binary calls [`logging::init`] first, and keeps
-//! the guard until it ends. The other modules need no setup.
+//! This crate knows nothing about queues and depends on no other Warren crate. A binary should call
+//! [`logging::init`] first and hold the guard until it exits. The other modules need no setup.
 //!
 //! # Modules
 //!
 //! A module imports only from the rows below its own.
 //!
-//! | modules | contain |
+//! | modules | purpose |
 //! | --- | --- |
-//! | `https_client`, `socket` | requests to other servers; reads and writes of a stream, with buffers that idle connections do not keep |
+//! | `https_client`, `socket` | outgoing HTTP requests; stream I/O with buffers shared between connections |
 //! | `random` | random numbers for the state machines |
-//! | `logging` | log lines on standard error, and their filter |
-//! | `blocking`, `sync`, `timer`, `wall_clock` | threads for blocking work; locks without poisoning; a timer for deadlines that often change; the time of day |
-//! | `limits` | sizes and timeouts of these modules |
+//! | `logging` | filtered logging to standard error |
+//! | `blocking`, `sync`, `timer`, `wall_clock` | threads for blocking work; locks without poisoning; a timer for frequently changing deadlines; wall-clock time |
+//! | `limits` | sizes and timeouts for these modules |
 
 pub mod blocking;
 pub mod https_client;

@@ -1,44 +1,45 @@
-//! The limits of sockets, logs and the HTTPS client, with the effect of reaching each of them.
+//! Limits for sockets, logging and the HTTPS client, and what happens when each is reached.
 
 use std::time::Duration;
 
-/// Bytes of one read from a socket. The frames, events and deliveries of one read should fit into a
-/// core's second-level cache. Four times as many bytes take a third longer.
+/// Socket read size, chosen so that the frames, events and deliveries from one read fit in a core's
+/// L2 cache. With reads four times as large, processing takes a third longer.
 pub const READ_BYTES: usize = 128 << 10;
 
-/// The bytes that a read buffer has for the incomplete frame of an earlier read, beside [`READ_BYTES`].
+/// Space in a read buffer, on top of [`READ_BYTES`], for an incomplete frame from the previous
+/// read.
 pub const INCOMPLETE_FRAME_BYTES: usize = (128 << 10) + 16;
 
-/// Capacity of a write buffer that its thread keeps for later use. A larger buffer is freed.
+/// Largest write buffer that a thread keeps for reuse. Larger ones are freed.
 pub(crate) const KEPT_BUFFER_BYTES: usize = 2 << 20;
 
-/// Written bytes at the start of a write buffer from which the socket moves the unsent ones forward.
+/// A write buffer is compacted once this many bytes at its start have been sent.
 pub(crate) const WRITTEN_BYTES: usize = 1 << 20;
 
-/// Time in which a client has to read some of its output. A slower client is disconnected, as with
-/// RabbitMQ's `send_timeout` of 30 s.
+/// A client that reads none of its pending output for this long is disconnected, as with RabbitMQ's
+/// `send_timeout`.
 pub const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Bytes per second that a client has to read on average while output is waiting. A client that is
-/// slower for [`SEND_TIMEOUT`] is disconnected.
+/// Minimum average rate at which a client must read pending output. A client that falls
+/// [`SEND_TIMEOUT`] behind this rate is disconnected.
 pub(crate) const SEND_BYTES_PER_SECOND: u32 = 1 << 10;
 
-/// Time for each of the last steps of a connection: the client reads the remaining output and
-/// closes its side, and TLS sends its last bytes. If the client has closed the connection, it has
-/// [`SEND_TIMEOUT`] to read the output.
+/// Timeout for each step of closing a connection: the client reading the remaining output, the
+/// client closing its side, and the TLS shutdown. A client that initiated the close gets
+/// [`SEND_TIMEOUT`] to read the output instead.
 pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Characters of a value in a log line. Longer values are truncated. Names have at most 255 bytes.
+/// Log field values are truncated to this many characters, enough for any name (255 bytes).
 pub(crate) const LOG_VALUE_CHARS: usize = 256;
 
-/// Characters of a message, an error or a reason in a log line. Longer texts are truncated.
+/// The `message`, `error` and `reason` log fields are truncated to this many characters.
 pub(crate) const LOG_SENTENCE_CHARS: usize = 1_024;
 
-/// Bytes of log lines that wait for standard error. Further lines are dropped and counted.
+/// Maximum bytes of log lines queued for standard error. Further lines are dropped and counted.
 pub(crate) const LOG_QUEUE_BYTES: usize = 1 << 20;
 
-/// Maximum size of another server's response body, in bytes.
+/// Default maximum size of an HTTP response body, in bytes.
 pub(crate) const ANSWER_BYTES: usize = 256 << 10;
 
-/// Time in which another server has to respond.
+/// Default timeout for an outgoing HTTP request.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);

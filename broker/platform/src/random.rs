@@ -4,8 +4,8 @@ use tracing::error;
 
 use crate::logging;
 
-/// Returns 128 random bits from the operating system. Ends the process if there are none, because
-/// names made from them must not be predictable.
+/// Returns 128 random bits from the operating system. Aborts the process on failure, because names
+/// derived from them must be unpredictable.
 pub fn random() -> u128 {
     let mut bits = [0; 16];
     match getrandom::fill(&mut bits) {

@@ -1,11 +1,11 @@
 //! Locks that ignore poisoning.
 //!
-//! A panic of a task that holds a lock must not affect other connections. The state behind these
-//! locks is therefore valid after each statement that changes it.
+//! A task that panics while holding a lock must not take down other connections. Code that uses
+//! these locks must therefore keep the protected state valid after every statement.
 
 use std::sync::{MutexGuard, PoisonError, RwLockReadGuard, RwLockWriteGuard, TryLockError};
 
-/// A [`std::sync::Mutex`] whose lock survives a panic of its holder.
+/// A [`std::sync::Mutex`] that stays usable after a holder panics.
 #[derive(Debug, Default)]
 pub struct Mutex<T>(std::sync::Mutex<T>);
 
@@ -30,7 +30,7 @@ impl<T> Mutex<T> {
     }
 }
 
-/// A [`std::sync::RwLock`] whose lock survives a panic of its holder.
+/// A [`std::sync::RwLock`] that stays usable after a holder panics.
 #[derive(Debug, Default)]
 pub struct RwLock<T>(std::sync::RwLock<T>);
 

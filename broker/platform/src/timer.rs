@@ -1,15 +1,15 @@
-//! A timer for deadlines that change with nearly every event of a task.
+//! A timer for deadlines that change on almost every event.
 
 use std::pin::Pin;
 use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep};
 
-/// Wakes a task at its deadline, or earlier.
+/// Wakes a task at or before its deadline.
 ///
-/// Setting a timer of Tokio can interrupt the runtime's wait for sockets, which costs two system calls.
-/// This timer therefore keeps its time if the new deadline is later. The task then wakes once too early,
-/// and sets the deadline again.
+/// Resetting a Tokio timer can interrupt the runtime's I/O poll, which costs two system calls. This
+/// timer therefore skips the reset when the deadline moves later. The task wakes early once and
+/// sets the deadline again.
 #[derive(Debug)]
 pub struct Timer(Pin<Box<Sleep>>);
 
@@ -20,13 +20,14 @@ impl Default for Timer {
 }
 
 impl Timer {
-    /// Creates a timer without a deadline. Needs a runtime of Tokio.
+    /// Creates a timer with no deadline. Must be called within a Tokio runtime.
     pub fn new() -> Self {
-        // Any deadline is earlier.
+        // Start in the far future, so that any real deadline resets the timer.
         Self(Box::pin(sleep(Duration::MAX)))
     }
 
-    /// Waits until `deadline` or an earlier one that was set before. `None` waits for ever.
+    /// Waits until `deadline`, or until an earlier deadline that is still pending. `None` waits
+    /// forever.
     pub async fn wait_until(&mut self, deadline: Option<Instant>) {
         let Some(deadline) = deadline else {
             return std::future::pending().await;
@@ -52,7 +53,7 @@ mod tests {
         let short = Duration::from_millis(1);
         assert!(timeout(short, timer.wait_until(at(20))).await.is_err());
         assert!(timeout(short, timer.wait_until(at(10))).await.is_err());
-        // The earlier time stays.
+        // The earlier deadline still fires.
         timer.wait_until(at(30)).await;
         assert_eq!(start.elapsed().as_secs(), 10);
         timer.wait_until(at(30)).await;

@@ -1,4 +1,4 @@
-//! The time of day, and its formats.
+//! Reads and formats wall-clock time.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -100,9 +100,6 @@ impl SealedEntry {
     ///
     /// # Panics
     /// If a linked message is stored by an earlier sealed entry that hasn't been placed yet.
-    ///
-    /// # Panics
-    /// An entry that was sealed earlier and stores a linked message has not been placed.
     pub fn place(&self, at: impl Into<Place>) -> Vec<Bytes> {
         let place = at.into();
         let mut offset = self.entry.len as u32;

@@ -224,8 +224,7 @@ pub(crate) fn short_key(key: &[u8]) -> &[u8] {
 
 /// Converts a routing key to the string used for bindings, hashing and permission checks.
 ///
-/// # Errors
-/// ach invalid UTF-8 byte maps to a distinct private-use character (U+100080 to U+1000FF), so
+/// Each invalid UTF-8 byte maps to a distinct private-use character (U+100080 to U+1000FF), so
 /// different binary keys still hash differently.
 #[inline]
 pub(crate) fn routing_text(key: &[u8]) -> Cow<'_, str> {

@@ -1,9 +1,8 @@
 //! Messages stored only once, both in memory and in the message log, however many queues they are
 //! routed to.
 //!
-//! # Errors
-//! ach target shard receives a [link](Link) and a handle to the message. Shards never wait for each
-//! other:
+//! Each target shard receives a [link](Link) and a handle to the message. Shards never wait for
+//! each other:
 //!
 //! 1. The first [entry](super::Entry) with such a link to be sealed also stores the message.
 //! 2. The log records the message's location in the handle, and fills it into every link it writes.

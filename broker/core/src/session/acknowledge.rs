@@ -28,7 +28,7 @@ impl Session {
         nack: basic::Nack,
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
-        // The node's own clients return messages that nobody has tried to process.
+        // When an internal client requeues a message, no application has tried to process it.
         let settlement = if !nack.requeue {
             Settlement::Reject
         } else if self.rabbitmq_version == RabbitMqVersion::V4_3 || self.is_internal {
@@ -55,7 +55,7 @@ impl Session {
             .map(drop)
     }
 
-    /// Settles deliveries and returns their number. In a transaction, the result is 0.
+    /// Settles deliveries and returns how many, or 0 if a transaction defers the settlement.
     fn settle(
         &mut self,
         origin: Origin,
@@ -86,7 +86,7 @@ impl Session {
             let text = format!("unknown delivery tag {tag}");
             Exception::channel(ReplyCode::PreconditionFailed, text)
         })?;
-        // In a transaction, the commit traces the settlements.
+        // Transactional settlements are traced at commit.
         if !in_transaction && let Some(tracing) = &mut self.tracing {
             tracing.settled(origin.channel, tag, multiple, settlement, out);
         }

@@ -5,7 +5,7 @@ use alloc::string::String;
 
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
-/// Length of a 128-bit number. RabbitMQ's generated names end with the same length.
+/// Encoded length of a 128-bit number, which matches the suffix of RabbitMQ's generated names.
 pub(super) const KEY_LEN: usize = 22;
 
 /// Encodes the lowest `6 × len` bits of a number.

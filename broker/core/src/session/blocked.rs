@@ -1,11 +1,12 @@
 //! Resource alarms and `connection.blocked`, as in RabbitMQ.
 //!
-//! During an alarm, the first publish of a connection blocks it: the session reads neither this
-//! publish nor later frames. Deliveries, confirms and heartbeats continue. Connections without
-//! publishes are not affected.
+//! During an alarm, a connection is blocked as soon as it publishes: the session leaves that
+//! publish and all later frames unread. Deliveries, confirms and heartbeats continue. Connections
+//! that don't publish are unaffected.
 //!
-//! In a virtual host at its storage quota, the session asks for space at the content header of each message, when it knows
-//! the size and the queues. Without space, it nacks the publish. It blocks only clients that a nack wouldn't reach.
+//! When a virtual host is at its storage quota, the session reserves space for each message at the
+//! content header, once the size and target queues are known. If there is no space, it nacks the
+//! publish, or blocks the client if a nack wouldn't reach it.
 
 use warren_amqp::{ToClient, connection};
 
@@ -14,7 +15,7 @@ use super::{Session, SessionOutput};
 /// The reason in `connection.blocked` while a virtual host is at its storage quota.
 pub const VHOST_FULL: &str = "the virtual host has reached max-stored-bytes";
 
-/// The resource alarm, as one connection sees it.
+/// One connection's view of the resource alarm and the storage quota.
 #[derive(Debug, Default)]
 pub(super) struct Alarm {
     /// Reason of the current alarm.
@@ -22,7 +23,8 @@ pub(super) struct Alarm {
     /// The client has published during the alarm.
     blocked: bool,
     is_vhost_full: bool,
-    /// Set while the next frame waits for space in the virtual host. Contains its size if it is a content frame.
+    /// Set while the next frame is waiting for storage quota. Holds the frame's size, or 0 if it is
+    /// not a content frame.
     waits_for_space: Option<u64>,
     /// The last notification was `connection.blocked`.
     is_notified: bool,
@@ -34,21 +36,22 @@ impl Alarm {
         self.reason.is_some()
     }
 
-    /// Returns true if each message needs a reservation.
+    /// Returns true if the virtual host is at its storage quota, so each message must reserve
+    /// space.
     #[inline]
     pub(super) fn is_vhost_full(&self) -> bool {
         self.is_vhost_full
     }
 
-    /// Returns the size of the content frame that waits in the caller's buffer.
+    /// Returns the size of the blocked content frame left in the caller's buffer.
     pub(super) fn waiting_frame_bytes(&self) -> u64 {
         self.waits_for_space.unwrap_or(0)
     }
 }
 
 impl Session {
-    /// Starts a resource alarm with its reason, such as `low on disk`, or ends it with `None`.
-    /// After the end, pass the remaining input to [`Self::receive`] again.
+    /// Raises a resource alarm with a reason such as `low on disk`, or clears it with `None`. After
+    /// clearing it, call [`Self::receive`] again with the unread input.
     pub fn set_alarm(&mut self, reason: Option<&'static str>, out: &mut SessionOutput) {
         let was_blocked = self.alarm.blocked;
         self.alarm.reason = reason;
@@ -58,15 +61,16 @@ impl Session {
         }
     }
 
-    /// Records whether the virtual host is full. A publish or commit that waits for space asks again when the caller passes
-    /// the remaining input to [`Self::receive`].
+    /// Records whether the virtual host is at its storage quota. A publish or commit that was
+    /// waiting for space is retried on the next call to [`Self::receive`].
     pub fn set_vhost_full(&mut self, is_full: bool) {
         self.alarm.is_vhost_full = is_full;
         self.alarm.waits_for_space = None;
     }
 
-    /// Returns true while the session reads no frames because the client has published during an
-    /// alarm, or waits for space. A closing connection is never blocked, because its publishes are dropped.
+    /// Returns true if reading is suspended because the client published during an alarm or is
+    /// waiting for storage quota. A closing connection is never blocked, because its publishes are
+    /// dropped.
     #[inline]
     pub fn is_blocked(&self) -> bool {
         (self.alarm.blocked || self.alarm.waits_for_space.is_some()) && self.is_open()
@@ -96,7 +100,7 @@ impl Session {
         }
     }
 
-    /// Sends `connection.unblocked` if the client takes the connection for blocked.
+    /// Sends `connection.unblocked` if the client was last told that it is blocked.
     pub(super) fn notify_unblocked(&mut self, out: &mut SessionOutput) {
         if self.alarm.is_notified && self.is_open() {
             self.alarm.is_notified = false;

@@ -1,4 +1,4 @@
-//! State and methods of a channel.
+//! Per-channel state, channel open and close, and dispatch of channel methods.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -25,29 +25,29 @@ use crate::queue::Settlement;
 
 #[derive(Debug, Default)]
 pub(super) struct Channel {
-    /// `channel.close` was sent. All methods but its answer are ignored (spec 1.5.2.5).
+    /// `channel.close` was sent, so everything but the reply is ignored (spec 1.5.2.5).
     closing: bool,
     /// The message that is being received.
     pub(super) assembly: Assembly,
     /// Set by `channel.open` if the client numbers its publishes.
     pub(super) publisher: Option<NumberedPublisher>,
-    /// If set, published messages go to the last declared queue, whatever their exchange and routing key are.
+    /// If set, publishes bypass routing and go to the last declared queue.
     pub(super) kept_addresses: Option<KeptAddresses>,
-    /// The client may declare queues with names that the broker has generated before.
+    /// The client may redeclare server-named queues under their previous names.
     pub(super) restores_names: bool,
     /// Set by `confirm.select`.
     pub(super) confirms: Option<Confirms>,
     /// True if a nack reaches the application. The sidecar enables confirms on all its numbered channels, and sends a second
     /// `confirm.select` if the application has asked for them too.
     pub(super) reports_nacks: bool,
-    /// Set by `tx.select`. Excludes `confirms`.
+    /// Set by `tx.select`. Mutually exclusive with `confirms`.
     pub(super) transaction: Option<Box<Transaction>>,
     pub(super) unacked: Unacked,
     pub(super) last_delivery_tag: u64,
     pub(super) prefetch: Prefetch,
-    /// Deliveries that wait for the prefetch limit of the channel, oldest first.
+    /// Deliveries held back by the channel's prefetch limit, oldest first.
     pub(super) deferred: DeferredDeliveries,
-    /// Consumers that wait in their queues for the prefetch limit of the channel.
+    /// Consumers paused in their queues because of the channel's prefetch limit.
     pub(super) paused: PausedConsumers,
     /// `last_delivery_tag` at the last [`Session::check_full_channels`] that found the channel at its limit.
     pub(super) checked_delivery_tag: u64,
@@ -55,14 +55,14 @@ pub(super) struct Channel {
     pub(super) consumer_tags: BTreeMap<String, u32>,
     /// Consumer of direct replies.
     pub(super) replies: Option<ReplyConsumer>,
-    /// The secret from which the tokens of `basic.get` derive, once the channel needs one.
+    /// Secret from which resume tokens for `basic.get` are derived. Generated on first use.
     pub(super) get_secret: Option<ClaimToken>,
     pub(super) counters: ChannelCounters,
     /// Name of the last declared queue. Methods with an empty queue name use it.
     pub(super) last_queue: String,
 }
 
-/// Text in the reserved field of `channel.open` with which a client restores its queues after a
+/// Sent in the reserved field of `channel.open` by a client that is restoring its queues after a
 /// reconnect.
 const RESTORE: &str = "warren-restore";
 
@@ -92,7 +92,7 @@ impl Channel {
         self.confirms.as_mut()?.due()
     }
 
-    /// Returns the next delivery tag. `held` is the delivery if it needs an acknowledgement.
+    /// Allocates the next delivery tag, and tracks `held` until the client settles it.
     #[inline]
     pub(super) fn next_delivery_tag(&mut self, held: Option<HeldDelivery>) -> u64 {
         self.last_delivery_tag += 1;
@@ -111,7 +111,8 @@ impl Session {
             .filter(|channel| !channel.closing)
     }
 
-    /// Returns the channel of a method, which `channel_method` has checked.
+    /// Returns the channel on which a method arrived. `channel_method` has already checked that it
+    /// is open.
     pub(super) fn open_channel(&mut self, origin: Origin) -> Result<&mut Channel, Exception> {
         self.channel(origin.channel).ok_or_else(channel_not_open)
     }
@@ -178,7 +179,7 @@ impl Session {
             ToServer::ChannelFlow(flow) => channel_flow(origin, flow, out),
             ToServer::ChannelFlowOk(_) => Ok(()),
             ToServer::AccessRequest(_) => {
-                // This deprecated method gets an answer for older clients, as in RabbitMQ.
+                // Deprecated, but answered for the sake of older clients, as in RabbitMQ.
                 out.send(
                     origin.channel,
                     &ToClient::AccessRequestOk(access::RequestOk { ticket: 1 }),
@@ -326,7 +327,8 @@ impl Session {
             .take()
             .iter()
             .for_each(|deferred| return_delivery(deferred.shard, key, &deferred.delivery, out));
-        // A worker that retries a refused commit must not use up the delivery limit of its input.
+        // Retrying a refused commit must not count towards the delivery limit of the worker's
+        // input.
         let is_commit_refused = channel.transaction.as_ref().is_some_and(|it| it.refused);
         let settlement = if self.is_internal || is_commit_refused {
             Settlement::Requeue
@@ -363,7 +365,7 @@ impl Session {
         Ok(())
     }
 
-    /// Records a shard's answer to publishes and schedules the confirms.
+    /// Records a shard's response to publishes, and schedules confirms for the channel.
     pub(super) fn confirmed(&mut self, number: u16, answer: impl FnOnce(&mut Confirms)) {
         let Some(channel) = self.channel(number) else {
             return;

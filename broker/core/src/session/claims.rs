@@ -1,4 +1,5 @@
-//! The class `claim`, Warren's extension with which a client keeps its unacknowledged messages over a reconnect.
+//! The resume extension (AMQP class `claim`), which lets a client keep its unacknowledged messages
+//! across a reconnect.
 //!
 //! ```text
 //! client                                   broker
@@ -12,8 +13,9 @@
 //!                                     ◀──  claim.sync-ok, after the commit of the acknowledgement
 //! ```
 //!
-//! Only clients with the capability [`CLAIM_CAPABILITY`](warren_amqp::CLAIM_CAPABILITY) get and send these methods. The queue
-//! decides a claim.
+//! These methods are only exchanged with clients that advertise
+//! [`CLAIM_CAPABILITY`](warren_amqp::CLAIM_CAPABILITY). The queue decides which messages can be
+//! resumed.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -32,8 +34,9 @@ use crate::queue::{
 use crate::topology::Verb;
 
 impl Session {
-    /// Returns whether the client can claim the messages that it gets with acknowledgements on a channel. They must survive a
-    /// restart, and a transaction ends with its connection.
+    /// Returns whether manually acknowledged deliveries from a queue can be resumed on this
+    /// channel. The messages must survive a restart, and the channel must not be transactional,
+    /// because a transaction dies with its connection.
     pub(super) fn can_claim(&mut self, channel: u16, settings: &QueueSettings) -> bool {
         let is_work_queue = matches!(settings.kind, QueueKind::Classic | QueueKind::Quorum);
         self.capabilities.claims
@@ -72,7 +75,7 @@ impl Session {
         Ok(())
     }
 
-    /// Adds the consumer that `payload` describes, with the messages of its claim.
+    /// Resumes a consumer and its messages. `payload` is the encoded `basic.consume`.
     fn claim_with_consumer(
         &mut self,
         context: &mut SessionContext<'_>,
@@ -85,7 +88,7 @@ impl Session {
             let text = "the field consume of claim.request must be empty or a basic.consume";
             return Err(Exception::connection(ReplyCode::SyntaxError, text));
         };
-        // The application gets this error, and knows only `basic.consume`.
+        // The application sees this error, so attribute it to the `basic.consume` that it sent.
         let origin = Origin::of(origin.channel, &method);
         if let Err(exception) = self.basic_consume(context, origin, &consume, Some(claim), out) {
             self.fail(origin, exception, out);
@@ -93,7 +96,7 @@ impl Session {
         Ok(())
     }
 
-    /// Claims the messages of `basic.get` or of a cancelled consumer.
+    /// Resumes messages that came from `basic.get` or from a since-cancelled consumer.
     fn claim_without_consumer(
         &mut self,
         context: &mut SessionContext<'_>,
@@ -106,7 +109,8 @@ impl Session {
             Ok(queue) if self.can_claim(origin.channel, &context.topology.settings(&queue)) => {
                 queue
             }
-            // The application has sent no request, so a missing queue or permission must not close its channel.
+            // The application didn't send this request, so a missing queue or permission must not
+            // close the channel.
             _ => return refuse_claim(origin.channel, out),
         };
         self.last_serial = self.last_serial.wrapping_add(1);
@@ -126,7 +130,7 @@ impl Session {
         self.request_from_shard(origin, queue, input, Reply::ClaimOk, out);
     }
 
-    /// Gives the claimed messages delivery tags, and sends `claim.request-ok`.
+    /// Assigns delivery tags to the resumed messages and sends `claim.request-ok`.
     pub(super) fn claimed(
         &mut self,
         shard: ShardId,
@@ -135,7 +139,8 @@ impl Session {
         out: &mut SessionOutput,
     ) {
         self.claim_bytes = 0;
-        // The connection has left its queues. They keep these messages for its next claim, or requeue them.
+        // The connection has already detached. The queue will requeue these messages or hold them
+        // for the next resume.
         if !self.is_open() {
             return;
         }
@@ -176,7 +181,7 @@ impl Session {
         out.send(holder.channel, &ToClient::ClaimRequestOk(ok));
     }
 
-    /// Handles `claim.sync`. Unlike other requests, it does not stop the session from reading.
+    /// Handles `claim.sync`. Unlike other requests, it doesn't suspend reading.
     pub(super) fn claim_sync(&mut self, out: &mut SessionOutput) -> Result<(), Exception> {
         self.check_claim_capability()?;
         if self.syncing_shards > 0 {
@@ -195,7 +200,7 @@ impl Session {
         Ok(())
     }
 
-    /// Sends `claim.sync-ok` after the answer of the last shard.
+    /// Sends `claim.sync-ok` once the last shard has responded.
     pub(super) fn shard_synced(&mut self, out: &mut SessionOutput) {
         self.syncing_shards = self.syncing_shards.saturating_sub(1);
         if self.syncing_shards == 0 && self.is_open() {
@@ -215,12 +220,12 @@ impl Session {
     }
 }
 
-/// Returns an unpredictable token. It is odd, so it is not the 0 of a refused claim.
+/// Generates an unpredictable resume token. The low bit is set because 0 signals a refused resume.
 pub(super) fn new_token(context: &mut SessionContext<'_>) -> ClaimToken {
     ClaimToken((context.random)() as u64 | 1)
 }
 
-/// Sends `claim.identity` for the next method of the channel.
+/// Sends `claim.identity`, which applies to the next method on the channel.
 #[inline]
 pub(super) fn send_identity(
     channel: u16,
@@ -232,7 +237,7 @@ pub(super) fn send_identity(
     claim::Identity { token, sequence }.encode(channel, &mut out.frames);
 }
 
-/// Answers a claim that gets no message.
+/// Replies to a resume request without granting any messages.
 pub(super) fn refuse_claim(channel: u16, out: &mut SessionOutput) {
     let ok = claim::RequestOk {
         token: ClaimToken::NONE.0,

@@ -17,29 +17,31 @@ use crate::queue::ShardInput;
 use crate::time::Instant;
 use crate::topology::{Action, Request};
 
-/// Queues that are deleted with a channel or the connection.
+/// Queue deletions that must finish before a channel or connection closes.
 ///
-/// As in RabbitMQ, the client learns of the end after the deletion. It can then declare the queues again.
+/// As in RabbitMQ, the final frame is held back until the queues are gone, so that the client can
+/// redeclare them straight away.
 #[derive(Debug)]
 pub(super) struct Deletions {
-    /// Consumers of auto-delete queues that are not removed yet, by serial number.
+    /// Serial numbers of consumers on auto-delete queues that are still being removed.
     consumers: BTreeSet<u32>,
     /// True until the exclusive queues are deleted.
     has_exclusive: bool,
-    /// Time at which the session does not wait any more. The log may be full. `None` until the next [`Session::tick`].
+    /// When to give up waiting, since a full message log can stall deletions. `None` until the next
+    /// [`Session::tick`].
     pub(super) deadline: Option<Instant>,
-    /// The last frame of the channel or connection.
+    /// The final frame to send on the channel or connection.
     frame: Vec<u8>,
-    /// State of the connection after this frame.
+    /// Connection state to enter after sending `frame`.
     state: State,
 }
 
-/// The reason for which a connection leaves its queues.
+/// Why a connection is detaching from its queues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Departure {
-    /// The client has closed the connection, or has made an error.
+    /// The client closed the connection or caused an error.
     Closed,
-    /// The socket or the node has ended it. The client may connect again and claim its messages.
+    /// The socket failed or the node closed the connection. The client may reconnect and resume.
     Failed,
 }
 
@@ -49,7 +51,7 @@ impl Session {
         self.state = State::Left;
     }
 
-    /// Closes a channel or the connection after an error of the client.
+    /// Closes the channel or the connection in response to a client error.
     pub(super) fn fail(&mut self, origin: Origin, exception: Exception, out: &mut SessionOutput) {
         match exception {
             Exception::Channel { code, text } if self.channels.contains(origin.channel) => {
@@ -61,7 +63,8 @@ impl Session {
         }
     }
 
-    /// Sends `last` as the last frame of a channel. `consumers`: its consumers on auto-delete queues.
+    /// Sends `last` as a channel's final frame, once `consumers` have been removed from their
+    /// auto-delete queues.
     pub(super) fn end_channel(
         &mut self,
         channel: u16,
@@ -70,7 +73,8 @@ impl Session {
         out: &mut SessionOutput,
     ) {
         if self.waiting.is_some() {
-            // The channel ends for another reason than a frame of the client, whose request has no answer yet.
+            // The broker is closing the channel while another request is pending, and the session
+            // can only wait for one thing at a time.
             return out.send(channel, last);
         }
         let mut frame = Vec::new();
@@ -85,7 +89,7 @@ impl Session {
         self.finish_deletions(deletions, out);
     }
 
-    /// Leaves all queues, and sends `last` as the last frame of the connection.
+    /// Detaches from all queues and sends `last` as the connection's final frame.
     pub(super) fn end_connection(
         &mut self,
         last: &ToClient<'_>,
@@ -116,7 +120,7 @@ impl Session {
         self.finish_deletions(deletions, out);
     }
 
-    /// Sends the last frame of a channel or connection, or waits for the deletion of queues.
+    /// Sends the final frame if no deletions are pending, and otherwise keeps waiting.
     fn finish_deletions(&mut self, deletions: Deletions, out: &mut SessionOutput) {
         if deletions.has_exclusive || !deletions.consumers.is_empty() {
             self.waiting = Some(Waiting::Deletions(deletions));
@@ -130,7 +134,7 @@ impl Session {
         self.state = deletions.state;
     }
 
-    /// Sends the last frame of a channel or connection, although queues are not deleted yet.
+    /// Gives up waiting for queue deletions and sends the final frame.
     pub(super) fn skip_deletions(&mut self, out: &mut SessionOutput) {
         if let Some(Waiting::Deletions(deletions)) = self.waiting.take() {
             self.send_last_frame(deletions, out);
@@ -140,12 +144,13 @@ impl Session {
         }
     }
 
-    /// Returns whether a channel or the connection ends with this consumer.
+    /// Returns whether closing a channel or the connection is waiting for this consumer's removal.
     pub(super) fn awaits_removal(&self, serial: u32) -> bool {
         matches!(&self.waiting, Some(Waiting::Deletions(deletions)) if deletions.consumers.contains(&serial))
     }
 
-    /// Continues after a shard has removed a consumer, and has reported its auto-delete queue as unused.
+    /// Continues closing after a shard has removed a consumer and reported its auto-delete queue as
+    /// unused.
     pub(super) fn consumer_removed(&mut self, serial: u32, out: &mut SessionOutput) {
         if let Some(Waiting::Deletions(mut deletions)) = self.waiting.take() {
             deletions.consumers.remove(&serial);
@@ -153,7 +158,7 @@ impl Session {
         }
     }
 
-    /// Continues after the metadata has deleted the exclusive queues.
+    /// Continues closing after the connection's exclusive queues have been deleted.
     pub(super) fn exclusive_queues_deleted(
         &mut self,
         mut deletions: Deletions,
@@ -163,7 +168,7 @@ impl Session {
         self.finish_deletions(deletions, out);
     }
 
-    /// Sends `connection.close` and ignores all further frames but its answer.
+    /// Sends `connection.close`. From then on, everything but the reply is ignored.
     pub(super) fn close(
         &mut self,
         origin: Origin,
@@ -191,7 +196,7 @@ impl Session {
     pub fn shut_down(&mut self, code: ReplyCode, text: &str, out: &mut SessionOutput) {
         match self.state {
             State::Running => {
-                // The shards may not answer any more, so the session does not wait for its consumers.
+                // The shards may no longer respond, so don't wait for consumers to be removed.
                 self.leave_queues(Departure::Failed, out);
                 self.close(Origin::none(0), code, text, out);
             }
@@ -226,7 +231,8 @@ impl Session {
         })
     }
 
-    /// Removes consumers and requeues messages in all queues that the connection has used.
+    /// Cancels the connection's consumers and releases its unacknowledged messages, in every queue
+    /// it has used.
     pub(super) fn leave_queues(&mut self, departure: Departure, out: &mut SessionOutput) {
         let consumers = &self.consumers;
         for deferred in self
@@ -273,8 +279,8 @@ impl Session {
     }
 }
 
-/// Returns a text such as `NOT_FOUND - no queue …` for a short string. Like in RabbitMQ, longer
-/// texts end with three dots.
+/// Formats a reply text such as `NOT_FOUND - no queue …`. As in RabbitMQ, text that doesn't fit a
+/// short string is truncated with three dots.
 pub(super) fn reply_text(code: ReplyCode, text: &str) -> String {
     const DOTS: &str = "...";
     let mut text = format!("{} - {text}", code.name());

@@ -1,4 +1,4 @@
-//! Publisher confirms of one channel.
+//! Per-channel tracking of publisher confirms.
 
 use alloc::collections::VecDeque;
 
@@ -7,20 +7,20 @@ use warren_amqp::{ToClient, basic};
 use super::Session;
 use crate::spare_capacity::SpareCapacity;
 
-/// Unconfirmed publishes of a channel.
+/// A channel's unconfirmed publishes.
 ///
 /// Clients number publishes from 1 after `confirm.select`. Internally, each channel starts at a
-/// different sequence number. A late answer for a closed channel therefore cannot match a publish
-/// of a new channel with the same number.
+/// different sequence number, so that a late response for a closed channel cannot match a publish
+/// on a new channel with the same number.
 ///
-/// A publish is confirmed after all its shards have answered, in the order of the publishes. For a
-/// logged message, [`Shard::committed`] answers after the disk sync. Consecutive publishes with the
-/// same result share one `basic.ack` or `basic.nack` with `multiple`.
+/// Publishes are confirmed in order, once all target shards have responded. For a logged message,
+/// [`Shard::committed`] responds after the fsync. Consecutive publishes with the same result share
+/// one `basic.ack` or `basic.nack` with `multiple` set.
 ///
 /// [`Shard::committed`]: crate::queue::Shard::committed
 #[derive(Debug)]
 pub(super) struct Confirms {
-    /// Sequence number of the client's publish 1.
+    /// Internal sequence number of the client's first publish.
     first: u64,
     /// Sequence number of the oldest unconfirmed publish.
     oldest: u64,
@@ -28,8 +28,8 @@ pub(super) struct Confirms {
     outstanding: VecDeque<Outstanding>,
 }
 
-/// Number of publish batches without an answer. The top bit is set if a shard has refused the
-/// publish.
+/// Number of batches that one publish is still waiting for. The top bit is set if a shard refused
+/// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Outstanding(u16);
 
@@ -44,15 +44,15 @@ impl Outstanding {
         self.0 & Self::REFUSED != 0
     }
 
-    /// Counts the answer for one batch.
+    /// Records the response for one batch.
     fn answered(&mut self) {
         self.0 -= u16::from(!self.is_answered());
     }
 }
 
 impl Confirms {
-    /// Creates the state of the `generation`th channel with confirms or transactions of a
-    /// connection.
+    /// Creates an empty tracker. `generation` counts the connection's channels that have enabled
+    /// confirms or transactions.
     pub(super) fn new(generation: u64) -> Self {
         // The ranges of two channels overlap only after 2^40 publishes on one channel.
         let first = (generation % (1 << 24)) << 40;
@@ -83,8 +83,7 @@ impl Confirms {
         self.outstanding.len() as u64
     }
 
-    /// Adds the next publish with its number of publish batches, which is 0 for unroutable
-    /// messages.
+    /// Tracks a new publish that was added to `batches` batches (0 if it was unroutable).
     pub(super) fn published(&mut self, batches: u16) {
         self.outstanding.push_back(Outstanding(batches));
     }
@@ -114,12 +113,12 @@ impl Confirms {
             .take(len)
     }
 
-    /// Removes all publishes. Their batches must not have been sent to shards.
+    /// Forgets all publishes. Only valid if their batches were never sent to shards.
     pub(super) fn clear(&mut self) {
         self.outstanding = VecDeque::new();
     }
 
-    /// Takes the next confirm. Returns `None` if the oldest publish has no answer yet.
+    /// Takes the next confirm to send, or `None` if the oldest publish is still pending.
     pub(super) fn due(&mut self) -> Option<Answer> {
         let oldest = *self
             .outstanding
@@ -157,8 +156,8 @@ pub(super) enum ConfirmWatch {
 }
 
 impl Session {
-    /// Watches the next publish with a confirm, unless a publish is already watched.
-    /// [`Self::take_watched_confirm`] reports its confirm.
+    /// Starts watching the next publish on a confirm channel, unless one is already being watched.
+    /// Poll [`Self::take_watched_confirm`] for the result.
     pub fn watch_confirm(&mut self) {
         if !self.is_watching_confirm() {
             self.confirm_watch = ConfirmWatch::Requested;
@@ -181,7 +180,8 @@ impl Session {
 }
 
 impl ConfirmWatch {
-    /// Records that all publishes of a channel before the sequence number `next` are confirmed.
+    /// Records that all publishes before sequence number `next` on channel `answered` are
+    /// confirmed.
     pub(super) fn answered(&mut self, answered: u16, next: u64) {
         if let Self::Watching { channel, number } = *self
             && channel == answered
@@ -191,7 +191,7 @@ impl ConfirmWatch {
         }
     }
 
-    /// Stops watching a publish of a closed channel.
+    /// Cancels the watch if it is on the channel that just closed.
     pub(super) fn forget(&mut self, forgotten: u16) {
         if matches!(*self, Self::Watching { channel, .. } if channel == forgotten) {
             *self = Self::Off;
@@ -199,10 +199,10 @@ impl ConfirmWatch {
     }
 }
 
-/// Common result of consecutive publishes.
+/// One ack or nack that covers a run of consecutive publishes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Answer {
-    /// Client's number of the last publish.
+    /// Delivery tag of the last publish, in the client's numbering.
     last: u64,
     /// Number of publishes.
     pub(super) count: u64,

@@ -1,12 +1,13 @@
-//! Limits of connections, channels and stored bytes.
+//! The interface through which a session enforces node-wide limits on connections, channels and
+//! stored bytes.
 
 use crate::error::Exception;
 use crate::identity::QueueId;
 use crate::topology::{Identity, OpenConnections, SubscriberCopies};
 
-/// Asks for space in the storage quota of a virtual host, for a message or for the publishes of a transaction.
+/// A request to reserve storage quota in a virtual host, for one message or a whole transaction.
 pub struct SpaceRequest<'a> {
-    /// The size in bytes. A message counts once for each of its queues.
+    /// Total size, counting each message once per target queue.
     pub bytes: u64,
     /// The queues that the messages go to.
     pub queues: &'a mut dyn Iterator<Item = QueueId>,
@@ -19,22 +20,22 @@ pub struct SpaceRequest<'a> {
 pub enum SpaceAnswer {
     /// The publishes may go to their queues.
     Granted,
-    /// Recent publishes may have used the space. Ask again after the queues have been measured.
+    /// Recent publishes may have used up the space. Retry after the next measurement of queue
+    /// sizes.
     Wait,
     /// There is no space until messages are consumed.
     Full,
 }
 
-/// Counts connections and channels over all sessions of a node.
+/// Counts connections and channels across all sessions of a node.
 ///
-/// Each method checks a limit and counts in one step, so that concurrent sessions cannot exceed the
-/// limit.
+/// Each method checks and increments atomically, so that concurrent sessions cannot exceed a limit.
 pub trait ConnectionCounter {
-    /// Counts the connection of this session for a user and a virtual host if `check` accepts the
-    /// current numbers. The connection counts until the session closes.
+    /// Registers this session's connection against a user and a virtual host, provided `check`
+    /// accepts the current counts. It stays registered until the session closes.
     ///
     /// # Errors
-    /// Returns the error of `check` without counting.
+    /// Returns the error from `check`, leaving the counts unchanged.
     fn open_connection(
         &mut self,
         identity: &Identity,
@@ -42,11 +43,11 @@ pub trait ConnectionCounter {
         check: &mut dyn FnMut(OpenConnections) -> Result<(), Exception>,
     ) -> Result<(), Exception>;
 
-    /// Counts a new channel for the user of this session if `check` accepts the user's current
-    /// number of channels. `own` is the number of open channels in this session.
+    /// Registers a new channel against this session's user, provided `check` accepts the user's
+    /// current channel count. `own` is the number of channels open in this session.
     ///
     /// # Errors
-    /// Returns the error of `check` without counting.
+    /// Returns the error from `check`, leaving the counts unchanged.
     fn open_channel(
         &mut self,
         own: usize,
@@ -64,19 +65,20 @@ pub trait ConnectionCounter {
     /// Records that the client consumes from a queue that is neither exclusive nor auto-delete.
     fn mark_worker(&mut self) {}
 
-    /// Reserves space in the virtual host. The session calls this for each commit with publishes, and for each message
-    /// after [`Session::set_vhost_full`](super::Session::set_vhost_full).
+    /// Reserves storage quota in the virtual host. Called for every commit that contains publishes,
+    /// and for every message while [the quota is reached](super::Session::set_vhost_full).
     fn reserve_space(&mut self, _request: SpaceRequest<'_>) -> SpaceAnswer {
         SpaceAnswer::Granted
     }
 
-    /// Returns whether a subscriber gets its copies of a message with `bytes`, and counts them as stored or as dropped.
+    /// Decides whether a subscriber receives its copies of a message of size `bytes`, and counts
+    /// them as stored or dropped.
     fn admit_copies(&mut self, _copies: SubscriberCopies<'_>, _bytes: u64) -> bool {
         true
     }
 }
 
-/// Counts for a node with a single connection.
+/// A stateless counter that acts as if this were the node's only connection.
 impl ConnectionCounter for () {
     fn open_connection(
         &mut self,

@@ -1,5 +1,5 @@
-//! `basic.consume`, `basic.cancel`, `basic.get` and `queue.purge`, and the answers of the queue's
-//! shard.
+//! `basic.consume`, `basic.cancel`, `basic.get` and `queue.purge`. Each sends a request to the
+//! queue's shard and replies to the client once the shard responds.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -26,7 +26,7 @@ use crate::queue::{
 };
 use crate::topology::{QueueRecord, Topology, Verb};
 
-/// State of a consumer in its session.
+/// The session's side of a consumer.
 #[derive(Debug)]
 pub(super) struct Consumer {
     pub(super) shard: ShardId,
@@ -36,23 +36,22 @@ pub(super) struct Consumer {
     pub(super) no_ack: bool,
     /// True if the queue is deleted with its last consumer.
     pub(super) is_on_auto_delete: bool,
-    /// Prefetch limit for each consumer from `basic.qos`, at the start of this consumer. 0 is
-    /// unlimited.
+    /// The per-consumer `basic.qos` limit in effect when the consumer started. 0 means unlimited.
     pub(super) prefetch: u16,
     /// Encoded arguments of `basic.consume`.
     pub(super) arguments: Arc<[u8]>,
-    /// True if the prefetch limit of the channel applies to the consumer.
+    /// True if the channel-wide prefetch limit applies to this consumer.
     pub(super) shares_prefetch: bool,
-    /// Set from the request to pause the consumer until the request to resume it.
+    /// True from sending the pause request until sending the request to unpause.
     pub(super) is_paused: bool,
-    /// Set if the client can claim the consumer's messages after a reconnect.
+    /// Set if the client can resume this consumer after a reconnect.
     pub(super) token: Option<ClaimToken>,
     /// Messages written to the socket since the last credit grant.
     sent_messages: u32,
     sent_bytes: u64,
 }
 
-/// The reply after a shard has answered.
+/// What to send to the client once a shard has responded.
 #[derive(Debug)]
 pub(super) enum Reply {
     ConsumeOk {
@@ -70,7 +69,7 @@ pub(super) enum Reply {
         no_ack: bool,
         token: Option<ClaimToken>,
     },
-    /// `claim.request-ok` for a channel without a consumer, see [`Session::claimed`].
+    /// `claim.request-ok` for a resume without a consumer. See [`Session::claimed`].
     ClaimOk,
     DeclareOk {
         queue: Arc<QueueRecord>,
@@ -121,7 +120,7 @@ impl Consumer {
         }
     }
 
-    /// Counts a delivery. Returns true if credit becomes due with this delivery.
+    /// Records a delivery. Returns true if this is the one that makes a credit grant due.
     pub(super) fn sent(&mut self, bytes: usize) -> bool {
         let was_due = self.grant_is_due();
         self.sent_messages += 1;
@@ -129,8 +128,9 @@ impl Consumer {
         !was_due && self.grant_is_due()
     }
 
-    /// Returns true if the smallest delivery credit is used. A later grant could stall the consumer
-    /// while its queue has reduced the credit, and earlier grants cost more shard inputs.
+    /// Returns true once the minimum delivery credit is used up. Granting later could stall a
+    /// consumer whose credit the queue has reduced, and granting earlier would send more inputs to
+    /// the shard.
     fn grant_is_due(&self) -> bool {
         self.sent_messages >= DELIVERY_CREDIT_MIN_MESSAGES
             || self.sent_bytes >= DELIVERY_CREDIT_MIN_BYTES
@@ -153,7 +153,8 @@ impl Consumer {
 }
 
 impl Session {
-    /// Handles `basic.consume`. `claim`: the messages that the consumer has had on an earlier connection.
+    /// Handles `basic.consume`. When resuming, `claim` lists the messages that the consumer held on
+    /// its previous connection.
     pub(super) fn basic_consume(
         &mut self,
         context: &mut SessionContext<'_>,
@@ -337,7 +338,8 @@ impl Session {
         Ok(())
     }
 
-    /// Returns the token of a channel's messages from `basic.get` on `queue`, if the client can claim them.
+    /// Returns the resume token for this channel's `basic.get` deliveries from `queue`, if they are
+    /// resumable.
     fn token_of_get(
         &mut self,
         context: &mut SessionContext<'_>,
@@ -379,7 +381,8 @@ impl Session {
     ) -> Result<(), Exception> {
         let queue = self.find_queue(context.topology, origin, purge.queue, Verb::Purge)?;
         if context.topology.settings(&queue).kind == QueueKind::Stream {
-            // Readers of a stream cannot remove messages otherwise, so a purge needs the permission of a deletion.
+            // Stream readers cannot otherwise remove messages, so purging requires permission to
+            // delete the queue.
             self.find_queue(context.topology, origin, purge.queue, Verb::Delete)?;
         }
         out.purges.push(Arc::clone(&queue.name));
@@ -395,7 +398,8 @@ impl Session {
         Ok(())
     }
 
-    /// Answers a purge after its commit. Until then, a crash or a new leader would bring the messages back.
+    /// Sends `queue.purge-ok` once the purge is committed. Until then, a crash or a leader change
+    /// would bring the messages back.
     fn confirm_purge(
         &mut self,
         origin: Origin,
@@ -416,8 +420,9 @@ impl Session {
         self.request_from_shard(origin, queue, input, reply, out);
     }
 
-    /// Returns whether the next [`Event::Synced`] of a shard belongs to a purge. The shard has answered an earlier `claim.sync`
-    /// by then, because a purge waits behind deferred inputs.
+    /// Returns whether the next [`Event::Synced`] from `sender` is for a purge rather than
+    /// `claim.sync`. Any earlier `claim.sync` has been answered by then, because a purge queues
+    /// behind deferred inputs.
     pub(super) fn awaits_commit_of_purge(&self, sender: ShardId) -> bool {
         matches!(
             self.waiting,
@@ -425,7 +430,7 @@ impl Session {
         )
     }
 
-    /// Requests the numbers for `queue.declare-ok` from the shard.
+    /// Asks the shard for the message and consumer counts in `queue.declare-ok`.
     pub(super) fn count(
         &mut self,
         origin: Origin,
@@ -458,7 +463,7 @@ impl Session {
         self.waiting = Some(Waiting::Shard { origin, reply });
     }
 
-    /// Returns a queue that this connection may access.
+    /// Looks up a queue and checks that this connection may perform `verb` on it.
     pub(super) fn find_queue(
         &mut self,
         topology: &Topology,
@@ -641,7 +646,7 @@ pub(super) fn check_unused(channel: &Channel, tag: &str) -> Result<(), Exception
     Ok(())
 }
 
-/// Converts a count to a 32-bit field. Larger counts become the maximum.
+/// Converts a count to a 32-bit protocol field, saturating on overflow.
 pub(super) fn count_field(count: u64) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }

@@ -13,8 +13,8 @@ use crate::limits::STREAM_FILTERS;
 use crate::queue::{QueueKind, QueueSettings, StreamOffset, StreamSubscription, Subscription};
 use crate::time::interval_millis;
 
-/// Supported arguments of `basic.consume` and their queue types. Like RabbitMQ, ignore unknown
-/// arguments and reject these on other queue types.
+/// Supported `basic.consume` arguments and the queue types that accept them. As in RabbitMQ, they
+/// are rejected on other queue types, while unknown arguments are ignored.
 const ARGUMENTS: [(&str, &[QueueKind]); 5] = [
     ("x-priority", &[QueueKind::Classic, QueueKind::Quorum]),
     ("x-consumer-timeout", &[QueueKind::Quorum]),
@@ -175,7 +175,7 @@ pub(super) fn no_consumers(queue: &str, vhost: &str) -> Exception {
     Exception::channel(ReplyCode::AccessRefused, text)
 }
 
-/// Validates the table of arguments.
+/// Checks that the arguments table is well-formed and within limits.
 pub(super) fn check_arguments(arguments: Table<'_>) -> Result<(), Exception> {
     arguments
         .validate(&limits::TABLE)
@@ -213,8 +213,8 @@ fn invalid_offset(value: Value<'_>) -> String {
     }
 }
 
-/// Returns the values of `x-stream-filter`, which is a string or an array of strings. Like
-/// RabbitMQ, ignore other types.
+/// Returns the values of `x-stream-filter`, a string or an array of strings. Other types are
+/// ignored, as in RabbitMQ.
 fn filters(value: Option<Value<'_>>) -> Vec<Bytes> {
     match value {
         Some(Value::Array(values)) => values
@@ -232,7 +232,7 @@ fn text(value: Value<'_>) -> Option<Bytes> {
     }
 }
 
-/// Returns RabbitMQ's module name of the queue type, which its error texts contain.
+/// Returns the queue type's Erlang module name, as it appears in RabbitMQ's error texts.
 fn type_name(kind: QueueKind) -> &'static str {
     match kind {
         QueueKind::Classic | QueueKind::Delayed => "rabbit_classic_queue",

@@ -48,7 +48,8 @@ impl Session {
         }
     }
 
-    /// Passwords do not expire. Like RabbitMQ, accept any secret for them.
+    /// Handles `connection.update-secret`. If the current credentials never expire, as with a
+    /// password, any secret is accepted, as in RabbitMQ.
     pub(super) fn update_secret(
         &mut self,
         origin: Origin,
@@ -83,7 +84,7 @@ impl Session {
                 "Secret update failed",
             ));
         };
-        // A stored user and the user of a token are different users, even with the same name.
+        // A stored user and a token user are distinct, even if they share a name.
         if identity.name() != self.identity.name()
             || discriminant(&identity) != discriminant(&self.identity)
         {
@@ -140,8 +141,9 @@ impl Session {
         self.close(Origin::none(0), ReplyCode::ConnectionForced, &text, out);
     }
 
-    /// Returns the time at which expired credentials close the connection. A client that has renewed
-    /// them in time does not lose its connection because the broker waits for the issuer's keys.
+    /// Returns when credential expiry closes the connection. A pending renewal adds a grace period,
+    /// so that a client that renewed in time isn't disconnected while the broker fetches the
+    /// issuer's keys.
     pub(super) fn expiry_deadline(&self) -> Option<Instant> {
         let expires = self.expires?;
         match self.waiting {

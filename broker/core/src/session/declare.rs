@@ -1,4 +1,4 @@
-//! Methods of the classes `exchange` and `queue` that change the topology.
+//! The `exchange.*` and `queue.*` methods that change the topology.
 
 use alloc::borrow::ToOwned;
 use alloc::format;
@@ -18,7 +18,7 @@ use crate::error::Exception;
 use crate::queue::DeleteConditions;
 use crate::topology::{Action, Bind, ExchangeDeclaration, Outcome, QueueDeclaration, Request};
 
-/// The reply after the metadata has answered.
+/// What to send to the client once the metadata request completes.
 #[derive(Debug)]
 pub(super) enum Reply {
     /// No reply, because `no-wait` is set.
@@ -41,7 +41,7 @@ pub(super) enum Reply {
     },
 }
 
-/// Start of names that the broker generates for queues.
+/// Prefix of server-generated queue names.
 const GENERATED_PREFIX: &str = "amq.gen-";
 
 fn is_generated_name(name: &str) -> bool {
@@ -240,7 +240,7 @@ impl Session {
         self.waiting = Some(Waiting::Metadata { origin, reply });
     }
 
-    /// Completes a method after the metadata has answered.
+    /// Replies to the client once its metadata request has completed.
     pub(super) fn declared(
         &mut self,
         origin: Origin,
@@ -287,8 +287,8 @@ fn reply_unless(no_wait: bool, reply: Reply) -> Reply {
     if no_wait { Reply::Silence } else { reply }
 }
 
-/// Returns the routing key of a binding. If queue and routing key are empty, it is the name of the
-/// last declared queue (spec `queue.bind`).
+/// Returns the binding key. If both the queue name and the key are empty, it defaults to the name
+/// of the last declared queue (spec, `queue.bind`).
 fn default_key<'a>(queue_given: &str, key_given: &'a str, queue: &'a str) -> &'a str {
     if queue_given.is_empty() && key_given.is_empty() {
         queue

@@ -1,15 +1,15 @@
-//! The key of a message for its deduplication: a hash of the header `x-deduplication-header`.
+//! Derives a message's deduplication key from the `x-deduplication-header` header.
 
 use warren_amqp::{Table, Value};
 
 const NAME: &str = "x-deduplication-header";
 
-/// Returns a hash of the header, or `None` if it is missing or has no value. The hash is 128-bit
-/// FNV-1a. The log contains it, so it must never change.
+/// Returns the 128-bit FNV-1a hash of the header, or `None` if it is missing or void. The hash is
+/// persisted in the message log, so the algorithm must never change.
 pub(super) fn deduplication_key(headers: Table<'_>) -> Option<u128> {
     let value = headers.get(NAME).ok().flatten()?;
     if let Some(integer) = value.as_integer() {
-        // Integers of different widths have the same hash if they are equal.
+        // Equal integers hash the same regardless of their encoded width.
         return Some(hash(b'l', &integer.to_be_bytes()));
     }
     Some(match value {

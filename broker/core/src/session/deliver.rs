@@ -1,4 +1,5 @@
-//! Sends messages to consumers and to `basic.get`, and ends consumers that the broker cancels.
+//! Delivers messages to consumers and `basic.get`, and handles broker-initiated consumer
+//! cancellation.
 
 use alloc::format;
 
@@ -88,7 +89,7 @@ impl Session {
             return;
         };
         if consumer.is_paused {
-            // The message must not overtake the deferred ones, which have returned to the queue.
+            // The deferred messages went back to the queue, and this one must not overtake them.
             consumer.sent(delivery.message.size());
             return return_delivery(shard, key.on_channel(), &delivery, out);
         }
@@ -114,7 +115,8 @@ impl Session {
         self.may_have_full_channel |= channel.is_full();
     }
 
-    /// Sends deferred deliveries until the prefetch limit is reached. Below the limit, the next paused consumer resumes.
+    /// Sends deferred deliveries up to the channel's prefetch limit. If capacity remains, unpauses
+    /// the next paused consumer.
     pub(super) fn resume_deliveries(&mut self, number: u16, out: &mut SessionOutput) {
         let Some(channel) = self.channels.get_mut(number) else {
             return;
@@ -122,7 +124,7 @@ impl Session {
         while !channel.is_full()
             && let Some(deferred) = channel.deferred.pop_front()
         {
-            // The consumer has ended, and its deliveries are already in the queue again.
+            // Skip deliveries for a removed consumer: they have already been requeued.
             let Some(consumer) = self.consumers.get_mut(deferred.serial) else {
                 continue;
             };
@@ -143,8 +145,8 @@ impl Session {
         }
     }
 
-    /// Ends a consumer whose queue was deleted. The client gets `basic.cancel` if it has announced
-    /// `consumer_cancel_notify`.
+    /// Removes a consumer whose queue was deleted, and sends `basic.cancel` if the client
+    /// advertised `consumer_cancel_notify`.
     pub(super) fn consumer_cancelled(&mut self, serial: u32, out: &mut SessionOutput) {
         let Some(consumer) = self.remove_consumer(serial) else {
             return;
@@ -160,10 +162,11 @@ impl Session {
         }
     }
 
-    /// Ends a consumer after its consumer timeout. The queue has already requeued its messages.
+    /// Removes a consumer that hit its consumer timeout. The queue has already requeued the
+    /// messages.
     ///
-    /// The client gets `basic.cancel` if it supports it. Otherwise, and after `basic.get`, the
-    /// channel is closed, as in RabbitMQ.
+    /// As in RabbitMQ, this sends `basic.cancel` if the client supports it. If not, or if the
+    /// messages came from `basic.get`, it closes the channel.
     pub(super) fn consumer_timed_out(
         &mut self,
         shard: ShardId,
@@ -186,8 +189,8 @@ impl Session {
             Some(consumer) if self.capabilities.consumer_cancel_notify => {
                 self.notify_of_cancel(&consumer, out)
             }
-            // The consumer or the channel of the `basic.get` has ended in the meantime. The channel
-            // number may be in use again, so do not close it.
+            // The consumer, or the channel that issued the `basic.get`, is already gone. Don't
+            // close the channel: its number may have been reused.
             None if key.serial != 0 || requeued == 0 => {}
             _ if self.channel(key.channel).is_none() => {}
             _ => {
@@ -216,7 +219,7 @@ impl Session {
         }
     }
 
-    /// Ends a consumer and returns its deferred deliveries to the queue.
+    /// Removes a consumer and returns its deferred deliveries to the queue.
     pub(super) fn end_consumer(
         &mut self,
         serial: u32,
@@ -253,7 +256,7 @@ impl Session {
     }
 }
 
-/// A consumer and its channel.
+/// The session state needed to send one delivery.
 struct Sender<'a> {
     consumer: &'a mut Consumer,
     channel: &'a mut Channel,
@@ -262,7 +265,7 @@ struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    /// Sends a message. Returns true if the consumer is due for delivery credit.
+    /// Sends a message. Returns true if that makes a credit grant due for the consumer.
     #[inline]
     fn send(self, deferred: &DeferredDelivery, out: &mut SessionOutput) -> bool {
         let Self {

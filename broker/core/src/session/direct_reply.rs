@@ -1,9 +1,9 @@
-//! Direct reply-to: replies go from connection to connection without a queue, as in RabbitMQ.
+//! Direct reply-to: RPC replies that pass between connections without a queue, as in RabbitMQ.
 //!
-//! A client consumes from the pseudo-queue `amq.rabbitmq.reply-to` and publishes requests with this
-//! name as `reply-to`. The broker replaces the name by the *address* of the channel. A message to
-//! the default exchange with the address as its routing key goes to that consumer, at most once. A
-//! reply without a consumer is dropped.
+//! A client consumes from the pseudo-queue `amq.rabbitmq.reply-to` and publishes requests with that
+//! name as `reply-to`. The broker rewrites the property to the channel's *reply address*. A message
+//! published to the default exchange with that address as its routing key is delivered to the
+//! consumer at most once, or dropped if the consumer is gone.
 
 use alloc::format;
 use alloc::string::String;
@@ -37,7 +37,7 @@ pub struct ReplyAddress {
     pub connection: ConnectionId,
     /// Channel of the requesting client.
     pub channel: u16,
-    /// Virtual host of both clients. It is not part of the routing key.
+    /// Virtual host shared by requester and responder. Not encoded in the routing key.
     vhost: Arc<str>,
     /// Random secret, so that other clients cannot guess the address.
     key: u128,
@@ -46,7 +46,7 @@ pub struct ReplyAddress {
 /// A message for a reply address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DirectReply {
-    /// The address.
+    /// Where to deliver the reply.
     pub address: ReplyAddress,
     /// The message as published.
     pub message: Message,
@@ -136,7 +136,7 @@ impl Session {
             vhost,
             key: (context.random)(),
         };
-        // Consumers of queues have serial numbers above 0.
+        // Serial number 0 is free, because queue consumers start at 1.
         channel.consumer_tags.insert(tag.clone(), 0);
         out.reply_addresses.push((address.clone(), true));
         if !consume.no_wait {
@@ -149,7 +149,7 @@ impl Session {
         Ok(())
     }
 
-    /// Ends the consumer of direct replies if it has this tag.
+    /// Cancels the channel's direct reply consumer if it has this tag.
     pub(super) fn cancel_replies(&mut self, origin: Origin, tag: &str, out: &mut SessionOutput) {
         if let Some(channel) = self.channel(origin.channel)
             && let Some(consumer) = channel.replies.take_if(|consumer| consumer.tag == tag)
@@ -159,8 +159,8 @@ impl Session {
         }
     }
 
-    /// Handles `queue.declare` of the pseudo-queue or an address, without creating a queue. Servers
-    /// use it to check whether a client still waits for its reply.
+    /// Handles `queue.declare` for the pseudo-queue or a reply address, without creating a queue.
+    /// RPC servers use this to check whether the requester is still there.
     pub(super) fn declare_replies(
         &self,
         context: &SessionContext<'_>,
@@ -187,7 +187,7 @@ impl Session {
         Ok(())
     }
 
-    /// Returns the `reply-to` for requests on a channel.
+    /// Returns the reply address to put in `reply-to` for requests published on a channel.
     pub(super) fn reply_to(&self, number: u16) -> Result<String, Exception> {
         let consumer = self
             .channels
@@ -242,8 +242,8 @@ impl Session {
     }
 }
 
-/// Sends a message to all routing keys that are reply addresses, and returns their number. Only the
-/// default exchange supports direct replies.
+/// Sends the message to each distinct reply address among its routing keys, and returns how many
+/// there were. Only the default exchange supports direct replies.
 #[cold]
 pub(super) fn send_replies<'k>(
     parts: Parts<'k>,
@@ -276,7 +276,7 @@ pub(super) fn send_replies<'k>(
     out.replies.len() - before
 }
 
-/// Encodes the message as for a queue.
+/// Builds a message in the same encoding that queues use.
 fn message(parts: Parts<'_>) -> Option<Message> {
     let mut command = Vec::new();
     parts.encode(core::iter::empty(), &mut command);

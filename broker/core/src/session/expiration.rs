@@ -1,4 +1,4 @@
-//! The property `expiration`: the time to live of a message in milliseconds, as a decimal number.
+//! Parses the `expiration` property: a message's TTL in milliseconds, as a decimal string.
 
 use alloc::format;
 use alloc::string::String;

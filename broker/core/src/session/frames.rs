@@ -13,10 +13,10 @@ use super::{Session, SessionContext, SessionOutput, State};
 use crate::error::Exception;
 
 impl Session {
-    /// Handles the complete frames in `bytes` and returns the number of bytes read.
+    /// Processes complete frames from `bytes` and returns the number of bytes consumed.
     ///
-    /// The caller passes the remaining bytes again, with more data or, if the session waits, after
-    /// the answer. If the output is full, the caller first takes the inputs for shards.
+    /// Call this again with the remainder once more data arrives, or once the response that the
+    /// session is waiting for has been handled. If `out` is full, drain its shard inputs first.
     pub fn receive(
         &mut self,
         context: &mut SessionContext<'_>,
@@ -24,7 +24,8 @@ impl Session {
         out: &mut SessionOutput,
     ) -> usize {
         if self.is_open() && self.heartbeat_millis > 0 && !bytes.is_empty() {
-            // RabbitMQ closes a silent connection after slightly more than two heartbeat intervals.
+            // RabbitMQ drops an unresponsive connection after slightly more than two heartbeat
+            // intervals.
             self.deadline = context
                 .now
                 .after_millis(self.heartbeat_millis.saturating_mul(3));
@@ -53,8 +54,8 @@ impl Session {
         taken
     }
 
-    /// Handles a complete publish at the start of `bytes` and returns its length. Returns `None`
-    /// for other or incomplete frames.
+    /// Fast path: handles a complete publish at the start of `bytes` and returns its length.
+    /// Returns `None` to fall back to frame-by-frame handling.
     #[inline]
     fn next_publish(
         &mut self,
@@ -74,7 +75,7 @@ impl Session {
         bytes: &[u8],
         out: &mut SessionOutput,
     ) -> usize {
-        // RabbitMQ compares the payload with frame-max, without the eight bytes around it.
+        // RabbitMQ applies frame-max to the payload only, excluding the eight bytes of framing.
         match decode_frame(bytes, self.frame_max + FRAME_OVERHEAD) {
             Ok(None) => 0,
             Ok(Some((frame, len))) => {
@@ -82,7 +83,8 @@ impl Session {
                 if self.is_blocked() {
                     return 0;
                 }
-                // The frame may have waited for space, also if its channel has closed since.
+                // This frame may have been blocked on storage quota, even if its channel has since
+                // closed.
                 self.notify_unblocked(out);
                 len
             }
@@ -156,8 +158,8 @@ impl Session {
         }
     }
 
-    /// Handles a frame after `connection.close` was sent. Other methods than its answer are ignored
-    /// (spec 1.4.2.6).
+    /// Handles a frame after `connection.close` was sent. Only `close` and `close-ok` have any
+    /// effect (spec 1.4.2.6).
     fn closing_frame(&mut self, frame: Frame<'_>, out: &mut SessionOutput) {
         let Frame::Method {
             channel: 0,

@@ -187,7 +187,8 @@ impl Session {
         out.send(0, &ToClient::ConnectionTune(tune));
     }
 
-    /// Closes the connection because its credentials cannot be checked now. After 403, many clients would not try again.
+    /// Closes the connection because the credentials cannot be verified right now. Uses 320 rather
+    /// than 403, which many clients would not retry.
     pub fn handle_unchecked_login(&mut self, reason: &str, out: &mut SessionOutput) {
         if self
             .waiting
@@ -212,9 +213,9 @@ impl Session {
         }
     }
 
-    /// Applies the limits of `connection.tune-ok`. A client may lower the offered limits, but not
-    /// raise them. Like RabbitMQ, the session closes the socket if it does. The smallest frame-max
-    /// is 4,096 as in the spec; RabbitMQ requires 8,192.
+    /// Applies the limits from `connection.tune-ok`. A client may only lower the offered limits;
+    /// raising them closes the socket, as in RabbitMQ. The minimum frame-max is the spec's 4,096
+    /// rather than RabbitMQ's 8,192.
     fn tune_ok(&mut self, tune_ok: &connection::TuneOk, out: &mut SessionOutput) {
         let frame_max_fits = (FRAME_MIN..=FRAME_MAX).contains(&tune_ok.frame_max);
         let channel_max_fits = (1..=CHANNEL_MAX).contains(&tune_ok.channel_max);

@@ -1,14 +1,15 @@
-//! Messages that a client moves from another queue to this broker.
+//! Lets a client move messages from another queue into this broker with their original exchange and
+//! routing key.
 //!
-//! The client sends `warren-keep-addresses` in the reserved field of `channel.open`, and declares the queue for the messages. They
-//! go there whatever their exchange and routing key are, and consumers see both as they were first published.
-//! The queue does not deduplicate them.
+//! The client sends `warren-keep-addresses` in the reserved field of `channel.open` and declares
+//! the target queue. Publishes then bypass routing and deduplication and go straight to that queue.
+//! Consumers see the original exchange and routing key.
 //!
-//! With `warren-keep-addresses=<id>`, a message of a stream arrives once, even if the client starts again at the beginning of the
-//! stream. Its number is the header `x-stream-offset`.
+//! With `warren-keep-addresses=<id>`, each message from a stream is stored only once, even if the
+//! client restarts from the beginning. Messages are identified by their `x-stream-offset` header.
 //!
-//! Consumers get a message with the flag `redelivered` if it has the header `x-redelivered`. With
-//! `warren-keep-addresses;redelivered`, they get all messages with the flag.
+//! Messages with the `x-redelivered` header are delivered with the `redelivered` flag set.
+//! `warren-keep-addresses;redelivered` sets the flag on every message.
 
 use alloc::format;
 
@@ -19,30 +20,31 @@ use crate::command::PublishNumber;
 use crate::error::Exception;
 use crate::topology::{Identity, Topology};
 
-/// The text with which a channel keeps the exchange and the routing key of each message.
+/// The `channel.open` option that preserves each message's exchange and routing key.
 pub const KEEP_ADDRESSES: &str = "warren-keep-addresses";
 
-/// The end of that text if consumers may have received any of the messages before.
+/// Suffix for [`KEEP_ADDRESSES`] that marks every message as redelivered.
 pub const ALL_REDELIVERED: &str = ";redelivered";
 
-/// The header of a moved message that a consumer or the destination may have received before.
+/// Header that marks a moved message as possibly already seen by a consumer or the destination.
 pub const REDELIVERED_HEADER: &str = "x-redelivered";
 
 /// The settings of a channel that publishes moved messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct KeptAddresses {
-    /// The publisher of numbered messages.
+    /// Publisher ID under which stream messages are numbered, if the client gave one.
     publisher: Option<u128>,
     are_all_redelivered: bool,
-    /// The channel belongs to the migration of this node.
+    /// The channel was opened by this node's migration.
     pub(super) is_migration: bool,
 }
 
 impl KeptAddresses {
-    /// Parses the reserved field of `channel.open`. Returns `None` for other text.
+    /// Parses the reserved field of `channel.open`. Returns `None` if it doesn't request this
+    /// option.
     ///
     /// # Errors
-    /// 502 for a malformed id, and 530 for a user who may not publish messages of others.
+    /// 502 if the ID is malformed, or 530 if the user may not impersonate other publishers.
     pub(super) fn parse(
         text: &str,
         vhost: &str,
@@ -77,13 +79,13 @@ impl KeptAddresses {
         }))
     }
 
-    /// Returns whether consumers get the message with these headers with the flag `redelivered`.
+    /// Returns whether a message with these headers should be flagged as `redelivered`.
     pub(super) fn is_redelivered(self, headers: Option<Table<'_>>) -> bool {
         let header = headers.and_then(|headers| headers.get(REDELIVERED_HEADER).ok()?);
         self.are_all_redelivered || header == Some(Value::Bool(true))
     }
 
-    /// Returns the number of a message from a stream.
+    /// Derives a message's publish number from its `x-stream-offset` header.
     pub(super) fn number(self, headers: Option<Table<'_>>) -> Option<PublishNumber> {
         let publisher = self.publisher?;
         let offset = headers?.get("x-stream-offset").ok()??.as_integer()?;

@@ -1,13 +1,16 @@
-//! State machine of one AMQP connection. Its inputs are bytes and answers, its outputs frames and
-//! requests.
+//! The sans-I/O state machine for one AMQP connection.
+//!
+//! Feed a [`Session`] socket data with [`Session::receive`], shard events with
+//! [`Session::handle_shard_event`] and timeouts with [`Session::tick`]. It collects frames for the
+//! client and requests for the rest of the broker in a [`SessionOutput`].
 //!
 //! ```text
 //! protocol header ─▶ start ─▶ login ─▶ tune ─▶ open ─▶ running ─▶ closing ─▶ closed
 //! ```
 //!
-//! A session handles methods in order. Some methods need an answer from a shard or from the
-//! metadata. The session then *waits*: it reads no frames until the answer arrives, but still sends
-//! deliveries and confirms. Publishes and acknowledgements never wait.
+//! Methods are handled in order. When one needs a response from a shard or the metadata, the
+//! session *waits*: it reads no frames until the response arrives, but still sends deliveries and
+//! confirms. Publishes and acknowledgements never wait for a response.
 
 // The connection and its channels.
 mod blocked;
@@ -20,7 +23,7 @@ mod output;
 mod timer;
 mod used_queues;
 
-// The login.
+// Authentication.
 mod credentials;
 mod handshake;
 mod sasl;
@@ -113,7 +116,7 @@ use route_cache::RouteCache;
 use trace::Tracing;
 use used_queues::UsedQueues;
 
-/// Dependencies of a session while it reads.
+/// What a session needs from the rest of the node to process frames.
 pub struct SessionContext<'a> {
     /// The current time.
     pub now: Instant,
@@ -128,7 +131,7 @@ pub struct SessionContext<'a> {
     pub connection_counter: &'a mut dyn ConnectionCounter,
 }
 
-/// Capabilities of the client in `connection.start-ok`.
+/// Capabilities that the client advertised in `connection.start-ok`.
 #[derive(Debug, Clone, Copy, Default)]
 struct Capabilities {
     authentication_failure_close: bool,
@@ -144,7 +147,7 @@ enum State {
     Opening(Handshake),
     /// Open for channels.
     Running,
-    /// `connection.close` was sent. All frames but its answer are ignored.
+    /// `connection.close` was sent, so everything but the reply is ignored.
     Closing,
     /// Closed: no frames are read or sent.
     Closed,
@@ -152,26 +155,26 @@ enum State {
     Left,
 }
 
-/// The answer that the session waits for.
+/// The response that the session is waiting for before it reads more frames.
 #[derive(Debug)]
 enum Waiting {
     /// Result of a login.
     Login,
-    /// Result of a login with a new secret, then send `connection.update-secret-ok`.
+    /// Validation of a new secret, before sending `connection.update-secret-ok`.
     Secret { origin: Origin },
-    /// Answer of the metadata to a method, then send `reply`.
+    /// The result of a metadata request, before sending `reply`.
     Metadata {
         origin: Origin,
         reply: declare::Reply,
     },
-    /// Answer of a shard to a method, then send `reply`.
+    /// A shard's response, before sending `reply`.
     Shard {
         origin: Origin,
         reply: consume::Reply,
     },
-    /// Confirms for all publishes of a transaction, then send `tx.commit-ok`.
+    /// Confirms for all publishes in a transaction, before sending `tx.commit-ok`.
     Commit { origin: Origin },
-    /// Deletion of queues that end with a channel or the connection.
+    /// Deletion of auto-delete and exclusive queues, before closing a channel or the connection.
     Deletions(Deletions),
 }
 
@@ -183,13 +186,13 @@ pub struct Session {
     waiting: Option<Waiting>,
     deadline: Instant,
     capabilities: Capabilities,
-    /// Encoded table of the client.
+    /// The encoded `client-properties` table.
     client_properties: Arc<[u8]>,
     /// See [`Self::client_table_bytes`].
     client_table_bytes: usize,
     /// False if no channel has deferred deliveries.
     may_have_deferred: bool,
-    /// False if no channel is at its prefetch limit with a consumer that is not paused.
+    /// False if no channel is at its prefetch limit with an unpaused consumer.
     may_have_full_channel: bool,
     /// Earliest time of the next [`Self::check_full_channels`].
     next_channel_check: Instant,
@@ -210,7 +213,7 @@ pub struct Session {
     channels: NumberMap<u16, Channel>,
     consumers: NumberMap<u32, Consumer>,
     last_serial: u32,
-    /// Bytes of incomplete messages on all channels.
+    /// Bytes of partially received messages across all channels.
     unfinished_bytes: u64,
     message_limits: MessageLimits,
     /// Heartbeat interval in `connection.tune`, in seconds.
@@ -219,12 +222,12 @@ pub struct Session {
     rabbitmq_version: RabbitMqVersion,
     /// Unconfirmed publishes on all channels.
     unconfirmed: u64,
-    /// Bytes of publishes that wait for `tx.commit` on all channels.
+    /// Bytes of uncommitted publishes across all channels.
     uncommitted_bytes: u64,
     alarm: Alarm,
     /// Number of channels that have enabled confirms or transactions so far.
     confirm_generation: u64,
-    /// Consumers with enough flushed deliveries to return their credit.
+    /// Consumers whose delivery credit will be replenished at the next flush.
     grants_due: Vec<u32>,
     /// See [`Self::set_memory_scarce`].
     is_memory_scarce: bool,
@@ -234,10 +237,10 @@ pub struct Session {
     used_queues: UsedQueues,
     /// Shards that have not answered the last `claim.sync`.
     syncing_shards: usize,
-    /// Bytes of the claim whose answer the session waits for.
+    /// Size of the pending resume request, if any.
     claim_bytes: u64,
     owns_queues: bool,
-    /// Set if a channel has had a publisher with `PublishOptions`.
+    /// Set once any channel uses `PublishOptions`. Until then, publishes skip looking them up.
     has_publish_options: bool,
     /// See [`Self::with_mover`].
     is_mover: bool,
@@ -323,15 +326,16 @@ impl Session {
         }
     }
 
-    /// Gives all channels the option [`KEEP_ADDRESSES`], and accepts any `user-id`, whatever tags the user has. Only for the node's
-    /// own clients, which take both from stored messages.
+    /// Enables [`KEEP_ADDRESSES`] on all channels and accepts any `user-id`, regardless of the
+    /// user's tags. Only for internal clients that republish stored messages.
     #[must_use]
     pub fn with_mover(self, is_mover: bool) -> Self {
         Self { is_mover, ..self }
     }
 
-    /// Marks the client as a part of the node, such as a shovel. The end of its channel or connection is no failed delivery,
-    /// so a quorum queue does not drop messages that nobody has tried to process.
+    /// Marks the client as internal to the node, such as a shovel. Closing its channel or
+    /// connection doesn't count as a failed delivery, so quorum queues won't drop messages that no
+    /// application has tried to process.
     #[must_use]
     pub fn with_internal_client(self, is_internal: bool) -> Self {
         Self {
@@ -340,7 +344,8 @@ impl Session {
         }
     }
 
-    /// Sets the heartbeat interval that the session proposes, in seconds. 0 proposes none. The client decides.
+    /// Sets the heartbeat interval to propose, in seconds, or 0 for none. The client has the final
+    /// say.
     #[must_use]
     pub fn with_heartbeat(self, proposed_heartbeat_secs: u16) -> Self {
         Self {
@@ -358,7 +363,7 @@ impl Session {
         }
     }
 
-    /// Sets the mechanisms with a password or token. Default: all.
+    /// Sets which password or token mechanisms are accepted. Defaults to all.
     #[must_use]
     pub fn with_passwords(self, passwords: PasswordMechanisms) -> Self {
         Self { passwords, ..self }
@@ -387,8 +392,8 @@ impl Session {
         self.waiting.is_some()
     }
 
-    /// Returns true if the session reads frames. It does not while it waits for an answer, during a
-    /// resource alarm, and with too many unconfirmed publishes.
+    /// Returns true if the session is accepting frames. Reading pauses while it waits for a
+    /// response, is blocked, or has too many unconfirmed publishes.
     #[inline]
     pub fn is_reading(&self) -> bool {
         !self.has_too_many_unconfirmed()
@@ -403,7 +408,7 @@ impl Session {
         self.is_open() && self.unconfirmed >= UNCONFIRMED_PUBLISHES
     }
 
-    /// Returns true if the socket can be closed after the remaining output was sent.
+    /// Returns true if the socket can be closed once the remaining output is flushed.
     pub fn is_closed(&self) -> bool {
         matches!(self.state, State::Closed | State::Left)
     }
@@ -428,8 +433,7 @@ impl Session {
         self.consumers.len()
     }
 
-    /// Bytes of the tables that the session keeps for its client: its properties and the arguments of its
-    /// consumers.
+    /// Memory used by the client's properties and its consumers' arguments, in bytes.
     pub fn client_table_bytes(&self) -> usize {
         self.client_table_bytes
     }
@@ -439,7 +443,7 @@ impl Session {
         self.publishers
     }
 
-    /// Bytes of the lists of unacknowledged deliveries. Scans all channels.
+    /// Memory used to track unacknowledged deliveries, in bytes. Scans all channels.
     pub fn unacked_memory_bytes(&self) -> u64 {
         self.channels
             .iter()
@@ -447,22 +451,23 @@ impl Session {
             .sum()
     }
 
-    /// Bytes of partly received messages, open transactions and unanswered claims.
+    /// Bytes held by partially received messages, open transactions and pending resume requests.
     pub fn input_bytes(&self) -> u64 {
         self.publish_bytes() + self.claim_bytes
     }
 
-    /// The part of [`Self::input_bytes`] that makes a client a publisher.
+    /// Bytes of publish data held for this client, including a frame blocked on storage quota.
+    /// Unlike [`Self::input_bytes`], this excludes resume requests.
     pub fn publish_bytes(&self) -> u64 {
         self.unfinished_bytes + self.uncommitted_bytes + self.alarm.waiting_frame_bytes()
     }
 
-    /// Returns true while a message has begun and is not complete.
+    /// Returns true if any channel has a partially received message.
     pub fn has_unfinished_publishes(&self) -> bool {
         self.unfinished_bytes > 0
     }
 
-    /// Handles an event of a shard.
+    /// Handles an event from a shard.
     pub fn handle_shard_event(&mut self, shard: ShardId, event: Event, out: &mut SessionOutput) {
         match event {
             Event::Deliver(key, delivery) => self.deliver(shard, key, delivery, out),
@@ -493,7 +498,7 @@ impl Session {
                 };
                 let Some(Waiting::Shard { origin, reply }) = self.waiting.take_if(waits_for_it)
                 else {
-                    // The event belongs to a consumer that ended with its channel.
+                    // Stale event for a consumer whose channel has closed.
                     return;
                 };
                 self.claim_bytes = 0;
@@ -515,7 +520,7 @@ impl Session {
     ) {
         match self.waiting.take() {
             Some(Waiting::Deletions(deletions)) => self.exclusive_queues_deleted(deletions, out),
-            // The channel was closed in the meantime, so it gets no answer.
+            // The channel has closed in the meantime, so there is nobody to reply to.
             Some(Waiting::Metadata { origin, .. }) if self.channel(origin.channel).is_none() => {}
             Some(Waiting::Metadata { origin, reply }) => {
                 let result = answer.and_then(|answer| self.declared(origin, reply, answer, out));
@@ -557,14 +562,15 @@ impl Session {
         }
     }
 
-    /// Limits the unacknowledged messages of this connection while the memory of the node is nearly used up. A queue needs more
-    /// memory for such a message than for a ready one.
+    /// Limits this connection's unacknowledged messages while the node is low on memory, because
+    /// they cost a queue more memory than ready messages.
     pub fn set_memory_scarce(&mut self, is_scarce: bool) {
         self.is_memory_scarce = is_scarce;
     }
 
-    /// Returns delivery credit after all output was written to the socket. While memory is scarce, also call this after
-    /// [`Self::receive`], because the client may have acknowledged messages.
+    /// Replenishes delivery credit. Call this once all output has been written to the socket. While
+    /// memory is scarce, also call it after [`Self::receive`], which may have processed
+    /// acknowledgements.
     pub fn handle_flush(&mut self, out: &mut SessionOutput) {
         if self.is_memory_scarce && self.unacknowledged() > DELIVERY_CREDIT_MESSAGES.into() {
             return;

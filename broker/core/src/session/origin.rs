@@ -1,4 +1,4 @@
-//! The method that causes an answer or an exception.
+//! Identifies the client method that a reply or exception refers to.
 
 use alloc::string::String;
 
@@ -16,7 +16,7 @@ pub(super) struct Origin {
 }
 
 impl Origin {
-    /// No method, for content frames and events of the server.
+    /// An origin without a method, for content frames and server-initiated events.
     pub(super) const fn none(channel: u16) -> Self {
         Self {
             channel,
@@ -34,7 +34,7 @@ impl Origin {
         }
     }
 
-    /// The ids of a method that could not be decoded, as far as they are known.
+    /// Recovers the class and method IDs, if present, from a method that failed to decode.
     pub(super) fn of_undecodable(channel: u16, payload: &[u8]) -> Self {
         let Some(&[class1, class0, method1, method0]) = payload.first_chunk() else {
             return Self::none(channel);

@@ -1,4 +1,4 @@
-//! Outputs of a session. The caller executes them in order.
+//! What a session asks its caller to do. The caller carries out the outputs in order.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -35,12 +35,12 @@ pub struct Login {
     pub password: Secret,
 }
 
-/// An event for the log of the broker.
+/// An event for the caller to log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
     /// The log message.
     pub text: String,
-    /// Name of the method and reply code if the session closed a channel or the connection.
+    /// The method name and reply code, if the session closed a channel or the connection.
     pub cause: Option<(&'static str, ReplyCode)>,
 }
 
@@ -53,12 +53,12 @@ impl From<&str> for Notice {
     }
 }
 
-/// A request to the metadata.
+/// A request for the broker's metadata state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MetadataRequest {
-    /// A request that the topology handles alone.
+    /// A request that needs only the topology.
     Topology(Request),
-    /// `queue.delete`, which the shard of the queue has to check.
+    /// `queue.delete`, whose conditions must be checked by the queue's shard.
     DeleteQueue {
         /// The requesting connection.
         connection: ConnectionId,
@@ -73,12 +73,12 @@ pub enum MetadataRequest {
     },
 }
 
-/// Answer of the metadata.
+/// The result of a [`MetadataRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MetadataAnswer {
     /// Answer to [`MetadataRequest::Topology`].
     Outcome(Outcome),
-    /// The queue does not exist any more. Contains the number of deleted ready messages.
+    /// The queue is gone. Holds the number of ready messages deleted with it.
     Deleted(u64),
 }
 
@@ -89,17 +89,17 @@ pub struct Counts {
     pub channels_opened: u64,
     /// Closed channels.
     pub channels_closed: u64,
-    /// Consumers that the client has cancelled, or that have lost their permission.
+    /// Consumers cancelled by the client or after losing their permission.
     pub consumers_cancelled: u64,
     /// Messages published by the client.
     pub received: u64,
-    /// The part of `received` on channels with confirms.
+    /// The subset of `received` published on confirm channels.
     pub received_confirm: u64,
     /// Confirmed messages.
     pub confirmed: u64,
     /// Copies routed to queues.
     pub routed: u64,
-    /// Bytes of these copies, with their names and headers.
+    /// Total size of the routed copies, including names and headers.
     pub routed_bytes: u64,
     /// Unroutable messages that were returned.
     pub unroutable_returned: u64,
@@ -107,7 +107,7 @@ pub struct Counts {
     pub unroutable_dropped: u64,
     /// Messages delivered to consumers.
     pub delivered: u64,
-    /// The part of `delivered` with automatic acknowledgement.
+    /// The subset of `delivered` with automatic acknowledgement.
     pub delivered_no_ack: u64,
     /// Messages returned by `basic.get` with manual acknowledgement.
     pub got: u64,
@@ -123,8 +123,8 @@ pub struct Counts {
     pub received_bytes: u64,
     /// Bytes of the names and headers of received messages.
     pub received_head_bytes: u64,
-    /// Received messages by body size. Each counts at the first bucket of [`MESSAGE_SIZES`] that it
-    /// does not exceed, or in the last element.
+    /// Non-cumulative histogram of received body sizes. [`MESSAGE_SIZES`] gives the inclusive upper
+    /// bounds, and the last element counts anything larger.
     pub sizes: [u64; MESSAGE_SIZES.len() + 1],
 }
 
@@ -145,7 +145,7 @@ pub const MESSAGE_SIZES: [u64; 8] = [
 pub struct SessionOutput {
     /// Encoded frames for the client.
     pub frames: Vec<u8>,
-    /// Request to the metadata. The session waits for [`super::Session::handle_metadata_answer`].
+    /// A metadata request. Pass the result to [`super::Session::handle_metadata_answer`].
     pub request: Option<MetadataRequest>,
     /// Credentials to check.
     pub login: Option<LoginRequest>,
@@ -154,7 +154,7 @@ pub struct SessionOutput {
     /// The first routing mistake since this was last taken. One sample is enough for an alert, and
     /// keeps a flood of such messages cheap.
     pub misrouted: Option<Misrouted>,
-    /// Events for the log.
+    /// Events to log.
     pub notices: Vec<Notice>,
     /// Names of the queues that the client purges, for the audit log.
     pub purges: Vec<Arc<str>>,
@@ -164,8 +164,8 @@ pub struct SessionOutput {
     /// Reply addresses of this connection that were opened (true) or closed (false). All of them
     /// close with the connection.
     pub reply_addresses: Vec<(ReplyAddress, bool)>,
-    /// Work of routing, as compared bindings. The caller lets other connections run first if it has
-    /// reached [`ROUTING_COST_OF_TURN`], and then sets it to 0.
+    /// Routing work so far, in binding comparisons. Once it reaches [`ROUTING_COST_OF_TURN`], the
+    /// caller yields to other connections and resets it to 0.
     pub routing_cost: usize,
     /// Events of traced messages, see [`super::Session::with_tracing`].
     pub traces: Vec<TraceEvent>,
@@ -221,7 +221,8 @@ impl Counts {
             .for_each(|(size, more)| *size += more);
     }
 
-    /// Counts a received message. `head_len`: the length of its names and its header.
+    /// Counts a received message. `head_len` covers the exchange name, routing key and content
+    /// header.
     #[inline]
     pub(super) fn received(&mut self, head_len: usize, body_len: usize) {
         let size = MESSAGE_SIZES
@@ -236,7 +237,7 @@ impl Counts {
 }
 
 impl SessionOutput {
-    /// Appends the outputs of publishes that were held back.
+    /// Appends the output that a transaction buffered until its commit.
     pub(super) fn absorb(&mut self, kept: Self) {
         self.frames.extend_from_slice(&kept.frames);
         self.counts.add(kept.counts);
@@ -247,8 +248,9 @@ impl SessionOutput {
         self.shards.absorb(kept.shards);
     }
 
-    /// Returns true if the inputs for shards have reached [`OUTPUT_BYTES`], or the work of routing
-    /// [`ROUTING_COST_OF_TURN`]. The session reads no frames until the caller has taken the output.
+    /// Returns true once buffered publishes reach [`OUTPUT_BYTES`] or routing work reaches
+    /// [`ROUTING_COST_OF_TURN`]. The session reads no more frames until the caller drains the
+    /// output.
     #[inline]
     pub fn is_full(&self) -> bool {
         self.shards.publish_bytes() >= OUTPUT_BYTES || self.routing_cost >= ROUTING_COST_OF_TURN
@@ -270,7 +272,7 @@ impl SessionOutput {
         self.shards.take_next()
     }
 
-    /// Announces the number of bytes to read, so that publish batches are allocated at once.
+    /// Hints at the size of the input, so that publish batches can be allocated up front.
     pub(super) fn reserve(&mut self, bytes: usize) {
         self.shards.reserve(bytes);
     }

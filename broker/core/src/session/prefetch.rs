@@ -1,13 +1,14 @@
-//! Prefetch limits of `basic.qos`.
+//! Enforces the prefetch limits set by `basic.qos`.
 //!
-//! The queue enforces the limit of each consumer. The session enforces the limit of the channel
-//! (`global`): it defers deliveries above the limit until the client acknowledges earlier ones. The
-//! delivery credit of the consumers bounds the number of deferred deliveries. Streams cannot take a
-//! delivery back, so only the limit of the consumer applies to them.
+//! Queues enforce per-consumer limits. The session enforces the channel-wide (`global`) limit by
+//! deferring excess deliveries until the client acknowledges earlier ones. Delivery credit bounds
+//! how many can be deferred. Streams cannot take a delivery back, so only the per-consumer limit
+//! applies to them.
 //!
-//! No other consumer can get a deferred message, so it must not wait long. If it does, if the channel makes no progress, or
-//! if others need the memory, the session returns the deferred messages and pauses the consumers in their queues. They
-//! resume in turn: one whenever the channel is below its limit, and one at each check that finds progress.
+//! A deferred message is unavailable to other consumers, so it must not be held for long. If it
+//! waits too long, the channel stalls or memory runs low, the session returns the deferred messages
+//! and pauses the channel's consumers. They are unpaused round-robin: one whenever the channel
+//! drops below its limit, and one at each periodic check that sees progress.
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::format;
@@ -36,7 +37,7 @@ pub(super) struct Prefetch {
     pub(super) channel: u16,
 }
 
-/// A delivery for a consumer.
+/// A delivery that has not been sent to its consumer yet.
 #[derive(Debug)]
 pub(super) struct DeferredDelivery {
     pub(super) shard: ShardId,
@@ -49,9 +50,9 @@ pub(super) struct DeferredDelivery {
 #[derive(Debug, Default)]
 pub(super) struct DeferredDeliveries {
     deliveries: VecDeque<DeferredDelivery>,
-    /// Size of their messages.
+    /// Total size of the deferred messages.
     bytes: usize,
-    /// Number of the oldest deliveries that were already deferred at the last check.
+    /// How many deliveries at the front were already deferred at the last check.
     overdue: usize,
 }
 
@@ -96,7 +97,7 @@ impl DeferredDeliveries {
     }
 }
 
-/// Serial numbers of the consumers of a channel whose queues have confirmed their pause.
+/// A channel's consumers whose pause has been acknowledged by their queue, by serial number.
 #[derive(Debug, Default)]
 pub(super) struct PausedConsumers {
     serials: BTreeSet<u32>,
@@ -114,7 +115,7 @@ impl PausedConsumers {
         self.serials.remove(&serial);
     }
 
-    /// Removes and returns the consumer whose turn it is.
+    /// Removes and returns the next consumer in round-robin order.
     pub(super) fn pop_next(&mut self) -> Option<u32> {
         let mut later = self.serials.range((Excluded(self.last_resumed), Unbounded));
         self.last_resumed = *later.next().or_else(|| self.serials.first())?;
@@ -123,8 +124,8 @@ impl PausedConsumers {
 }
 
 impl Prefetch {
-    /// Returns the limit for the queue of a new consumer. It does not exceed the limit of the
-    /// channel.
+    /// Returns the limit that the queue should enforce for a consumer, capped at the channel-wide
+    /// limit.
     pub(super) fn of_consumer(self) -> u16 {
         match (self.consumer, self.channel) {
             (0, limit) | (limit, 0) => limit,
@@ -144,7 +145,7 @@ impl Channel {
 }
 
 impl Session {
-    /// Returns the size of the messages that wait for the prefetch limits of their channels, in bytes.
+    /// Returns the total size of messages held back by channel-wide prefetch limits.
     pub fn deferred_bytes(&mut self) -> usize {
         if !self.may_have_deferred {
             return 0;
@@ -155,7 +156,7 @@ impl Session {
         bytes
     }
 
-    /// Returns these messages to their queues, because others need their memory.
+    /// Returns all deferred messages to their queues to free memory.
     pub fn return_deferred(&mut self, out: &mut SessionOutput) {
         let channels = self.channels.iter();
         let deferring = channels.filter(|(_, channel)| !channel.deferred.is_empty());
@@ -165,7 +166,8 @@ impl Session {
         }
     }
 
-    /// Pauses the consumers of full channels that have sent no message since the last check, or not all deferred ones.
+    /// Pauses the consumers of each full channel that, since the last check, has sent nothing or
+    /// has not caught up on the deliveries deferred at that time.
     pub(super) fn check_full_channels(&mut self, now: Instant, out: &mut SessionOutput) {
         if !self.may_have_full_channel || now < self.next_channel_check {
             return;
@@ -189,7 +191,8 @@ impl Session {
             }
             channel.deferred.overdue = channel.deferred.deliveries.len();
             self.may_have_full_channel = true;
-            // The resumed consumers may keep the channel at its limit for ever.
+            // Unpause another consumer, or the active ones could keep the channel full and starve
+            // it.
             if let Some(serial) = channel.paused.pop_next() {
                 self.resume_consumer(serial, out);
             }
@@ -199,7 +202,7 @@ impl Session {
     /// Pauses the consumers that share the limit of a channel, and returns their deferred deliveries.
     fn pause_consumers(&mut self, number: u16, out: &mut SessionOutput) {
         let holder = self.key_of(number);
-        // A queue would not answer for a consumer that it does not know yet.
+        // Skip a consumer that is still subscribing: its queue wouldn't acknowledge the pause.
         let subscribing = match &self.waiting {
             Some(Waiting::Shard {
                 reply: Reply::ConsumeOk { serial, .. },
@@ -210,7 +213,7 @@ impl Session {
         let Some(channel) = self.channels.get_mut(number) else {
             return;
         };
-        // A consumer that was resumed in vain keeps its turn.
+        // A consumer that was unpaused but received nothing keeps its place in the rotation.
         channel.paused.last_resumed = channel.paused.last_served;
         for serial in channel.consumer_tags.values() {
             if let Some(consumer) = self.consumers.get_mut(*serial)
@@ -234,7 +237,8 @@ impl Session {
         }
     }
 
-    /// Handles the answer to a pause. The consumer may resume now, because no earlier delivery is on its way.
+    /// Handles a queue's acknowledgement of a pause. No earlier deliveries are in flight, so the
+    /// consumer can now be unpaused safely.
     pub(super) fn consumer_paused(&mut self, key: ConsumerKey, out: &mut SessionOutput) {
         if self.consumers.get(key.serial).is_none() {
             return;
@@ -247,7 +251,8 @@ impl Session {
         }
     }
 
-    /// Resumes a paused consumer, with the delivery credit of the messages that have returned to the queue.
+    /// Unpauses a consumer and refunds the delivery credit for messages that went back to the
+    /// queue.
     pub(super) fn resume_consumer(&mut self, serial: u32, out: &mut SessionOutput) {
         let Some(consumer) = self.consumers.get_mut(serial) else {
             return;
@@ -301,7 +306,7 @@ impl Session {
         Ok(())
     }
 
-    /// Sends the changed limit of a channel to the queues of its consumers.
+    /// Propagates a new channel-wide limit to the queues of the channel's consumers.
     fn update_consumers(&self, channel: u16, prefetch: Prefetch, out: &mut SessionOutput) {
         for (serial, consumer) in self.consumers.iter() {
             if consumer.channel != channel {

@@ -1,4 +1,4 @@
-//! Validation of message properties, and the attributes that queues need.
+//! Validates message properties and extracts the attributes that queues need.
 
 use alloc::format;
 use alloc::string::String;
@@ -28,13 +28,13 @@ pub(super) struct CheckedProperties<'a> {
     copies: Copies,
     /// `reply-to` requests a direct reply.
     pub(super) wants_direct_reply: bool,
-    /// The message comes from a queue or a backup, and not from its publisher.
+    /// The message was moved from a queue or a backup rather than freshly published.
     is_moved: bool,
-    /// The counts in the header `x-death` continue.
+    /// The counts in the existing `x-death` header should carry on.
     is_dead_letter: bool,
 }
 
-/// Further routing keys of a message, in the headers `CC` and `BCC`.
+/// Whether a message has extra routing keys in its `CC` or `BCC` header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Copies {
     None,
@@ -43,8 +43,8 @@ enum Copies {
 }
 
 impl<'a> CheckedProperties<'a> {
-    /// Validates the properties that affect the broker, in RabbitMQ's order. `limits` are the
-    /// maximum sizes. Without a `publisher`, any `user-id` is valid.
+    /// Validates the properties that the broker acts on, in the same order as RabbitMQ. If
+    /// `publisher` is `None`, any `user-id` is accepted.
     #[inline]
     pub(super) fn of(
         payload: &'a [u8],
@@ -90,14 +90,16 @@ impl<'a> CheckedProperties<'a> {
         Self { is_moved, ..self }
     }
 
-    /// Marks a message from the source of a migration.
+    /// Marks the message as coming from the source broker of a migration.
     pub(super) fn migrated(self) -> Self {
         Self {
             is_moved: true,
-            // The source forgets the message after the confirm, so even a transient one has to survive a restart.
+            // The source deletes the message once it is confirmed, so even a transient one must
+            // survive a restart.
             persistent: true,
-            // Retry loops count their attempts in `x-death`. A header without a rejection may be an application's copy, and
-            // could let the broker drop the message as a cycle.
+            // Preserve `x-death` counts, which retry loops rely on. Do so only if there was a
+            // rejection: otherwise an application may have copied the header, and the message could
+            // be dropped as a cycle.
             is_dead_letter: self.routing_properties.headers.is_some_and(was_rejected),
             ..self
         }
@@ -131,13 +133,13 @@ impl<'a> CheckedProperties<'a> {
         )
     }
 
-    /// Returns true if the message has further routing keys.
+    /// Returns true if the message has a `CC` or `BCC` header.
     #[inline]
     pub(super) fn has_copies(&self) -> bool {
         self.copies != Copies::None
     }
 
-    /// Returns the further routing keys.
+    /// Returns the routing keys from the `CC` and `BCC` headers.
     pub(super) fn further_keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let selected = match self.routing_properties.headers {
             Some(headers) if self.has_copies() => SenderSelected::of(headers).ok().flatten(),
@@ -175,10 +177,10 @@ fn was_rejected(headers: Table<'_>) -> bool {
     })
 }
 
-/// Adds the attributes that the queues in `routes` need from the headers.
+/// Adds the header-derived attributes that the queues in `routes` need.
 ///
-/// `is_moved`: the message was in a queue before. It gets no deduplication key, because this queue would take the only copy for a
-/// duplicate when it returns.
+/// A message that has been in a queue before (`is_moved`) gets no deduplication key. Otherwise,
+/// moving it back to that queue would drop the only copy as a duplicate.
 #[cold]
 pub(crate) fn attributes_for<'a>(
     routes: &Routes,
@@ -202,7 +204,7 @@ pub(crate) fn attributes_for<'a>(
     }
 }
 
-/// Returns the content header to store: without `BCC`, and with the address for direct replies.
+/// Rewrites the content header for storage: strips `BCC` and substitutes the direct reply address.
 #[cold]
 pub(super) fn stored_header(
     payload: &[u8],
@@ -273,8 +275,9 @@ fn filter_value(headers: Table<'_>) -> Option<&[u8]> {
     }
 }
 
-/// Headers beyond a limit close only the channel, like a large body. Shovels and migrations can then distinguish such a
-/// message from a lack of memory, which has the code 506.
+/// Maps a property decoding error to an exception. Oversized headers close only the channel, like
+/// an oversized body, so that shovels and migrations can tell them apart from memory exhaustion
+/// (506).
 #[cold]
 fn refused_properties(error: DecodeError) -> Exception {
     if error.reply_code() != ReplyCode::ResourceError {

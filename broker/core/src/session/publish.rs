@@ -38,7 +38,7 @@ pub(super) struct Assembly {
     body: Vec<u8>,
 }
 
-/// What the storage quota of the virtual host has decided about a message.
+/// The outcome of the storage quota check for a message.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 enum Space {
     /// The virtual host hasn't been full since the message began.
@@ -56,7 +56,7 @@ enum ExpectedFrame {
     Method,
     /// The content header.
     Header,
-    /// A body frame. Contains the number of missing bytes.
+    /// A body frame. Holds the number of body bytes still expected.
     Body(u64),
 }
 
@@ -65,14 +65,14 @@ impl Assembly {
         self.expected != ExpectedFrame::Method
     }
 
-    /// Returns whether the message uses no memory.
+    /// Returns whether the assembly holds no allocations.
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
         let names = self.exchange.capacity() + self.routing_key.capacity();
         names + self.header.capacity() + self.body.capacity() == 0
     }
 
-    /// Returns the size of an incomplete message. A header without a body is complete.
+    /// Returns the bytes buffered for a message whose body is still arriving.
     pub(super) fn unfinished_bytes(&self) -> u64 {
         match self.expected {
             ExpectedFrame::Body(_) => (self.header.len() + self.body.len()) as u64,
@@ -80,12 +80,12 @@ impl Assembly {
         }
     }
 
-    /// Appends a part of the body. `missing`: the number of bytes behind it.
+    /// Appends a body fragment. `missing` is the number of bytes still to come after it.
     fn append(&mut self, payload: &[u8], missing: u64) {
         let len = self.body.len() + payload.len();
         if len > self.body.capacity() {
-            // Each new buffer needs memory for a copy. The size that a client announces is not reserved
-            // before it has sent a part of it.
+            // Grow in large steps, because each reallocation briefly holds two copies. But don't
+            // trust the announced size until the client has sent a fair part of it.
             let missing = usize::try_from(missing).unwrap_or(usize::MAX);
             let capacity = len.saturating_add(missing).min(len * BODY_GROWTH);
             self.body.reserve_exact(capacity - self.body.len());
@@ -135,7 +135,8 @@ impl Session {
         Ok(())
     }
 
-    /// Returns the user whom the property `user-id` has to name. `None`: the client moves the messages of others.
+    /// Returns the user that the `user-id` property must match, or `None` if the client moves other
+    /// users' messages.
     #[inline]
     fn expected_user(&self) -> Option<&Identity> {
         if self.is_mover {
@@ -144,7 +145,7 @@ impl Session {
         Some(&self.identity)
     }
 
-    /// Returns the publish of a content frame, for errors.
+    /// Returns the origin to report for an error in a content frame.
     pub(super) fn content_origin(&mut self, number: u16) -> Origin {
         let publishing = self
             .channel(number)
@@ -161,8 +162,9 @@ impl Session {
         }
     }
 
-    /// Handles a publish whose frames have all arrived, which is the common case. Returns false
-    /// without any effect if the frames must be handled one by one, for example to report an error.
+    /// Fast path for the common case in which all frames of a publish have arrived. Returns false,
+    /// with no side effects, if the frames must be handled one by one, for example to report an
+    /// error.
     #[inline]
     pub(super) fn whole_publish(
         &mut self,
@@ -228,8 +230,8 @@ impl Session {
         self.check_unfinished_size()
     }
 
-    /// Asks the full virtual host for space for the message with this content header, and records the decision in its
-    /// assembly. Returns false if the message has to wait.
+    /// Requests storage quota for the channel's current message and records the outcome in its
+    /// assembly. Returns false if the message must wait.
     #[cold]
     fn ask_for_space(
         &mut self,
@@ -239,7 +241,7 @@ impl Session {
         context: &mut SessionContext<'_>,
     ) -> bool {
         let answer = self.reserve_space(number, header, body_size, context);
-        // The node's own clients, such as shovels, would only repeat a nacked message.
+        // Block internal clients such as shovels instead of nacking, since they would just retry.
         let is_internal = self.is_internal;
         let Some(channel) = self.channel(number) else {
             return true;
@@ -259,7 +261,7 @@ impl Session {
         body_size: u64,
         context: &mut SessionContext<'_>,
     ) -> SpaceAnswer {
-        // A transaction asks for all its messages at the commit.
+        // A transaction reserves space for all its messages at commit.
         let channel = self.channels.get(number);
         let Some(channel) = channel.filter(|channel| channel.transaction.is_none()) else {
             return SpaceAnswer::Granted;
@@ -302,8 +304,8 @@ impl Session {
             }
             Err(exception) => Err(exception),
         };
-        // The session reports an error after the last frame. A message without a queue counts once, because
-        // it may have one by then.
+        // Errors are reported after the last frame. Count an unroutable message once, because it
+        // may have become routable by then.
         let queues = routes.map(Routes::as_slice).unwrap_or_default();
         let bytes = size * queues.len().max(1) as u64;
         context.connection_counter.reserve_space(SpaceRequest {
@@ -313,10 +315,12 @@ impl Session {
         })
     }
 
-    /// Asks for the space of a message that began before the virtual host was full. Otherwise a client could
-    /// announce large messages on thousands of channels, and send them later.
+    /// Requests storage quota for a message that began before the virtual host filled up. Otherwise
+    /// a client could bypass the quota by announcing large messages on thousands of channels and
+    /// sending the bodies later.
     ///
-    /// A message of which half has arrived needs none. The memory for incomplete messages limits those, and they would keep it.
+    /// Messages that are at least half received are exempt. The limit on partially received
+    /// messages already bounds them, and blocking them would pin that memory.
     #[cold]
     fn ask_for_space_late(&mut self, number: u16, context: &mut SessionContext<'_>) -> bool {
         let Some(channel) = self.channel(number) else {
@@ -375,7 +379,7 @@ impl Session {
 
     /// Limits the memory for incomplete messages on all channels together.
     fn check_unfinished_size(&self) -> Result<(), Exception> {
-        // One message of the maximum size must be possible.
+        // Always allow one maximum-size message.
         let message = self.message_limits.body_bytes + self.message_limits.header_bytes as u64;
         let limit = UNFINISHED_BYTES.max(message);
         if self.unfinished_bytes <= limit {
@@ -387,8 +391,8 @@ impl Session {
         Err(Exception::connection(ReplyCode::ResourceError, text))
     }
 
-    /// Returns the message that a channel receives. Returns `None` if the channel is closing and
-    /// its frames are ignored.
+    /// Returns the channel's message in progress, or `None` if the channel is closing and ignores
+    /// content.
     fn assembly(&mut self, number: u16) -> Result<Option<&mut Assembly>, Exception> {
         if !self.channels.contains(number) {
             return Err(Assembly::default().interrupted());
@@ -407,7 +411,7 @@ impl Session {
         let Some(channel) = self.channels.get_mut(number) else {
             return Ok(());
         };
-        // An idle channel keeps no buffers.
+        // Take the assembly, so that an idle channel holds no buffers.
         let assembly = core::mem::take(&mut channel.assembly);
         let published = PublishedMessage {
             channel: number,
@@ -452,7 +456,7 @@ impl Session {
         self.confirms_due(number);
     }
 
-    /// Checks the exchange. RabbitMQ reports errors of the exchange before errors of the message.
+    /// Checks the exchange alone, because RabbitMQ reports exchange errors before message errors.
     #[cold]
     fn check_exchange(
         &mut self,
@@ -630,7 +634,8 @@ impl Session {
             first: 0,
             len: 1,
             index: 0,
-            // Shovels and moves acknowledge their source after a confirm. Other clients get that confirm, as from RabbitMQ.
+            // Shovels and moves ack the source once confirmed, so a publish to a just-deleted queue
+            // must not be confirmed. Other clients do get that confirm, as in RabbitMQ.
             needs_queue: self.is_internal && published.mandatory && copies == 1,
         };
         let batches = if let Some(transaction) = &mut channel.transaction {
@@ -669,12 +674,12 @@ impl Session {
     }
 }
 
-/// The options that a client has set in `channel.open`.
+/// Per-publish options derived from the extensions that the client enabled in `channel.open`.
 #[derive(Debug, Clone, Copy, Default)]
 struct PublishOptions<'a> {
-    /// The number of this publish.
+    /// Publish number, used to detect retransmissions.
     number: Option<PublishNumber>,
-    /// The queue of the message, instead of the queues for its exchange and routing key.
+    /// Target queue, which overrides normal routing.
     queue: Option<&'a str>,
     extensions: Extensions<'static>,
 }
@@ -746,8 +751,8 @@ impl<'a> PublishedMessage<'a> {
         })
     }
 
-    /// Sends the message to the shards of its queues and to consumers of direct replies. Without
-    /// either, the message is returned or dropped. Returns the number of publish batches.
+    /// Sends the message to its queues' shards and to any direct reply consumers, or returns or
+    /// drops it if it is unroutable. Returns the number of publish batches it was added to.
     #[inline]
     pub(super) fn enqueue(
         self,

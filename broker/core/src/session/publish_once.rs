@@ -1,8 +1,7 @@
-//! Numbers of publishes that a client repeats after a reconnect.
+//! Publish numbering, which lets shards detect publishes retransmitted after a reconnect.
 //!
 //! The client sends `warren-publisher=<id>;next=<number>` in the reserved field of `channel.open`.
-//! Its first publish after `confirm.select` has this number, and each further one the next number.
-//! Shards detect repeated publishes by their numbers.
+//! The first publish after `confirm.select` gets that number, and later ones count up from it.
 
 use alloc::format;
 
@@ -14,25 +13,26 @@ use crate::limits::REPEATED_PUBLISHES;
 
 const PREFIX: &str = "warren-publisher=";
 
-/// Largest first number. Later numbers cannot overflow.
+/// Upper bound on the first number, which leaves enough headroom to rule out overflow.
 const FIRST_MAX: u64 = i64::MAX as u64;
 
-/// Publisher of a channel.
+/// Numbering state of a channel whose client numbers its publishes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct NumberedPublisher {
     id: u128,
     /// Number of the first publish after `confirm.select`.
     first: u64,
-    /// Publishes get no number until the channel has had this many. See [`Self::refused`].
+    /// Numbering is suspended until the channel's publish count reaches this. See
+    /// [`Self::refused`].
     numbered_from: u64,
 }
 
 impl NumberedPublisher {
-    /// Parses the reserved field of `channel.open` in a virtual host. Returns `None` for text of other
-    /// clients, which has no meaning.
+    /// Parses the reserved field of `channel.open`. Returns `None` for unrelated text, which is
+    /// ignored.
     ///
     /// # Errors
-    /// 502 if the text starts like that of a publisher and is malformed.
+    /// 502 if the text starts with `warren-publisher=` but is malformed.
     pub(super) fn parse(text: &str, vhost: &str) -> Result<Option<Self>, Exception> {
         let Some(settings) = text.strip_prefix(PREFIX) else {
             return Ok(None);
@@ -52,7 +52,8 @@ impl NumberedPublisher {
         })
     }
 
-    /// Returns the number of the next publish, if it gets one. `published`: publishes since `confirm.select`.
+    /// Returns the number for the next publish, unless numbering is suspended. `published` counts
+    /// the publishes since `confirm.select`.
     pub(super) fn number(self, published: u64) -> Option<PublishNumber> {
         let number = PublishNumber {
             publisher: self.id,
@@ -61,17 +62,18 @@ impl NumberedPublisher {
         (published >= self.numbered_from).then_some(number)
     }
 
-    /// Records that the session has nacked the next publish itself.
+    /// Records that the session nacked the next publish without involving a shard.
     ///
-    /// If that nack is lost, the client repeats the publish. A shard that had seen a higher number would then confirm it as
-    /// a duplicate without storing it. So numbering pauses until the client can no longer repeat the publish.
+    /// If that nack is lost, the client retransmits the publish. A shard that had seen a higher
+    /// number would then confirm it as a duplicate without storing it. Numbering is therefore
+    /// suspended until the publish has left the client's retransmission window.
     pub(super) fn refused(&mut self, published: u64) {
         self.numbered_from = published + REPEATED_PUBLISHES;
     }
 }
 
-/// Returns a source of random numbers that are the same for a repeated publish. Random exchanges then
-/// select the same queues, whose shards know the number.
+/// Returns a random number generator seeded by the publish number, so that random exchanges route a
+/// retransmission to the same queues, whose shards can recognize it.
 pub(super) fn repeatable_random(number: PublishNumber) -> impl FnMut() -> u128 {
     // Multiplier of PCG's 128-bit generator.
     const MULTIPLIER: u128 = 0x2360_ed05_1fc6_5da4_4385_df64_9fcc_f645;

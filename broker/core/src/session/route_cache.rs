@@ -1,4 +1,4 @@
-//! Cache of a connection for recent routes.
+//! Per-connection cache of recently used routes.
 
 use alloc::borrow::ToOwned;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -28,13 +28,13 @@ pub(super) struct RouteCache {
     known: Vec<CachedRoute>,
     /// Index of the last hit in `known`.
     last: usize,
-    /// Index of the entry in `known` to replace next.
+    /// Index of the next entry in `known` to evict.
     oldest: usize,
     /// Buffer for routes that cannot be cached.
     other: Routes,
-    /// Work of routing since it was last taken, as compared bindings.
+    /// Routing work since it was last taken, in binding comparisons.
     routing_cost: usize,
-    /// Publishes by exchange, without the counts in `known`.
+    /// Publish counts by exchange, excluding those still held in `known`.
     counts: BTreeMap<Vec<u8>, PublishCounts>,
 }
 
@@ -70,11 +70,10 @@ impl CachedRoute {
     }
 }
 
-/// Compares two names, which may be empty.
+/// Compares two names, avoiding `memcmp` for empty ones.
 ///
-/// An empty `Vec` has a dangling pointer. Comparing zero bytes there with `==` still calls
-/// `memcmp`, whose vector loads take 82 ns on an unmapped page. An empty name must therefore not
-/// reach it.
+/// An empty `Vec` has a dangling pointer. `==` calls `memcmp` even for zero bytes, and its vector
+/// loads take 82 ns on an unmapped page.
 #[inline]
 fn same_name(one: &[u8], other: &[u8]) -> bool {
     one.len() == other.len() && (one.is_empty() || one == other)
@@ -87,7 +86,7 @@ pub(super) struct PublishAddress<'a> {
     pub(super) routing_key: &'a [u8],
 }
 
-/// Further inputs of routing.
+/// Inputs to routing other than the exchange and routing key.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RoutingProperties<'a> {
     pub(super) headers: Option<Table<'a>>,
@@ -176,11 +175,11 @@ impl RouteCache {
         Ok(&self.known[self.last].routes)
     }
 
-    /// Returns the queues for a message with several routing keys. The result is not cached.
-    /// Duplicate keys are ignored.
+    /// Returns the queues for a message with `CC` or `BCC` keys. Duplicate keys are ignored, and
+    /// the result is not cached.
     ///
     /// # Errors
-    /// Returns the errors of [`Self::find`]. The user needs the permission for each key.
+    /// As for [`Self::find`]. The user must have permission for every key.
     #[cold]
     pub(super) fn find_all(
         &mut self,
@@ -214,7 +213,8 @@ impl RouteCache {
         Ok(&self.other)
     }
 
-    /// Counts the message of the last lookup. `by_all` is set after [`Self::find_all`].
+    /// Counts a publish against the most recent lookup. Set `by_all` if that was
+    /// [`Self::find_all`].
     #[inline]
     pub(super) fn count(&mut self, by_all: bool, exchange: &[u8], copies: u64) {
         let published = PublishCounts {
@@ -227,13 +227,14 @@ impl RouteCache {
         }
     }
 
-    /// Frees the last route that is not cached. Thousands of connections may each have sent a message to thousands of queues.
+    /// Frees the buffer for uncached routes, which adds up if thousands of connections each publish
+    /// to thousands of queues.
     pub(super) fn release_buffer(&mut self) {
         self.other.clear();
         self.other.release_spare();
     }
 
-    /// Takes the work of routing, see [`super::SessionOutput::routing_cost`].
+    /// Returns and resets the routing cost. See [`super::SessionOutput::routing_cost`].
     #[inline]
     pub(super) fn take_routing_cost(&mut self) -> usize {
         core::mem::take(&mut self.routing_cost)
@@ -320,12 +321,12 @@ impl RouteCache {
             return Ok(&self.other);
         }
         core::mem::swap(&mut known.routes, &mut self.other);
-        // The buffer may have had a long route before.
+        // The buffer may have spare capacity from an earlier, larger route.
         known.routes.release_spare();
         Ok(&known.routes)
     }
 
-    /// Routes another message with known names.
+    /// Routes a message whose permission check is cached but whose route is not.
     #[inline(never)]
     fn route_again(
         &mut self,

@@ -9,7 +9,7 @@ use warren_amqp::{Table, Value, limits};
 use super::{Login, LoginRequest};
 use crate::Secret;
 
-/// The mechanisms with a password or token that a session accepts.
+/// Which password or token mechanisms a session accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PasswordMechanisms {
     /// PLAIN.
@@ -31,7 +31,7 @@ impl PasswordMechanisms {
         amqplain: false,
     };
 
-    /// Returns whether `mechanism` is a mechanism with a password that the session does not accept.
+    /// Returns whether `mechanism` is a password mechanism that is disabled.
     pub fn excludes(self, mechanism: &str) -> bool {
         match mechanism {
             "PLAIN" => !self.plain,

@@ -1,8 +1,7 @@
-//! Sender-selected distribution: further routing keys in the headers `CC` and `BCC`, as in
-//! RabbitMQ.
+//! Sender-selected distribution: extra routing keys in the `CC` and `BCC` headers, as in RabbitMQ.
 //!
-//! An exchange matches all keys of a message at once ([`crate::topology::Envelope`]), so each queue
-//! gets one copy. The broker removes `BCC` from the message.
+//! An exchange matches all of a message's keys at once ([`crate::topology::Envelope`]), so each
+//! queue gets one copy. The broker strips `BCC` from the message.
 
 use alloc::format;
 
@@ -12,7 +11,7 @@ use crate::error::Exception;
 
 pub(super) const BCC: &str = "BCC";
 
-/// Further routing keys of a message.
+/// A message's `CC` and `BCC` routing keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SenderSelected<'a> {
     cc: Array<'a>,
@@ -45,7 +44,7 @@ impl<'a> SenderSelected<'a> {
         }))
     }
 
-    /// Returns the keys. Like RabbitMQ, ignore elements that are not strings.
+    /// Returns the keys. Non-string elements are ignored, as in RabbitMQ.
     pub(super) fn keys(self) -> impl Iterator<Item = &'a [u8]> {
         self.cc
             .iter()

@@ -29,21 +29,21 @@ pub struct ChannelCounters {
     pub got_no_ack: u64,
     /// Calls of `basic.get` on an empty queue.
     pub get_empty: u64,
-    /// Messages that were delivered or got with the flag `redelivered`.
+    /// Messages sent with the `redelivered` flag, to a consumer or through `basic.get`.
     pub redelivered: u64,
     /// Messages acknowledged by the client.
     pub acknowledged: u64,
 }
 
 impl ChannelCounters {
-    /// Returns the difference to earlier counters of this channel number. If a counter has
-    /// decreased, the channel was reopened, and the result is `self`.
+    /// Returns the increase since `before`, an earlier sample for the same channel number. If any
+    /// counter has decreased, the channel was reopened, so this returns `self`.
     #[must_use]
     pub fn since(&self, before: &Self) -> Self {
         self.checked_since(before).unwrap_or(*self)
     }
 
-    /// Returns the difference to earlier counters, or `None` if a counter has decreased.
+    /// Returns the increase since `before`, or `None` if any counter has decreased.
     fn checked_since(&self, before: &Self) -> Option<Self> {
         Some(Self {
             published: self.published.checked_sub(before.published)?,

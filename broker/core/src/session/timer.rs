@@ -6,7 +6,7 @@ use crate::limits::CLOSE_MILLIS;
 use crate::time::Instant;
 
 impl Session {
-    /// Returns the time of the next [`Self::tick`].
+    /// Returns when [`Self::tick`] should next be called.
     pub fn next_deadline(&self) -> Option<Instant> {
         let beats = self.is_open() && self.heartbeat_millis > 0;
         match self.state {
@@ -27,8 +27,8 @@ impl Session {
         }
     }
 
-    /// Extends the heartbeat deadline while the caller does not read the socket, because the client
-    /// may have sent data.
+    /// Extends the heartbeat deadline. Call this while not reading from the socket, since the
+    /// client's heartbeats may be sitting there unread.
     pub fn extend_deadline(&mut self, now: Instant) {
         if self.is_open() && self.heartbeat_millis > 0 {
             self.deadline = self.deadline.max(now.after_millis(self.heartbeat_millis));
@@ -52,11 +52,10 @@ impl Session {
             return;
         }
         if now >= self.deadline && self.is_open() && !self.is_reading() {
-            // The session itself does not read, so the client may have sent data. Wait for another
-            // interval.
+            // We stopped reading, so the client's heartbeats may be unread. Allow another interval.
             self.deadline = now.after_millis(self.heartbeat_millis);
         } else if now >= self.deadline {
-            // The client does not read either, so close without a frame.
+            // The client is unresponsive, so don't bother sending a close frame.
             out.notices.push(Notice::from(match self.state {
                 State::Opening(_) => "the client did not finish its handshake in time",
                 State::Running => "no data from the client for three heartbeat intervals",

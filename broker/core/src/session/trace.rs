@@ -1,11 +1,11 @@
-//! Tracing of messages with the header `traceparent` (W3C Trace Context).
+//! Traces messages that carry a `traceparent` header (W3C Trace Context).
 //!
-//! The publisher's header contains the trace, the parent span, and the flag that the trace is
-//! sampled. The session reports when such a message is published, confirmed, delivered and settled.
-//! The caller adds the time. The message is not changed.
+//! The header holds the trace ID, the parent span and the sampled flag. The session emits events
+//! when a sampled message is published, confirmed, delivered and settled, and the caller timestamps
+//! them. The message itself is not modified.
 //!
-//! Without tracing, the cost is one branch per message. With tracing, the session reads the headers
-//! of each message, but stores only traced messages.
+//! With tracing off, the cost is one branch per message. With it on, the session reads every
+//! message's headers but keeps state only for traced ones.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -72,7 +72,7 @@ pub struct TracedMessage {
 pub enum TraceOutcome {
     /// A publish without confirms, or in a transaction, was accepted and routed to a queue.
     Accepted,
-    /// Such a publish was unroutable. The message was returned or dropped.
+    /// A publish without confirms, or in a transaction, was unroutable and was returned or dropped.
     Unroutable,
     /// The publish was confirmed.
     Confirmed,
@@ -89,7 +89,7 @@ pub enum TraceOutcome {
 /// Open spans of a connection.
 #[derive(Debug)]
 pub(super) struct Tracing {
-    /// Traces one in this number of traces.
+    /// Sampling rate: one in this many traces is recorded.
     one_in: NonZeroU32,
     last: u64,
     /// Unconfirmed publishes.
@@ -135,8 +135,8 @@ impl Tracing {
         }
     }
 
-    /// Traces a publish with its number of queues. `confirm` is its sequence number on a channel
-    /// with confirms.
+    /// Traces a publish routed to `copies` queues. `confirm` is its sequence number if confirms are
+    /// on.
     pub(super) fn published(
         &mut self,
         channel: u16,
@@ -158,7 +158,7 @@ impl Tracing {
         }
     }
 
-    /// Traces a delivery. `tag` is its delivery tag with manual acknowledgement.
+    /// Traces a delivery. `tag` is `None` with automatic acknowledgement.
     pub(super) fn sent(
         &mut self,
         channel: u16,

@@ -1,12 +1,15 @@
-//! Transactions of a channel (class `tx`).
+//! Channel transactions (the `tx` class).
 //!
-//! Messages are routed at `basic.publish`. `tx.commit` then has two steps: it sends the messages to their queues, and
-//! applies the acknowledgements and rejections only when all of those messages are durable. A failover between the
-//! steps, or a refused publish, therefore redelivers a worker's input instead of losing its result.
+//! Messages are routed at `basic.publish`. `tx.commit` then has two steps: it sends the messages to
+//! their queues, and applies the acknowledgements and rejections only once all those messages are
+//! durable. A failover between the steps, or a refused publish, therefore redelivers a worker's
+//! input instead of losing its result.
 //!
-//! As in RabbitMQ, the first step is not atomic across queues, and acknowledgements may reach the log after `tx.commit-ok`.
+//! As in RabbitMQ, the first step is not atomic across queues, and acknowledgements may reach the
+//! message log after `tx.commit-ok`.
 //!
-//! If another queue has taken the name of a queue on these routes, the commit fails and has no effect.
+//! If a target queue has been replaced by another with the same name since the publish, the commit
+//! fails with no effect.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -26,7 +29,7 @@ use crate::queue::Receipt;
 use crate::shard_inputs::{bytes_per_queue, is_shared};
 use crate::topology::{Routes, Topology};
 
-/// Estimated memory of a publish in each shard besides its message, for a batch of its own.
+/// Estimated per-shard memory overhead of a publish, assuming it needs its own batch.
 const BATCH_OVERHEAD: u64 = 256;
 
 /// Estimated memory of a queue's entry in [`Transaction::queues`], without its name.
@@ -36,15 +39,15 @@ const QUEUE_ENTRY_BYTES: u64 = 64;
 /// acknowledgements.
 #[derive(Debug)]
 pub(super) struct Transaction {
-    /// Output of the publishes.
+    /// Output of the publishes, buffered until the commit.
     output: SessionOutput,
-    /// The queues of the publishes. Durable ones have their name at that time.
+    /// Target queues. Durable ones map to the name they had at publish time.
     queues: BTreeMap<QueueId, Option<Arc<str>>>,
-    /// Publishes without an answer from their shards.
+    /// Publishes still awaiting a response from their shards.
     pub(super) answers: Confirms,
     /// Size of `output` in bytes.
     bytes: u64,
-    /// Bytes that the publishes will have in their queues.
+    /// Storage quota that the publishes will use once enqueued, in bytes.
     needed_space: u64,
     /// A queue or the storage quota has refused a message of the current commit, which closes the channel.
     pub(super) refused: bool,
@@ -62,7 +65,7 @@ impl Transaction {
         }
     }
 
-    /// Adds a message that goes to its queues at the commit. [`Self::reserve`] has to accept it first.
+    /// Buffers a message until the commit. Call [`Self::reserve`] first.
     pub(super) fn publish(
         &mut self,
         published: PublishedMessage<'_>,
@@ -105,7 +108,7 @@ impl Transaction {
             + shards * BATCH_OVERHEAD
             + (routes.len() * per_queue) as u64
             + self.remember_queues(routes, topology);
-        // One message of the maximum size must be possible.
+        // Always allow one maximum-size message.
         if *uncommitted > 0 && *uncommitted + bytes > TRANSACTION_BYTES {
             let text = format!(
                 "publishes that wait for tx.commit exceed {TRANSACTION_BYTES} bytes; commit more often"
@@ -135,7 +138,8 @@ impl Transaction {
         bytes
     }
 
-    /// Checks that no queue of the publishes has a successor. The messages would miss it, and could end with the old queue.
+    /// Checks that no target queue has been replaced by one with the same name. The messages would
+    /// miss the new queue and could be deleted with the old one.
     fn check_queues(&self, vhost: &str, topology: &Topology) -> Result<(), Exception> {
         for (id, name) in &self.queues {
             if let Some(name) = name
@@ -180,8 +184,9 @@ impl Session {
         Ok(())
     }
 
-    /// Sends the publishes to the shards. The session reads no frames until all shards have answered, and
-    /// [`Self::finish_commit`] has run. The commit fails without effect if the virtual host has no space for the publishes.
+    /// Handles `tx.commit` by sending the buffered publishes to their shards. Reading pauses until
+    /// they have all responded and [`Self::finish_commit`] has run. The commit fails with no effect
+    /// if the publishes exceed the virtual host's storage quota.
     pub(super) fn tx_commit(
         &mut self,
         context: &mut SessionContext<'_>,

@@ -1,7 +1,7 @@
-//! Unacknowledged deliveries of a channel, by delivery tag.
+//! Tracks a channel's unacknowledged deliveries by delivery tag.
 //!
-//! Consecutive deliveries from one queue to one receiver share a [`Run`], so that a consumer without
-//! a prefetch limit does not use as much memory as the backlog that it reads.
+//! Consecutive deliveries from one queue to one receiver are packed into a [`Run`], which keeps
+//! memory use low even when a consumer without a prefetch limit reads a large backlog.
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -10,10 +10,12 @@ use super::SessionOutput;
 use crate::identity::{ChannelKey, QueueId, ShardId};
 use crate::queue::{PositionRange, Settlement};
 
-/// Settled runs in the middle of the list that are kept, because removing them moves the others.
+/// Settled runs tolerated in the middle of the list before compacting it, which moves the other
+/// runs.
 const SETTLED_RUNS_MIN: usize = 64;
 
-/// Bytes that a queue keeps for a receiver of unacknowledged messages, with its acknowledgement timeout.
+/// Queue-side memory per receiver of unacknowledged messages, including its acknowledgement
+/// timeout.
 const HOLDER_BYTES: usize = 850;
 
 /// A delivery that the client has not settled.
@@ -47,17 +49,17 @@ struct Run {
     tag: u64,
     /// Position of the first delivery.
     position: u64,
-    /// Deliveries that are not settled, the first one in the lowest bit.
+    /// Bitmap of unsettled deliveries, with the first delivery in the lowest bit.
     unsettled: u64,
-    /// Distance between two positions. It is set by the second delivery.
+    /// Distance between consecutive positions, set by the second delivery.
     stride: u32,
     queue: QueueId,
     shard: ShardId,
     receiver: ReceivedBy,
     /// Number of deliveries, including settled ones.
     len: u8,
-    /// The messages have returned to their queue without the client. Their tags are still valid,
-    /// but settling them has no effect.
+    /// The broker has already requeued the messages. Their tags are still valid, but settling them
+    /// has no effect.
     returned: bool,
 }
 
@@ -128,7 +130,7 @@ impl Run {
         }
     }
 
-    /// Returns the bits of the deliveries up to `tag`.
+    /// Returns a mask of the deliveries up to and including `tag`.
     fn bits_up_to(&self, tag: u64) -> u64 {
         match tag.checked_sub(self.tag) {
             None => 0,
@@ -137,7 +139,7 @@ impl Run {
         }
     }
 
-    /// Removes some unsettled deliveries and returns them as a run of their own.
+    /// Splits off the unsettled deliveries in `bits` as a separate run.
     fn take(&mut self, bits: u64) -> Self {
         let taken = Self {
             unsettled: self.unsettled & bits,
@@ -156,8 +158,8 @@ impl Run {
             .map(move |bit| tag + u64::from(bit))
     }
 
-    /// Settles the unsettled deliveries in their queue. Returns their number, or 0 if the messages
-    /// have already returned.
+    /// Sends the settlement for the unsettled deliveries to their queue. Returns how many there
+    /// were, or 0 if they were already requeued.
     fn settle(&self, channel: ChannelKey, settlement: Settlement, out: &mut SessionOutput) -> u64 {
         if self.returned {
             return 0;
@@ -165,7 +167,7 @@ impl Run {
         let mut rest = self.unsettled;
         while rest != 0 {
             let first = rest.trailing_zeros();
-            // Messages next to each other form one range.
+            // Coalesce adjacent positions into one range.
             let len = if self.stride == 1 {
                 (rest >> first).trailing_ones()
             } else {
@@ -183,9 +185,9 @@ impl Run {
     }
 }
 
-/// Unacknowledged deliveries of a channel, oldest first.
+/// A channel's unacknowledged deliveries, oldest first.
 ///
-/// Runs that are settled out of order stay in the list until they are more than the others.
+/// Runs that are settled out of order stay in the list until they outnumber the unsettled ones.
 #[derive(Debug, Default)]
 pub(super) struct Unacked {
     runs: VecDeque<Run>,
@@ -194,11 +196,11 @@ pub(super) struct Unacked {
     len: u64,
     /// Number of messages that consumers hold, including those in `uncommitted`.
     consumed: u64,
-    /// Deliveries that are settled when the channel's transaction is committed.
+    /// Settlements deferred until the channel's transaction commits.
     uncommitted: Vec<(Run, Settlement)>,
     /// Consumers that were cancelled since the list was last empty.
     cancelled: usize,
-    /// Queues of the messages from `basic.get` since then.
+    /// Queues that `basic.get` has fetched from since the list was last empty.
     got_from: BTreeSet<QueueId>,
 }
 
@@ -229,7 +231,7 @@ impl Unacked {
         self.runs.push_back(Run::new(tag, held));
     }
 
-    /// Records that a consumer of the channel has ended. Its messages stay with the channel.
+    /// Records that a consumer was cancelled. Its unacknowledged messages stay with the channel.
     pub(super) fn record_cancel(&mut self) {
         self.cancelled += 1;
     }
@@ -239,20 +241,20 @@ impl Unacked {
         self.len
     }
 
-    /// Number of deliveries that are settled when the channel's transaction is committed.
+    /// Number of deliveries whose settlement is awaiting `tx.commit`.
     pub(super) fn uncommitted(&self) -> u64 {
         self.uncommitted.iter().map(|(run, _)| run.count()).sum()
     }
 
-    /// Number of messages that consumers hold, including uncommitted ones. Messages that have
-    /// returned to their queue do not count.
+    /// Number of messages held by consumers, including uncommitted settlements but excluding
+    /// messages that were already requeued.
     #[inline]
     pub(super) fn consumed(&self) -> u64 {
         self.consumed
     }
 
-    /// Bytes of memory that the deliveries use, at most. This includes the entries that their queues keep for `basic.get` and
-    /// for cancelled consumers, which no limit of consumers covers.
+    /// Upper bound on the memory used by these deliveries, in bytes. Includes queue-side state for
+    /// `basic.get` and cancelled consumers, which the consumer limits don't cover.
     pub(super) fn memory_bytes(&self) -> usize {
         let runs = self.runs.len() + self.uncommitted.len();
         let holders = runs.min(self.cancelled + self.got_from.len());
@@ -261,7 +263,7 @@ impl Unacked {
             + holders * HOLDER_BYTES
     }
 
-    /// Queues of the deliveries.
+    /// Returns the queues that unsettled deliveries came from.
     pub(super) fn queues(&self) -> BTreeSet<(ShardId, QueueId)> {
         let uncommitted = self.uncommitted.iter().map(|(run, _)| run);
         self.runs
@@ -272,7 +274,8 @@ impl Unacked {
             .collect()
     }
 
-    /// Marks the messages of a queue and receiver as returned to their queue. Returns their number.
+    /// Marks a receiver's messages from one queue as requeued by the broker, and returns how many
+    /// there were.
     pub(super) fn mark_requeued(
         &mut self,
         shard: ShardId,
@@ -291,8 +294,8 @@ impl Unacked {
         forgotten
     }
 
-    /// Settles one delivery. Returns 1, or 0 if the message has already returned to its queue.
-    /// Returns `None` if the tag is unknown.
+    /// Settles one delivery. Returns 1, or 0 if the message was already requeued, or `None` if the
+    /// tag is unknown.
     pub(super) fn settle_one(
         &mut self,
         channel: ChannelKey,
@@ -324,8 +327,9 @@ impl Unacked {
         Some(settled)
     }
 
-    /// Settles a delivery at the next [`Self::commit`], or all deliveries up to it if `multiple` is
-    /// set. Their tags are unknown until then. Returns `None` if the tag is unknown.
+    /// Defers settling `tag`, or all deliveries up to it if `multiple` is set, until
+    /// [`Self::commit`]. The tags become unknown immediately. Returns `None` if `tag` is already
+    /// unknown.
     pub(super) fn settle_at_commit(
         &mut self,
         tag: u64,
@@ -380,7 +384,7 @@ impl Unacked {
         self.merge_parts();
     }
 
-    /// Merges runs with the same first tag, which are parts of one run.
+    /// Rejoins fragments of a split run, which share the same first tag.
     fn merge_parts(&mut self) {
         let mut merged: VecDeque<Run> = VecDeque::with_capacity(self.runs.len());
         for run in self.runs.drain(..) {
@@ -465,7 +469,7 @@ impl Unacked {
     }
 }
 
-/// Adds one delivery to the uncommitted ones. It joins the last run if their order stays the same.
+/// Adds one delivery to `uncommitted`, merging it into the last run if that preserves the order.
 fn add_uncommitted(uncommitted: &mut Vec<(Run, Settlement)>, taken: Run, settlement: Settlement) {
     match uncommitted.last_mut() {
         Some((last, same))
@@ -505,7 +509,7 @@ mod tests {
         }
     }
 
-    /// A delivery to one of two consumers, which take turns after 7 messages or after each one.
+    /// A delivery to one of two consumers, which alternate every `messages` messages.
     fn in_turn(position: u64, messages: u64) -> HeldDelivery {
         HeldDelivery {
             shard: ShardId(1),
@@ -548,7 +552,7 @@ mod tests {
             for (action, tag) in steps {
                 match action {
                     0..=2 => {
-                        // Deliveries without acknowledgement take tags too.
+                        // No-ack deliveries use up tags too.
                         last += 1 + u64::from(tag.is_multiple_of(8));
                         unacked.push(last, held(last));
                         model.insert(last, held(last));

@@ -5,7 +5,8 @@ use alloc::collections::BTreeSet;
 use crate::identity::{QueueId, ShardId};
 use crate::limits::TRACKED_QUEUES;
 
-/// Used queues, or their shards if there are more than [`TRACKED_QUEUES`].
+/// The queues that a connection has used. Falls back to tracking whole shards beyond
+/// [`TRACKED_QUEUES`].
 #[derive(Debug, Default)]
 pub(super) struct UsedQueues {
     queues: BTreeSet<(ShardId, QueueId)>,

@@ -1,4 +1,4 @@
-//! Validation of binding requests. Error texts and codes are those of RabbitMQ 4.3.
+//! Validates bind and unbind requests. Reply codes and texts match RabbitMQ 4.3.
 
 use alloc::format;
 use alloc::string::String;
@@ -69,8 +69,8 @@ impl Topology {
         })
     }
 
-    /// Checks the deletion of a binding. A missing binding is not an error, even if another
-    /// connection owns the queue.
+    /// Prepares an unbind. A missing binding is not an error, even if another connection owns the
+    /// queue.
     pub(super) fn unbind(
         &self,
         vhost: &Vhost,
@@ -132,7 +132,7 @@ pub(super) fn has_queue_binding(vhost: &Vhost, bind: &Bind) -> bool {
     vhost.has_binding(&binding_of(bind, source, target, destination_logged))
 }
 
-/// Creates the binding. It is logged if its destination is.
+/// Builds the binding for a request. A binding is logged if its destination is.
 fn binding_of(
     bind: &Bind,
     source: &Exchange,
@@ -151,7 +151,7 @@ fn binding_of(
     )
 }
 
-/// Returns the destination, and true if it survives a restart.
+/// Looks up a binding's destination, and whether it survives a restart.
 fn destination(vhost: &Vhost, entity: Entity, name: &str) -> Option<(BindingTarget, bool)> {
     match entity {
         Entity::Queue => vhost
@@ -206,8 +206,8 @@ fn check_binding(
     }
 }
 
-/// Rejects a binding key with wildcards that would make routing too slow. If the words of a message
-/// match many parts of binding keys behind `#`, each word is compared with all of them.
+/// Rejects a wildcard binding key that would make routing too slow. Every node matched below a `#`
+/// must be compared with each remaining word of the routing key, so the cost can multiply.
 fn check_topic_cost(source: &Exchange, key: &str, named: &str) -> Result<(), Exception> {
     let has_wildcard = topic::words(key).any(|word| matches!(word, "*" | "#"));
     if !has_wildcard || source.topic_cost_with(key) as usize <= limits::ROUTING_COST {
@@ -220,7 +220,7 @@ fn check_topic_cost(source: &Exchange, key: &str, named: &str) -> Result<(), Exc
     Err(precondition(text))
 }
 
-/// Checks the weight of a binding to a consistent-hash exchange, which is the binding key.
+/// Validates the weight of a consistent-hash binding, which is given as the binding key.
 fn check_weight(key: &str) -> Result<(), Exception> {
     let text = match key.parse::<i64>() {
         Ok(1..=limits::HASH_WEIGHT) => return Ok(()),

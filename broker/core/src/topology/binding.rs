@@ -1,4 +1,4 @@
-//! Bindings with the data for routing.
+//! The in-memory form of a binding, as used for routing.
 
 use alloc::sync::Arc;
 use core::cmp::Ordering;
@@ -20,7 +20,7 @@ pub(super) enum BindingTarget {
 }
 
 impl BindingTarget {
-    /// Hashes the id or name of the destination, without properties that can change.
+    /// Hashes only the destination's id or name, ignoring properties that can change.
     pub(super) fn hash_identity(&self, hasher: &mut impl Hasher) {
         match self {
             Self::Queue(route) => route.queue.hash(hasher),
@@ -29,9 +29,10 @@ impl BindingTarget {
     }
 }
 
-/// A binding of a virtual host. The source has it for routing, and the destination for deletion.
+/// A binding. It is indexed by its source for routing, and by its destination for cleanup on
+/// deletion.
 ///
-/// Bindings are ordered by destination, so that the routes of an exchange are sorted.
+/// Bindings sort by destination first, so an exchange yields its routes in order.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Binding {
     pub(super) target: BindingTarget,
@@ -71,7 +72,7 @@ impl Binding {
         self.memory_bytes.into()
     }
 
-    /// Returns the record for changes and for the management API.
+    /// Converts the binding to the record used in changes and the management API.
     pub(super) fn record(&self, vhost: &Arc<str>) -> BindingRecord {
         BindingRecord {
             vhost: Arc::clone(vhost),

@@ -1,9 +1,9 @@
 //! Changes of the topology and their format in the metadata log.
 //!
-//! A change starts with a byte for its kind, followed by its fields. Numbers are little-endian. A
-//! name has a length of one byte and up to 255 bytes of UTF-8. Arguments have a length of four
-//! bytes and the entries of a field table. Flags are one byte, bit 0 first. The meaning of a kind
-//! never changes: a new format gets a new kind. Unknown kinds are errors.
+//! A change is a one-byte kind followed by its fields. Numbers are little-endian. A name is up to
+//! 255 bytes of UTF-8 with a one-byte length prefix. Arguments are field table entries with a
+//! four-byte length prefix. Flags take one byte and are listed from bit 0. The meaning of a kind
+//! never changes, so a new format needs a new kind. Unknown kinds are errors.
 //!
 //! | kind | change | fields |
 //! |---|---|---|
@@ -19,9 +19,9 @@
 //! | 21 | create auto-delete queue | like create queue |
 //! | 25 | rename queue | id u32 · name |
 //!
-//! The log contains only changes for which [`Change::is_logged`] is true. These concern all
-//! exchanges, durable queues that are not exclusive, and the bindings between them. The format
-//! therefore omits these properties of queues.
+//! Only changes for which [`Change::is_logged`] is true are written. That covers all exchanges,
+//! durable non-exclusive queues, and the bindings between them, so the format doesn't need to store
+//! whether a queue is durable or exclusive.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -33,10 +33,10 @@ use super::records::{BindingRecord, Destination, ExchangeKind, ExchangeRecord, Q
 use crate::encoding::bit_if;
 use crate::{QueueId, ShardId};
 
-/// A change of the topology. Its effect depends only on the topology, and it never fails.
+/// A change to the topology. Applying one is deterministic and cannot fail.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// Creates an exchange, unless the name exists.
+    /// Creates an exchange, unless the name is taken.
     CreateExchange(Arc<ExchangeRecord>),
     /// Deletes an exchange and all its bindings.
     DeleteExchange {
@@ -51,10 +51,10 @@ pub enum Change {
     DeleteQueue {
         /// The queue.
         id: QueueId,
-        /// True if the log contains the queue and therefore its deletion.
+        /// Whether the queue is logged, and so whether its deletion must be.
         logged: bool,
     },
-    /// Gives a logged queue another name.
+    /// Renames a logged queue.
     RenameQueue {
         /// The queue.
         id: QueueId,
@@ -76,17 +76,17 @@ pub enum Change {
         id: QueueId,
         /// True to pause, false to resume.
         paused: bool,
-        /// True if the log contains the queue and therefore this change.
+        /// Whether the queue is logged, and so whether this change must be.
         logged: bool,
     },
     /// Administrative change of virtual hosts, users, permissions, policies or parameters.
     Administration(AdministrationChange),
 }
 
-/// Decoding error of a change.
+/// Why a change could not be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// Unknown kind. The log was written by a newer version or is damaged.
+    /// Unknown kind. The log is corrupt or was written by a newer version.
     #[error("unknown kind of topology change: {0}")]
     UnknownKind(u8),
     /// The data ends inside a change.
@@ -100,7 +100,8 @@ pub enum ChangeError {
     UnknownCode(u8),
 }
 
-/// The first byte of each change. All kinds are in this list, so that no number is used twice.
+/// The tag byte that starts each change. All kinds are listed here so that no number is assigned
+/// twice.
 pub(super) mod kind {
     pub(in crate::topology) const CREATE_EXCHANGE: u8 = 1;
     pub(in crate::topology) const DELETE_EXCHANGE: u8 = 2;
@@ -130,11 +131,11 @@ pub(super) mod kind {
     pub(in crate::topology) const PUT_MIGRATION: u8 = 26;
 }
 
-// The destinations of a binding.
+// Binding destination tags.
 const TO_QUEUE: u8 = 0;
 const TO_EXCHANGE: u8 = 1;
 
-// The flags of an exchange.
+// Exchange flags.
 const AUTO_DELETE: u8 = 1;
 const INTERNAL: u8 = 1 << 1;
 const DELAYED: u8 = 1 << 2;
@@ -152,8 +153,7 @@ impl Change {
         }
     }
 
-    /// Appends the change in the format of the log. The change must be logged, see
-    /// [`Self::is_logged`].
+    /// Appends the change in its log format. Only valid if [`Self::is_logged`] is true.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::CreateExchange(record) => encode_exchange(record, out),
@@ -187,7 +187,7 @@ impl Change {
         }
     }
 
-    /// Decodes the first change and returns its length in bytes.
+    /// Decodes the first change in `bytes`, returning it with its encoded length.
     ///
     /// # Errors
     /// Returns an error if `bytes` does not start with a valid change.

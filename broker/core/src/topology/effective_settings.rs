@@ -1,4 +1,4 @@
-//! Effective settings of a queue from its declaration and policies.
+//! Computes a queue's effective settings from its declaration and policies.
 
 use alloc::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::queue_settings::{DeadLettering, Overflow, QueueKind, QueueSettings};
 const DELIVERY_LIMIT: u32 = 20;
 
 impl Topology {
-    /// Returns the settings for the queue's shard.
+    /// Returns the effective settings that the queue's shard should apply.
     pub fn settings(&self, queue: &QueueRecord) -> QueueSettings {
         let settings = QueueSettings {
             logged: queue.is_logged(),
@@ -43,7 +43,8 @@ impl Topology {
                 apply(&mut settings, value);
             }
         }
-        // The argument `x-overflow` of a classic queue precedes all policies, but a team has chosen it for its own limit.
+        // A classic queue's `x-overflow` argument normally overrides policies. But the tenant chose
+        // it for their own limit, so it must not make the operator policy's limit drop messages.
         if settings.kind == QueueKind::Classic
             && options.has_limit_of_operator(&settings)
             && self.vhost(&queue.vhost).is_some_and(Vhost::belongs_to_team)
@@ -98,7 +99,7 @@ impl QueueOptions<'_> {
             .select(self.queue_type, declared, policy)
     }
 
-    /// Returns whether a length limit in `settings` is that of the operator policy.
+    /// Returns whether a length limit in `settings` comes from the operator policy.
     fn has_limit_of_operator(&self, settings: &QueueSettings) -> bool {
         let Some(policy) = &self.policy.operator else {
             return false;

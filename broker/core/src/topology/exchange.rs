@@ -16,7 +16,7 @@ use super::topic::TopicTree;
 use super::trie::NameMap;
 use crate::stable_hash::hash_bytes;
 
-/// Bindings of one exchange.
+/// A persistent, ordered set of bindings.
 pub(super) type BindingSet = RedBlackTreeSetSync<Arc<Binding>>;
 
 /// An exchange of a virtual host.
@@ -27,7 +27,7 @@ pub(super) struct Exchange {
     pub(super) alternate: Option<Arc<str>>,
     /// Name of the internal queue of a delayed exchange.
     pub(super) delayed_queue: Option<Arc<str>>,
-    /// Number of bindings with this source.
+    /// Number of bindings whose source is this exchange.
     pub(super) bindings: usize,
     table: BindingTable,
 }
@@ -120,8 +120,8 @@ impl Exchange {
         }
     }
 
-    /// Returns an upper bound of the work for one message if a topic exchange has a binding with this
-    /// key. Returns 0 for other exchanges.
+    /// Returns the worst-case routing cost per message if a binding with this key were added.
+    /// Always 0 for non-topic exchanges.
     pub(super) fn topic_cost_with(&self, key: &str) -> u32 {
         match &self.table {
             BindingTable::Topic(tree) => tree.cost_with(key),
@@ -140,9 +140,11 @@ impl Exchange {
         }
     }
 
-    /// Calls `found` with each binding that matches one of the routing keys. Only headers exchanges
-    /// call `headers`, and only random exchanges call `random`. Returns the work, as the number of
-    /// bindings or parts of binding keys that were compared. A headers exchange stops beyond `cost_limit`.
+    /// Calls `found` for each binding that matches the message, and returns the cost: the number of
+    /// bindings or binding key words compared.
+    ///
+    /// `headers` is only called by headers exchanges, and `random` only by random exchanges. A
+    /// headers exchange stops early once it exceeds `cost_limit`.
     pub(super) fn matches<'t, 'h, 'm: 'h>(
         &'t self,
         message: &Envelope<'_>,
@@ -195,8 +197,8 @@ impl Exchange {
         }
     }
 
-    /// Calls `found` with each binding that matches a routing key, and returns the work as [`Self::matches`] does. Returns `None`
-    /// unless this is a direct or topic exchange.
+    /// Calls `found` for each binding that matches `routing_key`, and returns the cost like
+    /// [`Self::matches`]. Returns `None` unless this is a direct or topic exchange.
     pub(super) fn matches_key<'t>(
         &'t self,
         routing_key: &str,
@@ -241,7 +243,7 @@ fn nth(bucket: &BindingSet, number: u128) -> impl Iterator<Item = &Arc<Binding>>
     bucket.iter().skip(place as usize).take(1)
 }
 
-/// Bindings with the same key of a direct exchange. Most keys have a single binding, which needs no
+/// A direct exchange's bindings for one key. Most keys have just one, which avoids allocating a
 /// set.
 #[derive(Debug, Clone)]
 enum KeyBindings {

@@ -1,7 +1,9 @@
-//! The exchange type `x-federation-upstream`, which a RabbitMQ declares here when it federates an exchange from this broker.
+//! The `x-federation-upstream` exchange type, which a downstream RabbitMQ declares on this broker
+//! to federate one of its exchanges.
 //!
-//! It routes like a fanout exchange, except for messages that would circle between brokers. Each federation link adds an entry to
-//! the header `x-received-from` (RabbitMQ's guide "Federated Exchanges").
+//! It routes like a fanout exchange, but drops messages that would loop between brokers. Loops are
+//! detected through the `x-received-from` header, to which each federation link adds an entry (see
+//! RabbitMQ's "Federated Exchanges" guide).
 
 use alloc::sync::Arc;
 
@@ -10,11 +12,12 @@ use warren_amqp::{Table, Value};
 use super::arguments::lookup;
 use super::policy::Policy;
 
-/// The argument with the number of links that a message may pass.
+/// The argument that limits how many federation links a message may cross.
 pub(super) const MAX_HOPS: &str = "x-max-hops";
 
 impl Policy {
-    /// Returns whether the policy asks this broker to federate from another one, which it cannot do.
+    /// Returns whether the policy asks this broker to federate from an upstream, which Warren
+    /// doesn't support.
     pub fn names_upstream(&self) -> bool {
         [
             "federation-upstream",
@@ -26,7 +29,7 @@ impl Policy {
     }
 }
 
-/// The broker that receives the messages of the exchange.
+/// The downstream broker that a federation exchange feeds.
 #[derive(Debug, Clone)]
 pub(super) struct Downstream {
     max_hops: usize,
@@ -48,7 +51,8 @@ impl Downstream {
         }
     }
 
-    /// Returns false for a message that has passed too many links, or has been at this downstream before.
+    /// Returns false if the message has crossed too many links or has already visited this
+    /// downstream.
     pub(super) fn accepts(&self, headers: Table<'_>) -> bool {
         let Ok(Some(Value::Array(hops))) = headers.get("x-received-from") else {
             return true;

@@ -1,10 +1,10 @@
-//! Exchanges that select one binding by a hash: `x-consistent-hash` and `x-modulus-hash`.
+//! Exchanges that pick one binding by hash: `x-consistent-hash` and `x-modulus-hash`.
 //!
-//! The consistent-hash exchange uses weighted rendezvous hashing. Each binding gets a score from
-//! its own hash and the hash of the message, and the highest score wins. Messages are therefore
-//! distributed by weight. A new binding takes over only its own share, and the share of a deleted
-//! binding is distributed over the others. The result depends only on the bindings, so it is the
-//! same after a restart.
+//! The consistent-hash exchange uses weighted rendezvous hashing: each binding is scored from its
+//! own hash and the message's, and the highest score wins. This spreads messages in proportion to
+//! the weights. Adding a binding moves only the keys that it takes over, and removing one
+//! redistributes only its own keys. The choice depends on nothing but the bindings, so it survives
+//! a restart.
 
 use alloc::sync::Arc;
 use core::hash::{Hash, Hasher};
@@ -129,7 +129,7 @@ impl WeightedBindings {
         self.bindings.keys()
     }
 
-    /// Returns the binding with the highest score, or `None` without bindings.
+    /// Returns the highest-scoring binding, or `None` if there are no bindings.
     pub(super) fn pick(&self, message: &Envelope<'_>) -> Option<&Arc<Binding>> {
         let hash = self.hash_input.hash(message);
         self.bindings
@@ -143,22 +143,22 @@ impl WeightedBindings {
 impl Weight {
     /// The binding's score for a message with this hash. The binding with the highest score gets the message.
     fn score(&self, hash: u64) -> f64 {
-        // Uniformly distributed between 0 and 1, both excluded, with 2⁵³ steps.
+        // Uniform in the open interval (0, 1), in 2⁵³ steps.
         #[expect(clippy::cast_precision_loss, reason = "the number has 53 bits")]
         let uniform = ((mix(self.seed ^ hash) >> 11) as f64 + 0.5) / (1_u64 << 53) as f64;
         self.weight / -logarithm(uniform)
     }
 }
 
-/// Distributes each input bit over all output bits (the last step of SplitMix64).
+/// SplitMix64's finalizer, which spreads each input bit across all output bits.
 fn mix(number: u64) -> u64 {
     let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     number ^ (number >> 31)
 }
 
-/// Calculates the natural logarithm of a positive normal number with nine digits, because `core`
-/// does not provide it.
+/// Natural logarithm of a positive normal float, accurate to nine digits. `core` doesn't provide
+/// `ln`.
 fn logarithm(number: f64) -> f64 {
     const MANTISSA_BITS: u32 = 52;
     let bits = number.to_bits();

@@ -1,9 +1,9 @@
-//! Bindings of a headers exchange, indexed by their arguments.
+//! An index of a headers exchange's bindings by their arguments.
 //!
-//! A message finds its bindings by its own headers, so the cost does not grow with the number of
-//! bindings. A binding that requires all of its arguments is indexed by the one that the fewest other
-//! bindings have, among its first [`INDEXED_ARGUMENTS`]. A binding that requires any of them is indexed by
-//! each, unless it has more.
+//! Routing looks up candidate bindings by the message's headers instead of scanning them all. A
+//! match-all binding is indexed under the rarest of its first [`INDEXED_ARGUMENTS`] arguments. A
+//! match-any binding is indexed under every argument; if it has more than that limit, it is
+//! compared with every message instead.
 
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
@@ -17,10 +17,11 @@ use super::headers::{MatchMode, MessageHeaders};
 use super::trie::{Key, Trie};
 use crate::stable_hash::name_hasher;
 
-/// Arguments by which a binding is indexed. Each one takes time when the binding is declared and deleted.
+/// Maximum number of arguments considered when indexing a binding. Each one adds to the cost of
+/// binding and unbinding.
 const INDEXED_ARGUMENTS: usize = 32;
 
-/// Bytes of arguments that take as long to compare as a small binding.
+/// Comparing this many bytes of arguments costs about as much as one small binding.
 const COMPARED_BYTES: usize = 32;
 
 /// The bindings of one headers exchange.
@@ -28,14 +29,15 @@ const COMPARED_BYTES: usize = 32;
 pub(super) struct HeaderIndex {
     all: BindingSet,
     by_argument: Trie<ArgumentHash, BindingSet>,
-    /// Bindings that require no argument and match every message.
+    /// Bindings with no conditions, which match every message.
     unconditional: BindingSet,
-    /// Bindings that require any of more than [`INDEXED_ARGUMENTS`]. They are compared with every message.
+    /// Match-any bindings with more than [`INDEXED_ARGUMENTS`] arguments. These are compared with
+    /// every message.
     wide: BindingSet,
 }
 
-/// Hash of an argument's name and value. Arguments that match the same header have the same hash.
-/// Others may share it, because the whole binding is compared with each message.
+/// Hash of an argument's name and value. Arguments that match the same header hash equally.
+/// Collisions are harmless, because each candidate binding is then compared in full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct ArgumentHash(u64);
 
@@ -52,15 +54,15 @@ impl Key for ArgumentHash {
 }
 
 impl ArgumentHash {
-    /// Returns the hash of an argument that only requires a header with this name.
+    /// Hashes an argument that only requires the header to be present.
     fn of_name(name: &str) -> Self {
         let mut hasher = name_hasher();
         name.hash(&mut hasher);
         Self(hasher.finish())
     }
 
-    /// Returns the hash of a name and value. Equal numbers have the same hash in all their types,
-    /// as do strings and binaries with the same bytes.
+    /// Hashes a name and value. Equal numbers hash equally regardless of type, as do strings and
+    /// binaries with the same bytes.
     fn of(name: &str, value: Value<'_>) -> Self {
         let mut hasher = name_hasher();
         name.hash(&mut hasher);
@@ -89,7 +91,7 @@ impl ArgumentHash {
 }
 
 fn hash_number(number: f64, hasher: &mut impl Hasher) {
-    // Adding zero turns a negative zero into a positive one, which equals it.
+    // Adding zero normalizes -0.0 to 0.0. They compare equal, so they must hash equally.
     (number + 0.0).to_bits().hash(hasher);
 }
 
@@ -155,8 +157,8 @@ impl HeaderIndex {
         }
     }
 
-    /// Calls `found` with each binding that matches. Returns the cost as a number of small bindings, and
-    /// stops when it exceeds `cost_limit`.
+    /// Calls `found` for each matching binding. Returns the cost in units of one small binding, and
+    /// stops early once that exceeds `cost_limit`.
     pub(super) fn matches<'t>(
         &'t self,
         headers: &MessageHeaders<'_>,
@@ -175,7 +177,7 @@ impl HeaderIndex {
             if compared > cost_limit {
                 return compared;
             }
-            // A binding for any of its arguments may be indexed by several of the headers.
+            // A match-any binding can be reached through several headers. Compare it only once.
             if requires_any(binding.mode) && !known.insert(Arc::as_ptr(binding)) {
                 continue;
             }

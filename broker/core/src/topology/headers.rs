@@ -1,10 +1,10 @@
-//! Matching of headers exchanges, as in RabbitMQ. It supports more than AMQP 0-9-1 §3.1.3.4.
+//! Matching rules for headers exchanges. They follow RabbitMQ, which extends AMQP 0-9-1 §3.1.3.4.
 //!
-//! The argument `x-match` of a binding is `all` (the default) or `any`. It selects if all other
-//! arguments or only one of them must match the headers. Arguments with the prefix `x-` are
-//! ignored, except with `all-with-x` and `any-with-x`. An argument of type void matches any value
-//! of the header. Integers are equal independent of their width, and strings equal binaries with
-//! the same bytes. Without arguments, `all` matches every message and `any` matches none.
+//! A binding's `x-match` argument says whether `all` (the default) or `any` of its other arguments
+//! must match the message's headers. Arguments starting with `x-` are ignored unless the mode is
+//! `all-with-x` or `any-with-x`. A void argument matches any value of the header. Integers are
+//! compared regardless of width, and strings equal binaries with the same bytes. With no arguments,
+//! `all` matches every message and `any` matches none.
 
 use alloc::format;
 use alloc::string::String;
@@ -81,7 +81,7 @@ pub(super) fn validate(arguments: Table<'_>) -> Result<(), String> {
     }
 }
 
-/// Formats bytes as in RabbitMQ's error texts: `<<"text">>`.
+/// Formats bytes as an Erlang binary (`<<"text">>`), as RabbitMQ's error messages do.
 pub(super) fn erlang_binary(bytes: &[u8]) -> String {
     let text = printable(bytes);
     match text.as_ref() {

@@ -1,7 +1,7 @@
-//! Estimates of the memory that exchanges, queues and bindings use.
+//! Memory estimates for exchanges, queues and bindings.
 //!
-//! The estimates include the state of a queue in its shard. Their sum is limited when an object is
-//! declared, so that a node can also start again with all objects.
+//! A queue's estimate includes its state in the shard. Declarations are checked against a limit on
+//! the total, which guarantees that the node has enough memory to restart with all its objects.
 
 use warren_amqp::{Table, Value};
 
@@ -13,26 +13,25 @@ use crate::limits::{
     PRIORITY_BYTES,
 };
 
-/// Bytes of a queue without its name, its arguments and its state in the shard.
+/// Base size of a queue, excluding its name, arguments and shard state.
 const QUEUE_BYTES: usize = 300;
 
-/// Bytes of an exchange without bindings.
+/// Base size of an exchange, excluding its bindings.
 const EXCHANGE_BYTES: usize = 400;
 
-/// Bytes of a binding without its key and arguments.
+/// Base size of a binding, excluding its key and arguments.
 const BINDING_BYTES: usize = 350;
 
-/// Bytes of a part of a binding key, at a topic exchange.
+/// Size of each binding key word in a topic exchange.
 const WORD_BYTES: usize = 150;
 
-/// Bytes of an argument in the index of a headers exchange. Bindings that require any of their arguments
-/// are indexed by all of them.
+/// Size of one entry in a headers exchange's index. Match-any bindings need one per argument.
 const INDEXED_ARGUMENT_BYTES: usize = 110;
 
-/// Bytes of a deduplication key. A queue has separate keys for persistent and for transient messages.
+/// Size of a deduplication key. Queues track keys for persistent and transient messages separately.
 const KEY_BYTES: usize = 180;
 
-/// Copies of an object's arguments: the object, and the log entry or snapshot that contains it.
+/// Arguments are held twice: in the object, and in the log entry or snapshot that contains it.
 const ARGUMENT_COPIES: usize = 2;
 
 impl QueueRecord {
@@ -47,7 +46,7 @@ impl QueueRecord {
         (record + state + self.key_bytes() + self.priority_bytes()) as u64
     }
 
-    /// Estimates the memory of the declared priorities, if each has a message.
+    /// Estimates the memory for the declared priority levels, assuming each one holds a message.
     fn priority_bytes(&self) -> usize {
         let highest = self
             .argument("x-max-priority")
@@ -55,7 +54,7 @@ impl QueueRecord {
         PRIORITY_BYTES * usize::from(highest.unwrap_or(0))
     }
 
-    /// Estimates the memory of all deduplication keys that the queue may keep after its messages.
+    /// Estimates the memory for a full deduplication cache, whose keys outlive their messages.
     fn key_bytes(&self) -> usize {
         if self.argument("x-message-deduplication") != Some(Value::Bool(true)) {
             return 0;
@@ -84,6 +83,6 @@ pub(super) fn binding_bytes(routing_key: &str, arguments: &[u8], mode: MatchMode
         MatchMode::Any | MatchMode::AnyWithX => Table::new(arguments).iter().count(),
     };
     let arguments = ARGUMENT_COPIES * arguments.len() + indexed * INDEXED_ARGUMENT_BYTES;
-    // Keys and arguments have at most 16 KiB.
+    // Fits in a `u32`: keys and arguments are at most 16 KiB.
     (BINDING_BYTES + key + arguments) as u32
 }

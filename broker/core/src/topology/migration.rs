@@ -1,7 +1,8 @@
-//! The virtual hosts that a migration brings from another broker.
+//! Special rules for virtual hosts that are being migrated from another broker.
 //!
-//! A virtual host is never in use on both brokers, so its copy refuses clients until the source does. Its queues must not drop
-//! messages only because they arrive without their consumers.
+//! A virtual host must never be in use on both brokers, so the copy refuses clients until the
+//! source has stopped accepting them. Messages arrive before their consumers do, so settings that
+//! would drop them in the meantime are suspended.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -15,27 +16,27 @@ use super::{Topology, Vhost, VhostLimits};
 use crate::Exception;
 use crate::queue_settings::{QueueKind, QueueSettings};
 
-/// Prefix of the queues in which a migration keeps messages that the other broker rejects.
+/// Name prefix of the queues where a migration quarantines messages that the other broker rejects.
 pub const QUARANTINE_PREFIX: &str = "warren-quarantine.";
 
 /// A migration from another broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MigrationRecord {
-    /// The source and the progress. The topology only stores them.
+    /// The migration's source and progress. Opaque to the topology.
     pub state: SecretJson,
-    /// Names of the virtual hosts that move. They need not exist.
+    /// Names of the virtual hosts being migrated, which may not exist yet.
     pub vhosts: BTreeSet<Arc<str>>,
-    /// The rules for these virtual hosts.
+    /// The current stage, which determines the rules for those virtual hosts.
     pub stage: MigrationStage,
 }
 
-/// The rules for the virtual hosts of a migration. Their queues expire in no stage.
+/// The stage of a migration. Queue expiry is suspended in every stage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MigrationStage {
-    /// Only the migration may connect. Queues have neither length limits nor delivery limits, and are not paused. The stored bytes
-    /// have no limit.
+    /// Only the migration itself may connect. Length limits, delivery limits, pausing and the limit
+    /// on stored bytes are all suspended.
     Closed = 0,
-    /// Clients may connect while the backlog still arrives. Queues have no length limits.
+    /// Clients may connect, but the backlog is still arriving, so length limits remain suspended.
     Filling = 1,
     /// Clients may connect.
     Open = 2,
@@ -45,13 +46,13 @@ impl MigrationStage {
     /// All stages, in the order of their codes in the log.
     pub(super) const ALL: [Self; 3] = [Self::Closed, Self::Filling, Self::Open];
 
-    /// Removes the settings that do not apply in this stage.
+    /// Clears the settings that are suspended in this stage.
     pub(super) fn suspend(self, queue: &str, settings: &mut QueueSettings) {
         settings.expires = None;
         if queue.starts_with(QUARANTINE_PREFIX) {
             settings.message_ttl = None;
         }
-        // The limit of a stream is its retention.
+        // A stream's length limit is its retention, so keep that.
         if self != Self::Open && settings.kind != QueueKind::Stream {
             settings.max_length = None;
             settings.max_length_bytes = None;
@@ -65,25 +66,27 @@ impl MigrationStage {
 }
 
 impl Identity {
-    /// Returns whether this is a connection that moves the messages of a migration.
+    /// Returns whether this identity belongs to a migration's message transfer.
     pub fn is_migration(&self) -> bool {
         matches!(self, Self::Token(token) if token.is_migration)
     }
 }
 
 impl Topology {
-    /// Returns the migration from another broker. `None`: there is none.
+    /// Returns the current migration from another broker, if any.
     pub fn migration(&self) -> Option<&MigrationRecord> {
         self.migration.as_deref()
     }
 
-    /// Returns the stage of a virtual host. `None`: it is not part of a migration.
+    /// Returns a virtual host's migration stage, or `None` if it isn't being migrated.
     pub fn migration_stage(&self, vhost: &str) -> Option<MigrationStage> {
         let migration = self.migration()?;
         migration.vhosts.contains(vhost).then_some(migration.stage)
     }
 
-    /// Returns the limits that apply to a virtual host now. A full one must fit into its copy, with its reserve.
+    /// Returns the limits currently in force for a virtual host. A migration lifts the storage
+    /// limit while the virtual host is closed, because a full source, including its reserve, must
+    /// fit into the copy.
     pub fn vhost_limits(&self, vhost: &Vhost) -> VhostLimits {
         let mut limits = vhost.record().limits;
         if self.migration_stage(vhost.name()) == Some(MigrationStage::Closed) {
@@ -92,7 +95,8 @@ impl Topology {
         limits
     }
 
-    /// Refuses a client of a closed virtual host. The reply code is that of a broker that restarts, so clients try again.
+    /// Refuses connections to a virtual host that is closed for migration. Uses the same reply code
+    /// as a restarting broker, so that clients retry.
     pub(super) fn check_not_closed(&self, vhost: &str) -> Result<(), Exception> {
         if self.migration_stage(vhost) != Some(MigrationStage::Closed) {
             return Ok(());

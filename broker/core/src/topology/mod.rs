@@ -1,15 +1,15 @@
-//! Virtual hosts, exchanges, queue names, bindings, users and policies.
+//! The broker's metadata: virtual hosts, exchanges, queues, bindings, users and policies.
 //!
-//! [`Topology::prepare`] checks a request and returns the necessary changes. [`Topology::apply`]
-//! applies a [`Change`]. Between both steps, the caller logs the changes for which
-//! [`Change::is_logged`] is true. Replaying the log applies the same changes again. A single task
-//! handles all requests, one after the other.
+//! A single task handles all requests in order. It validates each one with [`Topology::prepare`],
+//! logs the resulting changes for which [`Change::is_logged`] is true, and then passes every
+//! [`Change`] to [`Topology::apply`]. Replaying the log applies the same changes again.
 //!
-//! All data is in persistent maps, so [`Topology::clone`] is cheap, and a clone never changes. The
-//! caller publishes a clone after each change. Connections use it to route messages
-//! ([`Vhost::route`]) without locks. They cache routes until [`Topology::version`] changes.
+//! All data lives in persistent maps, so [`Topology::clone`] gives a cheap, immutable snapshot. The
+//! task publishes one after each change, and connections use it to route messages
+//! ([`Vhost::route`]) without locking. They cache routes until [`Topology::version`] changes.
 //!
-//! Messages and consumers are not part of the topology. The module `access_control` checks all permissions.
+//! Messages and consumers are not part of the topology. All permission checks are in
+//! `access_control`.
 
 use alloc::format;
 use alloc::sync::Arc;
@@ -22,7 +22,7 @@ use crate::limits::{CONSUMER_TIMEOUT_MILLIS, TopologyLimits};
 use crate::queue_settings::QueueKind;
 use crate::{ConnectionId, QueueId, ShardId};
 
-// Requests and their checks.
+// Requests and their validation.
 mod administration;
 mod bind;
 mod dead_letter_routes;
@@ -33,7 +33,7 @@ mod prepare;
 mod replace;
 mod request;
 
-// Stored objects, and their changes in the log.
+// Stored objects and their log format.
 mod administration_change;
 mod change;
 mod migration;
@@ -42,7 +42,7 @@ mod shovel;
 mod snapshot;
 mod vhost;
 
-// Arguments and policies, from which the settings of a queue follow.
+// Arguments and policies, which determine a queue's settings.
 mod arguments;
 mod effective_settings;
 mod policy;
@@ -113,8 +113,8 @@ use vhost::route_to;
 /// Name of the default virtual host.
 pub const DEFAULT_VHOST: &str = "/";
 
-/// First id of queues that are not logged. These queues do not survive a restart, so their ids
-/// start here again. After 2³¹ queues, free ids are reused.
+/// First id for queues that aren't logged. They don't survive a restart, so numbering restarts
+/// here. After 2³¹ queues it wraps around and reuses free ids.
 const FIRST_UNLOGGED_ID: u32 = 1 << 31;
 
 /// Delivery mode of persistent messages (AMQP 0-9-1, `basic.delivery-mode`).
@@ -129,12 +129,12 @@ pub struct Topology {
     users: Users,
     queues: Trie<QueueId, Arc<QueueRecord>>,
     exclusive: RedBlackTreeMapSync<ConnectionId, RedBlackTreeSetSync<QueueId>>,
-    /// Queues without deliveries to consumers.
+    /// Queues whose deliveries are paused.
     paused: Arc<RedBlackTreeSetSync<QueueId>>,
     /// JSON values by name.
     global_parameters: RedBlackTreeMapSync<Arc<str>, Arc<str>>,
     migration: Option<Arc<MigrationRecord>>,
-    /// Number of queues in each shard, from shard 1 on.
+    /// Number of queues in each shard, starting with shard 1.
     loads: VectorSync<u32>,
     next_logged_id: u32,
     next_unlogged_id: u32,
@@ -148,8 +148,8 @@ pub struct Topology {
 }
 
 impl Topology {
-    /// Logs the messages of logged queues in every delivery mode. Without this, a cluster would lose
-    /// confirmed messages of mode 1 whenever another node begins to lead.
+    /// Makes logged queues log every message, regardless of delivery mode. Otherwise a cluster
+    /// would lose confirmed transient messages on every leader change.
     #[must_use]
     pub fn with_all_messages_logged(self) -> Self {
         Self {
@@ -158,8 +158,9 @@ impl Topology {
         }
     }
 
-    /// Sets the consumer timeout in milliseconds for quorum queues that have none from an argument or a policy. `None`: they
-    /// have no timeout. The value belongs to the node, and is neither logged nor part of a snapshot.
+    /// Sets the default consumer timeout for quorum queues in milliseconds, or `None` for no
+    /// timeout. Arguments and policies override it. This is node configuration, so it is neither
+    /// logged nor included in snapshots.
     #[must_use]
     pub fn with_consumer_timeout(self, consumer_timeout: Option<u64>) -> Self {
         Self {
@@ -168,8 +169,8 @@ impl Topology {
         }
     }
 
-    /// Sets the default queue type of virtual hosts that have none. The value belongs to the node, and is neither logged nor
-    /// part of a snapshot.
+    /// Sets the default queue type for virtual hosts that don't set their own. This is node
+    /// configuration, so it is neither logged nor included in snapshots.
     #[must_use]
     pub fn with_default_queue_type(self, default_queue_type: QueueType) -> Self {
         Self {
@@ -178,25 +179,25 @@ impl Topology {
         }
     }
 
-    /// Returns the default queue type of virtual hosts that have none.
+    /// Returns the default queue type for virtual hosts that don't set their own.
     pub fn default_queue_type(&self) -> QueueType {
         self.default_queue_type
     }
 
-    /// Returns the type of the queues that clients declare without one in a virtual host.
+    /// Returns the type given to queues declared in `vhost` without an explicit one.
     pub fn default_queue_type_of(&self, vhost: &Vhost) -> QueueType {
         let own = vhost.record().default_queue_type.as_deref();
         own.and_then(QueueType::from_name)
             .unwrap_or(self.default_queue_type)
     }
 
-    /// Returns whether messages with this delivery mode are logged, if their queue is.
+    /// Returns whether a logged queue logs messages with this delivery mode.
     pub(crate) fn logs_delivery_mode(&self, mode: Option<u8>) -> bool {
         self.logs_all_messages || mode == Some(PERSISTENT)
     }
 
-    /// Creates the topology of an empty node, which has the virtual host `/` and its predeclared
-    /// exchanges. New queues are placed in the shards from 1 to `shards`.
+    /// Creates the topology of a fresh node: just the virtual host `/` and its predeclared
+    /// exchanges. New queues are spread over shards 1 to `shards`.
     pub fn new(shards: core::num::NonZeroU16, limits: TopologyLimits) -> Self {
         let vhost = Arc::new(VhostRecord::default_vhost());
         let vhost = Vhost::new(vhost);
@@ -294,8 +295,8 @@ impl Topology {
         self.global_parameters.iter()
     }
 
-    /// Applies a change. Has no effect if a required object is missing, or if the object to create
-    /// exists.
+    /// Applies a change. Does nothing if an object it needs is missing, or if the object it creates
+    /// already exists.
     pub fn apply(&mut self, change: &Change) {
         self.version += 1;
         match change {
@@ -330,8 +331,8 @@ impl Topology {
         }
     }
 
-    /// Declares a queue again whose declaration is lost, as `recovered-<id>` in the virtual host `/`. Has no effect if the
-    /// virtual host does not exist.
+    /// Recreates a queue whose declaration was lost, as `recovered-<id>` in the virtual host `/`.
+    /// Does nothing if that virtual host doesn't exist.
     pub fn restore_queue(&mut self, id: QueueId, shard: ShardId, kind: QueueKind) {
         let queue_type = match kind {
             QueueKind::Classic | QueueKind::Delayed => QueueType::Classic,
@@ -495,8 +496,8 @@ impl Topology {
         self.loads.get_mut(usize::from(shard.0).checked_sub(1)?)
     }
 
-    /// Creates the binding of a record, with shared names. Returns `None` if its source or
-    /// destination does not exist.
+    /// Resolves a record to a binding that shares the existing name allocations. Returns `None` if
+    /// the source or destination doesn't exist.
     fn resolve(&self, record: &BindingRecord) -> Option<Binding> {
         let vhost = self.vhost(&record.vhost)?;
         let source = Arc::clone(&vhost.exchange(&record.source)?.name);
@@ -539,7 +540,7 @@ impl Topology {
         Some(id)
     }
 
-    /// Returns the shard with the fewest queues, and the first of them if there are several.
+    /// Returns the shard with the fewest queues, preferring the lowest id on a tie.
     fn least_loaded_shard(&self) -> ShardId {
         (1..=u16::MAX)
             .zip(self.loads.iter())

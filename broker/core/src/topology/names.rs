@@ -1,4 +1,4 @@
-//! Validation of exchange and queue names, and their form in error texts.
+//! Validates exchange and queue names, and formats them for error messages.
 
 use alloc::format;
 use alloc::string::String;
@@ -31,7 +31,7 @@ impl Entity {
         }
     }
 
-    /// Formats a name for error texts, such as `queue 'orders' in vhost '/'`.
+    /// Formats a name for error messages, such as `queue 'orders' in vhost '/'`.
     pub(super) fn named(self, name: &str, vhost: &str) -> String {
         format!("{} '{name}' in vhost '{vhost}'", self.word())
     }

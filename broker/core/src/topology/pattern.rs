@@ -1,12 +1,12 @@
-//! Patterns of permissions and policies, with the syntax of RabbitMQ.
+//! Regular expressions for permissions and policies, in RabbitMQ's syntax.
 //!
-//! RabbitMQ uses a backtracking engine. This module uses the `regex` crate, whose time is linear in
-//! the length of the name. Patterns that both engines support have the same meaning.
-//! They match bytes instead of characters, and match anywhere unless they are anchored. A brace
-//! without a repetition is a literal.
+//! RabbitMQ uses a backtracking engine, whereas this module uses the `regex` crate, which runs in
+//! linear time. Any pattern that both support means the same in each: it matches bytes rather than
+//! characters, matches anywhere unless anchored, and treats a brace that doesn't start a repetition
+//! as a literal.
 //!
-//! Look-ahead is supported only at the start, after `^`, as in `^(?!amq\.).*`. Look-behind, back
-//! references and possessive repetition are rejected.
+//! Look-ahead is only supported directly after a leading `^`, as in `^(?!amq\.).*`. Look-behind,
+//! backreferences and possessive quantifiers are rejected.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -18,10 +18,10 @@ use regex::bytes::{Regex, RegexBuilder};
 
 use crate::limits::{PATTERN_BYTES, PATTERN_CACHE_BYTES, PATTERN_PROGRAM_BYTES};
 
-/// Bytes that the library needs for each compiled part of a pattern, whatever its size.
+/// Fixed overhead of each compiled regex, in bytes.
 const PROGRAM_BASE_BYTES: usize = 10 << 10;
 
-/// A pattern for names. Patterns are equal if their texts and placeholder values are equal.
+/// A compiled name pattern. Two patterns are equal if their source and placeholder values are.
 #[derive(Clone)]
 pub struct Pattern {
     source: Arc<str>,
@@ -71,8 +71,8 @@ pub enum PatternError {
     /// The pattern is longer than [`PATTERN_BYTES`].
     #[error("it is longer than {PATTERN_BYTES} bytes")]
     TooLong,
-    /// The compiled pattern is larger than [`PATTERN_PROGRAM_BYTES`]. Look-aheads share this limit
-    /// equally.
+    /// The compiled pattern exceeds [`PATTERN_PROGRAM_BYTES`]. The limit is split evenly between
+    /// the main expression and any look-aheads.
     #[error(
         "the compiled pattern exceeds {PATTERN_PROGRAM_BYTES} bytes; use fewer repetitions and look-aheads"
     )]
@@ -109,8 +109,8 @@ impl Pattern {
         Self::of_topic(source, &Arc::from(""), &Arc::from(""))
     }
 
-    /// Parses the pattern of a topic permission and replaces its placeholders. The replaced names
-    /// are compared literally.
+    /// Parses the pattern of a topic permission, substituting its placeholders. The substituted
+    /// names match literally.
     ///
     /// # Errors
     /// Returns an error if the pattern is not supported.
@@ -172,8 +172,7 @@ impl Pattern {
         }
     }
 
-    /// Returns true if the name matches. The time is at most proportional to the length of the name
-    /// times the length of the pattern.
+    /// Returns true if `name` matches. Takes O(name length × pattern length) time at worst.
     pub fn matches(&self, name: &str) -> bool {
         match &self.matcher {
             Matcher::Everything => true,
@@ -266,12 +265,13 @@ impl Expression {
 /// Compiles a part of a pattern. `programs` is the number of parts that share the size limit.
 fn compile(pattern: &str, programs: usize) -> Result<Program, PatternError> {
     let size_max = PATTERN_PROGRAM_BYTES / programs;
-    // The library does not report the size of a program. The estimate is the smallest limit that it accepts.
+    // `regex` doesn't report a program's size, so estimate it as the smallest size limit under
+    // which it compiles.
     let small = [size_max / 64, size_max / 16, size_max / 4]
         .into_iter()
         .find_map(|size| build(pattern, size).ok());
     let program = small.map_or_else(|| build(pattern, size_max), Ok)?;
-    // The translation has removed all capturing groups, unless a comment of `(?x)` has hidden them.
+    // Translation removes all capture groups, unless a `(?x)` comment hid one from it.
     if program.regex.captures_len() > 1 {
         let reason = "comments that contain '[' are not supported; remove them";
         return Err(PatternError::Syntax(String::from(reason)));
@@ -283,12 +283,12 @@ fn build(pattern: &str, size_max: usize) -> Result<Program, PatternError> {
     let built = RegexBuilder::new(pattern)
         .unicode(false)
         .size_limit(size_max)
-        // A short pattern can fill any cache, so the estimate below holds only with this bound.
+        // Even a short pattern can fill any DFA cache, so the estimate below needs this bound.
         .dfa_size_limit(PATTERN_CACHE_BYTES.min(2 * size_max))
         .build();
     let program = built.map(|regex| Program {
         regex,
-        // The library compiles the pattern in both directions, and keeps caches for the matches.
+        // `regex` compiles forward and reverse programs, and also keeps match caches.
         memory_bytes: 5 * size_max + PROGRAM_BASE_BYTES,
     });
     program.map_err(|error| match error {
@@ -306,8 +306,8 @@ fn build(pattern: &str, size_max: usize) -> Result<Program, PatternError> {
     })
 }
 
-/// Splits a look-ahead from the start of a pattern. Returns true for a positive look-ahead, its
-/// content, and the rest of the pattern.
+/// Splits a leading look-ahead off a pattern. Returns whether it is positive, its contents, and the
+/// rest of the pattern.
 fn look_ahead(pattern: &str) -> Result<Option<(bool, &str, &str)>, PatternError> {
     let (wanted, inner) = match (pattern.strip_prefix("(?!"), pattern.strip_prefix("(?=")) {
         (Some(inner), _) => (false, inner),
@@ -318,7 +318,7 @@ fn look_ahead(pattern: &str) -> Result<Option<(bool, &str, &str)>, PatternError>
     Ok(Some((wanted, &inner[..end], &inner[end + 1..])))
 }
 
-/// Returns the index of the closing parenthesis. The opening one precedes `pattern`.
+/// Returns the index of the `)` that closes a group opened just before `pattern`.
 fn closing_parenthesis(pattern: &str) -> Option<usize> {
     let mut at = 0;
     let mut depth = 0_usize;
@@ -364,7 +364,8 @@ fn translated(pattern: &str, names: &Placeholders) -> Result<TranslatedPattern, 
             // The `regex` crate treats these two escapes as word boundaries.
             Piece::Escape if matches!(text, "\\<" | "\\>") => out.text.push_str(&text[1..]),
             Piece::Repetition if repeated && text == "+" => return Err(PatternError::Possessive),
-            // A match would keep the positions of all capturing groups in each state of the pattern, which can be megabytes.
+            // Make groups non-capturing. Matching would otherwise track every group's position in
+            // every state, which can take megabytes.
             Piece::Open if text != "(" || !behind.starts_with('?') => out.text.push_str("(?:"),
             Piece::Escape
             | Piece::Repetition
@@ -387,8 +388,8 @@ fn translated(pattern: &str, names: &Placeholders) -> Result<TranslatedPattern, 
     Ok(out)
 }
 
-/// Converts a character class. The `regex` crate supports nested classes and the operators `&&`,
-/// `~~` and `--`, which must be escaped.
+/// Translates a character class, escaping what the `regex` crate would read as a nested class or as
+/// the `&&` and `~~` operators. `--` is rejected.
 fn class(text: &str, out: &mut String) -> Result<(), PatternError> {
     if text.contains("--") {
         return Err(PatternError::Syntax(String::from(
@@ -401,7 +402,7 @@ fn class(text: &str, out: &mut String) -> Result<(), PatternError> {
         let plain = match character {
             '[' => at == 0 || text[at..].starts_with("[:"),
             '&' | '~' => false,
-            // Beside such an escape, a hyphen is no range, as in `[\w-.]`.
+            // Next to a shorthand class, as in `[\w-.]`, a hyphen is a literal rather than a range.
             '-' => !follows_class && !starts_with_class(&text[at + 1..]),
             _ => true,
         };
@@ -417,7 +418,7 @@ fn class(text: &str, out: &mut String) -> Result<(), PatternError> {
     Ok(())
 }
 
-/// Returns true if `text` begins with an escape for several characters, such as `\w`.
+/// Returns true if `text` starts with a shorthand class such as `\w`.
 fn starts_with_class(text: &str) -> bool {
     text.strip_prefix('\\')
         .is_some_and(|rest| rest.starts_with(['d', 'D', 's', 'S', 'w', 'W']))
@@ -459,7 +460,8 @@ fn piece(pattern: &str) -> Option<(Piece, usize)> {
     })
 }
 
-/// Returns the length of the parenthesis at the start of a pattern, with the name of its group as in `(?<name>`.
+/// Returns the length of the group opener at the start of `pattern`, including any name, as in
+/// `(?<name>`.
 fn opening_length(pattern: &str) -> usize {
     let named = pattern
         .strip_prefix("(?P<")
@@ -467,15 +469,15 @@ fn opening_length(pattern: &str) -> usize {
     let Some(named) = named else {
         return 1;
     };
-    // Look-behind begins in the same way, and the library has to reject it.
+    // Look-behind has the same prefix. Leave it intact so that `regex` rejects it.
     if named.starts_with(['=', '!']) {
         return 1;
     }
     pattern.find('>').map_or(1, |end| end + 1)
 }
 
-/// Returns the length of the class at the start of a pattern. A closing bracket at its first
-/// position belongs to the class.
+/// Returns the length of the character class at the start of `pattern`. A `]` in first position is
+/// a literal.
 fn class_length(pattern: &str) -> usize {
     let start = if pattern.starts_with("[^") { 2 } else { 1 };
     let mut at = if pattern[start..].starts_with(']') {
@@ -568,7 +570,7 @@ mod tests {
             "[ab]*a[ab]{200}c".into(),
             "^orders\\.".into(),
         ];
-        // Names without a period lead to many different states.
+        // Aperiodic names drive the matcher through many different states.
         let letter = |number: u32| ['a', 'b'][(number.pow(2) % 251 % 2) as usize];
         let name = |first: u32| (first..first + 255).map(letter).collect::<String>();
         let names: Vec<_> = (0..100).map(name).collect();

@@ -16,7 +16,7 @@ pub enum Permission {
 }
 
 impl Permission {
-    /// Returns the name in error texts.
+    /// Returns the name used in error messages.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Configure => "configure",

@@ -1,10 +1,9 @@
-//! Policies: settings for all queues and exchanges whose names match a pattern.
+//! Policies, which apply settings to every queue or exchange whose name matches a pattern.
 //!
-//! Of all matching policies, only the one with the highest priority applies. If several have this
-//! priority, the first by name applies. (RabbitMQ's choice then depends on a hash.) Operator
-//! policies form a second list with the same rules. If both lists contain a key, `policy_keys`
-//! merges the values. As in RabbitMQ, a policy with a key that a queue type does not support does
-//! not match queues of this type.
+//! Only the highest-priority matching policy applies, with ties broken by name (RabbitMQ's
+//! tie-break depends on a hash). Operator policies are selected separately by the same rules, and
+//! `policy_keys` merges any key that both set. As in RabbitMQ, a policy doesn't match a queue if it
+//! contains a key that the queue's type doesn't support.
 
 use alloc::format;
 use alloc::string::String;
@@ -38,7 +37,7 @@ pub struct Policy {
     pub apply_to: ApplyTo,
     /// Priority. The highest one applies.
     pub priority: i64,
-    /// Encoded entries of the definition, without the length.
+    /// The definition as an encoded field table, without the length prefix.
     pub definition: Bytes,
 }
 
@@ -53,11 +52,12 @@ impl Policy {
         Table::new(&self.definition).get(key).ok().flatten()
     }
 
-    /// Checks a policy in the virtual host of a team. An operator policy overrides the team's settings, so it must not drop
-    /// messages, except by the retention of streams. No policy may delete queues, because those for dead letters are always unused.
+    /// Checks that a policy is safe for a tenant's virtual host. Operator policies override the
+    /// tenant's own settings, so they must not drop messages, except through stream retention. No
+    /// policy may set `expires`, because dead-letter queues always look unused.
     ///
     /// # Errors
-    /// Returns the text for the user, with the remedy.
+    /// Returns a user-facing message that says how to fix the policy.
     pub(super) fn check_for_team(&self) -> Result<(), String> {
         let has = |key| self.get(key).is_some();
         let drops_when_full = match self.get("overflow") {
@@ -123,7 +123,7 @@ impl ApplyTo {
         Self::Exchanges,
     ];
 
-    /// Returns the name in definitions.
+    /// Returns the name used in definitions.
     pub const fn name(self) -> &'static str {
         match self {
             Self::All => "all",
@@ -135,7 +135,7 @@ impl ApplyTo {
         }
     }
 
-    /// Returns the value with this name in definitions.
+    /// Parses the name used in definitions.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL
             .into_iter()
@@ -166,7 +166,8 @@ pub(super) enum PolicyTarget {
 pub(super) struct Policies {
     users: Arc<Vec<Arc<Policy>>>,
     operators: Arc<Vec<Arc<Policy>>>,
-    /// True if a policy has the key `subscribers`. Routing would otherwise match policies for each message.
+    /// Whether any policy sets `subscribers`. If none does, routing can skip matching policies for
+    /// each message.
     have_subscribers: bool,
 }
 

@@ -1,6 +1,7 @@
-//! Keys of policy definitions: validation, matching and merging.
+//! Validation, matching and merging of policy keys.
 //!
-//! Most keys are queue arguments without `x-`, and their rules are in `queue_arguments/mod.rs`. [`POLICY_ONLY`] has the others.
+//! Most keys are queue arguments without the `x-` prefix, and their rules live in
+//! `queue_arguments/mod.rs`. The rest are in [`POLICY_ONLY`].
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -15,7 +16,7 @@ use super::queue_type::{QueueType, QueueTypes};
 use super::subscriptions::SUBSCRIBERS;
 use crate::time::interval_millis;
 
-/// Keys without a queue argument, each with the queue types that it applies to.
+/// Keys that have no corresponding queue argument, with the queue types they apply to.
 static POLICY_ONLY: [(&str, QueueTypes, PolicyKey); 3] = [
     (
         SUBSCRIBERS,
@@ -37,7 +38,7 @@ static POLICY_ONLY: [(&str, QueueTypes, PolicyKey); 3] = [
             operator: None,
         },
     ),
-    // This key has no effect, because all queues have the replicas of the cluster.
+    // Has no effect, because replication is configured for the whole cluster.
     (
         "target-group-size",
         QueueTypes::QUORUM,
@@ -50,10 +51,11 @@ static POLICY_ONLY: [(&str, QueueTypes, PolicyKey); 3] = [
     ),
 ];
 
-/// Keys of RabbitMQ features that Warren lacks, such as mirrored queues and plugins, with the queue types that they apply to.
+/// Keys for RabbitMQ features that Warren lacks, such as mirrored queues and plugins, with the
+/// queue types they apply to.
 ///
-/// A policy can have them, so that an exported policy matches the same queues as in RabbitMQ. Without the policy, one with a
-/// lower priority would take effect.
+/// They are accepted so that an imported policy matches the same queues as it did in RabbitMQ.
+/// Rejecting the policy would let a lower-priority one take effect instead.
 static IGNORED_KEYS: [(&str, QueueTypes); 12] = [
     ("ha-mode", QueueTypes::CLASSIC),
     ("ha-params", QueueTypes::CLASSIC),
@@ -69,7 +71,8 @@ static IGNORED_KEYS: [(&str, QueueTypes); 12] = [
     ("routing-key", QueueTypes::ALL),
 ];
 
-/// Returns true for a key of a RabbitMQ feature that Warren lacks. Policies can have the key, but it has no effect.
+/// Returns true if the key belongs to a RabbitMQ feature that Warren lacks. Such keys are accepted
+/// but have no effect.
 pub fn is_ignored_policy_key(name: &str) -> bool {
     ignored_key_types(name).is_some()
 }
@@ -110,7 +113,7 @@ pub fn policy_key_applies(key: &str, queue_type: &str) -> bool {
         .is_some_and(|type_| applies_to(key, PolicyTarget::Queue(type_)))
 }
 
-/// Returns the value that takes effect if a policy and an operator policy both have the key.
+/// Returns the effective value of a key that both a policy and an operator policy set.
 pub(super) fn merge<'v>(name: &str, policy: Value<'v>, operator: Value<'v>) -> Value<'v> {
     let rule = find(name).and_then(|(_, key)| key.operator);
     let (Some(own), Some(limit)) = (policy.as_integer(), operator.as_integer()) else {
@@ -142,13 +145,14 @@ impl PolicyValue {
     }
 }
 
-/// Returns true for up to 64 texts.
+/// Returns true for a list of at most 64 strings.
 fn is_list_of_names(list: warren_amqp::Array<'_>) -> bool {
     let mut names = list.iter();
     list.iter().count() <= 64 && names.all(|name| name.is_ok_and(|name| name.as_str().is_some()))
 }
 
-/// Returns true for digits with a unit. Unlike a declaration, a policy can have the age 0.
+/// Returns true for a number followed by a time unit. Unlike declarations, policies accept an age
+/// of 0.
 fn is_age(text: &str) -> bool {
     interval_millis(text.as_bytes()).is_some()
 }
@@ -190,7 +194,7 @@ fn lookup<'a>(table: Table<'a>, name: &str) -> Option<Value<'a>> {
     table.get(name).ok().flatten()
 }
 
-/// Checks the keys of the retry delay against each other.
+/// Checks that the retry delay keys are consistent with each other.
 fn check_retry(table: Table<'_>) -> Result<(), String> {
     let min = lookup(table, "delayed-retry-min").and_then(|value| value.as_integer());
     let max = lookup(table, "delayed-retry-max").and_then(|value| value.as_integer());

@@ -1,10 +1,12 @@
-//! Virtual hosts whose queues, exchanges and bindings an administrator declares.
+//! Virtual hosts whose queues, exchanges and bindings are declared by an administrator.
 //!
-//! Most applications declare their queues when they start. In a virtual host with the tag `predeclared`, a user without the
-//! permission to declare may repeat the declaration of an existing object. It has no effect, and the object keeps its arguments.
-//! For an object with the argument `x-managed-by`, this applies to all users but administrators.
+//! Most applications declare their queues on startup. To keep them working in a virtual host tagged
+//! `predeclared`, users without configure permission may redeclare an existing object. This is a
+//! no-op, and the object keeps its arguments. For objects with the `x-managed-by` argument, the
+//! same applies to everyone except administrators.
 //!
-//! Such virtual hosts belong to teams that share the broker, so the broker also hides their names from other users.
+//! These virtual hosts belong to tenants sharing the broker, so their names are also hidden from
+//! other users.
 
 use alloc::format;
 use alloc::sync::Arc;
@@ -18,13 +20,13 @@ use super::{Topology, arguments};
 use crate::Exception;
 use crate::queue_settings::DeadLettering;
 
-/// Tag of a virtual host.
+/// Tag that marks a tenant's virtual host.
 const PREDECLARED_TAG: &str = "predeclared";
 
-/// Tag that the operator sets while a Queue or QueueAccess of the team is not ready.
+/// Tag that the operator sets while one of the tenant's Queue or QueueAccess resources isn't ready.
 const NOT_READY_TAG: &str = "declarations-not-ready";
 
-/// Argument with the name of the tool that declares a queue or exchange.
+/// Argument naming the tool that manages a queue or exchange.
 pub(super) const MANAGED_BY: &str = "x-managed-by";
 
 impl Vhost {
@@ -44,12 +46,13 @@ impl Vhost {
 }
 
 impl Topology {
-    /// Returns whether a virtual host has the tag `predeclared`.
+    /// Returns whether any virtual host has the tag `predeclared`.
     pub fn has_predeclared_vhost(&self) -> bool {
         self.vhosts().any(Vhost::belongs_to_team)
     }
 
-    /// Returns the answer to a request that repeats a declaration, or `None` if the usual rules apply.
+    /// Answers a no-op redeclaration in a tenant's virtual host. Returns `None` if the normal rules
+    /// apply.
     pub(super) fn repeated_declaration(&self, request: &Request) -> Option<Prepared> {
         let vhost = self
             .vhost(&request.vhost)
@@ -69,7 +72,8 @@ impl Topology {
         }
     }
 
-    /// Refuses a repeated exchange of another type. The application would publish messages that match none of its bindings.
+    /// Rejects redeclaring an exchange with a different type, since the application would go on to
+    /// publish messages that match none of the bindings.
     pub(super) fn check_repeated_type(&self, request: &Request) -> Result<(), Exception> {
         let Action::DeclareExchange(declared) = &request.action else {
             return Ok(());
@@ -78,7 +82,7 @@ impl Topology {
         let Some(current) = vhost.and_then(|vhost| vhost.exchange(&declared.name)) else {
             return Ok(());
         };
-        // A topic exchange routes each message that a direct one would.
+        // A topic exchange routes every message that a direct one would.
         let is_covered = declared.kind == "direct" && current.type_name() == "topic";
         if declared.passive || is_covered {
             return Ok(());
@@ -87,8 +91,8 @@ impl Topology {
         arguments::check_property("type", &named, declared.kind.as_str(), current.type_name())
     }
 
-    /// Refuses a repeated queue with a dead-letter exchange if the existing one has none. The application would reject
-    /// messages that it wants to keep.
+    /// Rejects redeclaring a queue with a dead-letter exchange if the existing queue has none,
+    /// since the application would go on to reject messages that it expects to be kept.
     pub(super) fn check_repeated_dead_letters(
         &self,
         request: &Request,
@@ -109,8 +113,9 @@ impl Topology {
         )))
     }
 
-    /// A permission to publish to an exchange also matches the queue with its name. Users who can read
-    /// nothing in the virtual host are such publishers.
+    /// Answers a no-op queue redeclaration. Users with no read permission in the virtual host are
+    /// excluded: they are only publishers, whose write pattern for an exchange would also match a
+    /// queue of the same name.
     fn repeated_queue(&self, vhost: &Vhost, request: &Request, name: &str) -> Option<Prepared> {
         let queue = vhost.queue(name)?;
         let is_repeated = queue.exclusive_owner.is_none()
@@ -124,7 +129,8 @@ impl Topology {
         })
     }
 
-    /// Consumers declare the exchanges of their queues, for which they need no permission otherwise.
+    /// Answers a no-op exchange redeclaration. Any read permission in the virtual host is enough,
+    /// because consumers often declare exchanges that they otherwise need no access to.
     fn repeated_exchange(&self, vhost: &Vhost, request: &Request, name: &str) -> Option<Prepared> {
         if name.is_empty() {
             return None;
@@ -136,7 +142,8 @@ impl Topology {
             .then(done)
     }
 
-    /// Returns whether a declaration of the user has to match the `arguments` of an existing object.
+    /// Returns whether the user's declaration must match the existing object's `arguments`, rather
+    /// than being accepted as a no-op.
     fn decides_arguments(
         &self,
         request: &Request,

@@ -1,5 +1,4 @@
-//! Validation of requests, and the changes that follow from them. Error texts and codes are those
-//! of RabbitMQ 4.3.
+//! Validates requests and turns them into changes. Reply codes and texts match RabbitMQ 4.3.
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::format;
@@ -25,8 +24,8 @@ use super::vhost::{Vhost, route_to};
 use crate::{ConnectionId, Exception, QueueId, ShardId, limits};
 
 impl Topology {
-    /// Checks a request and returns the necessary changes. The topology changes only in
-    /// [`Topology::apply`].
+    /// Validates a request and returns the changes it requires. Nothing is modified until they are
+    /// passed to [`Topology::apply`].
     ///
     /// # Errors
     /// Returns RabbitMQ's reply code and text. Unsupported arguments cause 540, which closes only
@@ -99,8 +98,8 @@ impl Topology {
         Ok(Arc::clone(queue))
     }
 
-    /// Checks `queue.delete` and returns the queue, or `None` if it does not exist. After the shard
-    /// has deleted its messages, [`Topology::prepare_removal`] returns the changes.
+    /// Validates `queue.delete` and returns the queue, or `None` if it doesn't exist. Once the
+    /// shard has deleted the messages, call [`Topology::prepare_removal`] to get the changes.
     ///
     /// # Errors
     /// 403 without permission and for the internal queue of a delayed exchange, 405 if another
@@ -123,8 +122,8 @@ impl Topology {
         Ok(Some(Arc::clone(queue)))
     }
 
-    /// Returns the changes that delete a queue and the auto-delete exchanges that lose their last
-    /// binding with it. Returns no changes if the queue does not exist.
+    /// Returns the changes that delete a queue, along with any auto-delete exchanges left without
+    /// bindings. Empty if the queue doesn't exist.
     pub fn prepare_removal(&self, id: QueueId) -> Vec<Change> {
         self.queue_by_id(id)
             .map_or_else(Vec::new, |queue| self.with_auto_deletes([delete_of(queue)]))
@@ -326,7 +325,7 @@ impl Topology {
         }
         let owner = declaration.exclusive.then_some(request.connection);
         let current = vhost.queue(&name);
-        // Clients cannot declare names with the prefix `amq.`, which generated names have.
+        // Generated names start with the reserved `amq.` prefix, so they skip name validation.
         let is_generated = *name == *declaration.generated_name;
         if current.is_none() && !is_generated {
             names::check(Entity::Queue, &name)?;
@@ -358,7 +357,7 @@ impl Topology {
     ) -> Result<QueueRecord, Exception> {
         let named = arguments::queue_named(&name, vhost.name());
         arguments::queue::check(&named, &arguments)?;
-        // An exclusive queue ends with its connection, so it has no use for the log.
+        // An exclusive queue is deleted with its connection, so there is no point in logging it.
         let durable = declaration.durable && owner.is_none();
         let auto_delete = declaration.auto_delete;
         if QueueType::of(&arguments) != QueueType::Classic {
@@ -388,11 +387,11 @@ impl Topology {
         Ok(record)
     }
 
-    /// Checks the memory for a new object.
+    /// Checks that a new object fits in the topology's memory budget.
     ///
     /// # Errors
-    /// 406 if exchanges, queues and bindings would exceed [`limits::TopologyLimits::memory_bytes`], without the
-    /// part that is reserved for smaller virtual hosts.
+    /// 406 if exchanges, queues and bindings would exceed [`limits::TopologyLimits::memory_bytes`],
+    /// minus the reserve for smaller virtual hosts.
     pub(super) fn check_memory(
         &self,
         vhost: &Vhost,
@@ -411,9 +410,11 @@ impl Topology {
         )))
     }
 
-    /// Returns the bytes of the memory for topology that a virtual host has to leave free if it uses `own` bytes.
+    /// Returns how much of the topology's memory budget a virtual host using `own` bytes must leave
+    /// free.
     ///
-    /// The last sixteenth is divided equally, so each virtual host gets its part even if all others take as much as they can.
+    /// The last sixteenth is divided equally, so every virtual host is guaranteed a share even if
+    /// the others take all they can.
     fn memory_reserved_for_others(&self, own: u64) -> u64 {
         let limit = self.limits.memory_bytes;
         let vhosts = self.vhosts.size() as u64;
@@ -456,9 +457,9 @@ impl Topology {
         Ok((id, self.least_loaded_shard()))
     }
 
-    /// Adds the deletions that follow from `changes`: of auto-delete exchanges without bindings,
-    /// and of internal queues. The changes are applied to a clone to find all of them, so
-    /// [`Topology::apply`] needs no rules.
+    /// Extends `changes` with the deletions they trigger: auto-delete exchanges that lose their
+    /// last binding, and the internal queues of deleted delayed exchanges. The cascade is worked
+    /// out on a clone, so that [`Topology::apply`] doesn't need to know these rules.
     pub(super) fn with_auto_deletes(
         &self,
         changes: impl IntoIterator<Item = Change>,
@@ -496,7 +497,7 @@ impl Topology {
         vhost.queue(&store).map(|queue| delete_of(queue))
     }
 
-    /// Returns the exchanges that lose bindings by a change, by virtual host and name.
+    /// Returns the virtual host and name of each exchange that loses bindings through `change`.
     fn sources_losing_bindings(&self, change: &Change) -> BTreeSet<(Arc<str>, Arc<str>)> {
         match change {
             Change::Unbind(record) => {
@@ -537,7 +538,7 @@ pub(super) fn done() -> Prepared {
     }
 }
 
-/// Returns the first queues to delete, and whether they are all.
+/// Returns the next batch of queues to delete, and whether it is the last.
 pub(super) fn first_to_delete<'a>(
     queues: impl Iterator<Item = &'a Arc<QueueRecord>>,
 ) -> (Vec<Arc<QueueRecord>>, bool) {
@@ -678,7 +679,8 @@ pub(super) fn reject_default_exchange(name: &str) -> Result<(), Exception> {
     Ok(())
 }
 
-/// Rejects a generated name that exists, so that two connections never share a queue by accident.
+/// Rejects a generated name that is already taken, so that two connections never share a queue by
+/// accident.
 fn reject_taken(vhost: &Vhost, generated_name: &str) -> Result<(), Exception> {
     if vhost.queue(generated_name).is_none() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Selection of the queues that a workload consumes, for drains and for their statistics.
+//! Selects the queues that a workload consumes from, for draining and statistics.
 
 use alloc::string::String;
 
@@ -19,8 +19,9 @@ pub struct QueueSelector {
 pub enum QueueNames {
     /// One name.
     Name(String),
-    /// Whole names, in which `*` stands for any characters. A pattern selects no [temporary](QueueRecord::is_temporary) queue,
-    /// because `celery*` would otherwise select Celery's control queues. It selects no stream either, which has no backlog.
+    /// A glob over the whole name, in which `*` matches any characters. It never selects
+    /// [temporary](QueueRecord::is_temporary) queues (or `celery*` would pick up Celery's control
+    /// queues), nor streams, which have no backlog.
     Pattern(String),
 }
 
@@ -30,7 +31,8 @@ impl QueueSelector {
         self.matches_as(queue, &queue.name)
     }
 
-    /// Returns whether the queue was selected before another one took its name. Its consumers still know it by that name.
+    /// Like [`Self::matches`], but uses a replaced queue's original name, which is the one its
+    /// consumers still know.
     pub fn matches_original(&self, queue: &QueueRecord) -> bool {
         self.matches_as(queue, queue.original_name())
     }
@@ -59,7 +61,7 @@ fn matches_pattern(pattern: &str, name: &str) -> bool {
     let Some(last) = parts.next_back() else {
         return rest.is_empty();
     };
-    // The first occurrence of a part leaves the most room for the later ones.
+    // Matching each part at its first occurrence leaves the most room for later ones.
     for part in parts {
         match rest.split_once(part) {
             Some((_, after)) => rest = after,

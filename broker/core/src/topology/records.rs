@@ -24,7 +24,7 @@ pub enum ExchangeKind {
     Direct,
     /// Uses all bindings.
     Fanout,
-    /// Uses the bindings whose key matches the routing key. Keys contain words and wildcards.
+    /// Uses the bindings whose wildcard pattern matches the routing key.
     Topic,
     /// Uses the bindings whose arguments match the headers of the message.
     Headers,
@@ -34,10 +34,10 @@ pub enum ExchangeKind {
     ModulusHash,
     /// Selects a random binding.
     Random,
-    /// Selects a random binding to a queue on the node of the publisher. With a single node, this
-    /// means all queues.
+    /// Selects a random binding to a queue on the publisher's node. On a single node, every queue
+    /// qualifies.
     LocalRandom,
-    /// Uses all bindings, unless the message would circle between federated brokers.
+    /// Uses all bindings, unless the message would loop between federated brokers.
     FederationUpstream,
 }
 
@@ -55,7 +55,7 @@ impl ExchangeKind {
         Self::FederationUpstream,
     ];
 
-    /// Returns the name in `exchange.declare`.
+    /// Returns the type name used in `exchange.declare`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Direct => "direct",
@@ -70,7 +70,7 @@ impl ExchangeKind {
         }
     }
 
-    /// Returns the kind with this name in `exchange.declare`.
+    /// Parses the type name used in `exchange.declare`.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
@@ -94,13 +94,14 @@ pub struct ExchangeRecord {
     /// True for the type `x-delayed-message`. Messages with the header `x-delay` first wait in the
     /// queue [`Self::delayed_queue_name`].
     pub delayed: bool,
-    /// True if the exchange was declared as durable. As in RabbitMQ since 4.2, other exchanges survive a restart, too.
+    /// Whether the exchange was declared durable. As in RabbitMQ 4.2 and later, non-durable
+    /// exchanges survive a restart too.
     pub durable: bool,
-    /// True if the exchange is deleted after its last binding.
+    /// Whether the exchange is deleted when its last binding is removed.
     pub auto_delete: bool,
     /// True if clients cannot publish to the exchange.
     pub internal: bool,
-    /// Encoded entries of the declared arguments, without the length.
+    /// The declared arguments as an encoded field table, without the length prefix.
     pub arguments: Bytes,
 }
 
@@ -143,11 +144,11 @@ pub struct QueueRecord {
     /// True if the queue was declared as durable. As in RabbitMQ, exclusive queues are never
     /// durable.
     pub durable: bool,
-    /// True if the queue is deleted after its last consumer.
+    /// Whether the queue is deleted when its last consumer leaves.
     pub auto_delete: bool,
     /// Connection with exclusive access. The queue is deleted with the connection.
     pub exclusive_owner: Option<ConnectionId>,
-    /// Encoded entries of the declared arguments, without the length.
+    /// The declared arguments as an encoded field table, without the length prefix.
     pub arguments: Bytes,
 }
 
@@ -157,13 +158,14 @@ impl QueueRecord {
         self.name.strip_prefix(DELAYED_QUEUE_PREFIX)
     }
 
-    /// Returns true if the log contains the queue and its persistent messages. Transient and exclusive
-    /// queues are only in memory.
+    /// Returns true if the queue and its persistent messages are logged. Transient and exclusive
+    /// queues exist only in memory.
     pub fn is_logged(&self) -> bool {
         self.durable && self.exclusive_owner.is_none()
     }
 
-    /// Returns true if the queue ends with its connection or its last consumer, as reply and control queues do.
+    /// Returns true if the queue is deleted with its connection or last consumer, as reply and
+    /// control queues are.
     pub fn is_temporary(&self) -> bool {
         self.auto_delete || self.exclusive_owner.is_some()
     }
@@ -218,14 +220,15 @@ pub struct VhostLimits {
     pub max_connections: Option<u32>,
     /// Maximum number of queues. Further declarations get 406.
     pub max_queues: Option<u32>,
-    /// Size of the messages in all queues, in bytes, at which publishers are blocked.
+    /// Total size of queued messages, in bytes, at which publishers are blocked.
     pub max_stored_bytes: Option<u64>,
-    /// Bytes per second that all publishers may send together. Faster ones wait.
+    /// Combined publish rate limit in bytes per second. Publishers are throttled above it.
     pub max_published_bytes_per_second: Option<u64>,
 }
 
 impl VhostLimits {
-    /// Names of the limits in definitions and in the management API. RabbitMQ has the first two.
+    /// Names of the limits in definitions and the management API. Only the first two exist in
+    /// RabbitMQ.
     pub const NAMES: [&str; 4] = [
         "max-connections",
         "max-queues",
@@ -283,6 +286,6 @@ pub struct BindingRecord {
     /// Encoded arguments, sorted by name and without duplicates, so that equal arguments have equal
     /// bytes.
     pub arguments: Bytes,
-    /// True if the log contains the binding, because its source and its destination are logged.
+    /// Whether the binding is logged, which it is if both its source and destination are.
     pub logged: bool,
 }

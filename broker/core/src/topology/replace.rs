@@ -1,7 +1,7 @@
-//! Replaces a queue by one of another type or with other arguments, while applications use it.
+//! Replaces a live queue with one of a different type or with different arguments.
 //!
-//! The new queue gets the name and the bindings, so that it receives all further messages. The old one keeps its messages and
-//! its consumers under another name, until the caller has moved the messages.
+//! The new queue takes over the name and bindings, so it receives all new messages. The old one is
+//! renamed, and keeps its messages and consumers until the caller has moved the messages over.
 
 use alloc::format;
 use alloc::string::String;
@@ -22,11 +22,11 @@ use super::request::{Outcome, Prepared, QueueDeclaration, Request};
 use super::vhost::{Vhost, route_to};
 use crate::{Exception, limits};
 
-/// The text between the name of a replaced queue and its id.
+/// Separates the original name from the queue id in a replaced queue's name.
 pub const REPLACED: &str = ".replaced-";
 
 impl QueueRecord {
-    /// Returns the name of this queue after another one has replaced it.
+    /// Returns the name this queue gets when it is replaced.
     pub fn replaced_name(&self) -> String {
         format!("{}{REPLACED}{}", self.name, self.id.0)
     }
@@ -36,7 +36,8 @@ impl QueueRecord {
         self.original_name().len() < self.name.len()
     }
 
-    /// Returns the name that policies match. A replaced queue keeps its policies, such as a dead-letter exchange.
+    /// Returns the name before any replacement. Policies match against it, so that a replaced queue
+    /// keeps settings such as its dead-letter exchange.
     pub(super) fn original_name(&self) -> &str {
         match self.name.rsplit_once(REPLACED) {
             Some((name, id)) if id.parse() == Ok(self.id.0) => name,
@@ -46,7 +47,7 @@ impl QueueRecord {
 }
 
 impl Vhost {
-    /// Returns the queue that has had this name before a replacement, until it is deleted.
+    /// Returns the replaced queue that originally had this name, if it still exists.
     pub fn replaced_queue(&self, name: &str) -> Option<&Arc<QueueRecord>> {
         self.queues()
             .find(|queue| queue.is_replaced() && queue.original_name() == name)
@@ -71,7 +72,8 @@ impl Topology {
         reject_delayed_queue(Entity::Queue, &name, vhost)?;
         let named = arguments::queue_named(&name, vhost.name());
         let renamed = old.replaced_name();
-        // Without these permissions, the caller would leave the messages and the consumers in the old queue.
+        // The caller needs these permissions to move the messages. Without them, messages and
+        // consumers would be stranded in the old queue.
         self.require(request, Verb::Get, Resource::Queue, &renamed)?;
         self.require(request, Verb::Delete, Resource::Queue, &renamed)?;
         self.require(request, Verb::Publish, Resource::Exchange, "")?;
@@ -95,7 +97,8 @@ impl Topology {
                 "cannot replace {named}: its name is too long for a suffix"
             )));
         }
-        // The caller compares the new limits with the messages of one queue, and can keep the order of only one.
+        // Allow only one replaced queue at a time: the caller checks the new limits against a
+        // single backlog, and can only preserve the order of one.
         if let Some(earlier) = vhost.replaced_queue(&old.name) {
             return Err(precondition(format!(
                 "cannot replace {named}: an earlier change has left the queue '{}'; repeat that change, or move its messages \
@@ -104,7 +107,8 @@ impl Topology {
             )));
         }
         let bindings = vhost.bindings_to(&BindingTarget::Queue(route_to(old)));
-        // These exchanges select a queue by its id. Two consumers could then work on one key at the same time.
+        // Hash exchanges pick queues by id, so a new id would reshuffle keys and two consumers
+        // could end up processing the same key at once.
         if let Some(binding) = bindings
             .iter()
             .find(|binding| is_hash_exchange(vhost, &binding.source))
@@ -138,7 +142,7 @@ impl Topology {
         })
     }
 
-    /// Gives a queue another name. Has no effect if the queue does not exist or the name is taken.
+    /// Renames a queue. Does nothing if the queue doesn't exist or the name is taken.
     pub(super) fn rename_queue(&mut self, id: crate::QueueId, name: &Arc<str>) {
         let Some(old) = self.queue_by_id(id).map(Arc::clone) else {
             return;

@@ -14,8 +14,8 @@ use crate::ConnectionId;
 #[cfg(doc)]
 use crate::limits::QUEUES_DELETED_AT_ONCE;
 
-/// A request to the topology. Names are unchanged from the client. [`super::Topology::prepare`]
-/// normalises them like RabbitMQ.
+/// A request to the topology. Names are exactly as the client sent them;
+/// [`super::Topology::prepare`] normalises them as RabbitMQ does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
     /// The requesting connection, which owns the exclusive queues that it declares.
@@ -28,8 +28,8 @@ pub struct Request {
     pub action: Action,
 }
 
-/// Action of a request. All fields `arguments` contain the encoded entries of a valid table,
-/// without the length.
+/// What a request asks for. Every `arguments` field holds a valid encoded field table, without the
+/// length prefix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// `exchange.declare`
@@ -47,10 +47,11 @@ pub enum Action {
     UnbindExchange(Bind),
     /// `queue.declare`
     DeclareQueue(QueueDeclaration),
-    /// Declares a queue in the place of another one with the same name. See [`QueueRecord::replaced_name`].
+    /// Declares a queue that replaces an existing one of the same name. See
+    /// [`QueueRecord::replaced_name`].
     ReplaceQueue(QueueDeclaration),
-    /// `queue.bind`. The session has replaced an empty queue name by the last declared queue of the
-    /// channel.
+    /// `queue.bind`. The session has already resolved an empty queue name to the channel's last
+    /// declared queue.
     BindQueue(Bind),
     /// `queue.unbind`
     UnbindQueue(Bind),
@@ -85,7 +86,7 @@ pub struct ExchangeDeclaration {
     pub passive: bool,
     /// The exchange survives a restart.
     pub durable: bool,
-    /// Delete the exchange after its last binding.
+    /// Delete the exchange when its last binding is removed.
     pub auto_delete: bool,
     /// Reject publishes from clients.
     pub internal: bool,
@@ -98,9 +99,9 @@ pub struct ExchangeDeclaration {
 pub struct QueueDeclaration {
     /// Name of the queue, or an empty string for a generated name.
     pub name: String,
-    /// Name for an empty `name`: `amq.gen-` and 128 random bits. The caller generates it, because
-    /// this crate has no source of randomness. If it equals `name`, a client restores a queue whose
-    /// name the broker has generated before.
+    /// The name to use if `name` is empty: `amq.gen-` plus 128 random bits. The caller generates
+    /// it, because this crate has no source of randomness. If it equals `name`, the client is
+    /// restoring a queue that the broker named earlier.
     pub generated_name: String,
     /// Only check that the queue exists. All fields but the name are ignored.
     pub passive: bool,
@@ -108,7 +109,7 @@ pub struct QueueDeclaration {
     pub durable: bool,
     /// Restrict the queue to this connection, and delete it with the connection.
     pub exclusive: bool,
-    /// Delete the queue after its last consumer.
+    /// Delete the queue when its last consumer leaves.
     pub auto_delete: bool,
     /// Encoded arguments.
     pub arguments: Bytes,
@@ -133,7 +134,7 @@ pub struct Prepared {
     /// Changes to apply together, in this order. Empty if the topology already has the requested
     /// state.
     pub changes: Vec<Change>,
-    /// The answer after the changes were applied.
+    /// The reply to send once the changes have been applied.
     pub outcome: Outcome,
 }
 
@@ -148,8 +149,8 @@ pub enum Outcome {
     /// Queues that are deleted with their connection or virtual host. Their shards must delete them
     /// too.
     Released(Vec<Arc<QueueRecord>>),
-    /// The first [`QUEUES_DELETED_AT_ONCE`] of these queues. After their deletion, the caller repeats the
-    /// request.
+    /// Like [`Self::Released`], but only the first [`QUEUES_DELETED_AT_ONCE`] queues. The caller
+    /// must delete them and repeat the request.
     PartlyReleased(Vec<Arc<QueueRecord>>),
 }
 

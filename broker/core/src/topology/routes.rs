@@ -17,11 +17,11 @@ pub struct Envelope<'m> {
     pub exchange: &'m str,
     /// The routing key.
     pub routing_key: &'m str,
-    /// Further routing keys from `CC` and `BCC`. Exchanges that compare keys use all of them;
-    /// exchanges that select one queue use only the first. As in RabbitMQ, a message is unroutable
-    /// only if no key matches.
+    /// Additional routing keys from the `CC` and `BCC` headers. Key-matching exchanges use all
+    /// keys, while exchanges that pick a single queue use only `routing_key`. As in RabbitMQ, a
+    /// message is unroutable only if no key matches.
     pub further_keys: &'m [&'m str],
-    /// Valid table of headers.
+    /// The message's headers, already validated.
     pub headers: Option<Table<'m>>,
     /// All message properties, for exchanges that use one of them.
     pub properties: Properties<'m>,
@@ -34,7 +34,7 @@ pub struct Route {
     pub shard: ShardId,
     /// The queue.
     pub queue: QueueId,
-    /// Selects the messages that are logged.
+    /// Which messages the queue logs.
     pub logging: Logging,
     /// True if the queue drops duplicates, so that it needs the attribute `deduplication`.
     pub deduplicates: bool,
@@ -44,7 +44,7 @@ pub struct Route {
     pub is_copy: bool,
 }
 
-/// Selects the messages of a queue that are logged and survive a restart.
+/// Which of a queue's messages are written to the message log, and so survive a restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Logging {
     /// No messages, because the queue is not logged.
@@ -56,8 +56,8 @@ pub enum Logging {
     Everything,
 }
 
-/// Queues for a message, without duplicates and sorted by shard. The value can be reused for many
-/// messages.
+/// The queues that a message routes to, deduplicated and sorted by shard. Can be cleared and reused
+/// across messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Routes {
     list: Vec<Route>,
@@ -66,18 +66,19 @@ pub struct Routes {
     uncacheable: bool,
     /// True if a queue needs one of the attributes `delay`, `deduplication` and `filter`.
     needs_attributes: bool,
-    /// Bindings and parts of binding keys that were compared.
+    /// Number of bindings and binding key words compared so far.
     cost: usize,
     cost_limit: usize,
-    /// The subscribers with queues for the message, which are not in `list`.
+    /// Routes in subscribers' virtual hosts, kept separate from `list`.
     subscribers: Vec<SubscriberRoutes>,
     /// Number of routes in `list` that lead to subscribers.
     copies: usize,
-    /// True if copies were dropped. The message is then not unroutable.
+    /// Whether any subscriber's copies were dropped, in which case the message doesn't count as
+    /// unroutable.
     has_dropped_copies: bool,
 }
 
-/// The queues of another virtual host for a message.
+/// A message's routes within one subscriber's virtual host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct SubscriberRoutes {
     vhost: Arc<str>,
@@ -146,18 +147,17 @@ impl Routes {
         self.cost_limit = usize::MAX;
     }
 
-    /// Returns the work of routing, as the number of bindings and parts of binding keys that were
-    /// compared.
+    /// Returns the routing cost: the number of bindings and binding key words compared.
     pub fn cost(&self) -> usize {
         self.cost
     }
 
-    /// Returns the work beyond which [`Self::add_cost`] fails.
+    /// Returns the cost above which [`Self::add_cost`] fails.
     pub(super) fn cost_limit(&self) -> usize {
         self.cost_limit
     }
 
-    /// Adds work. Returns an error at the limit for one message.
+    /// Adds to the routing cost, failing if it exceeds the per-message limit.
     pub(super) fn add_cost(&mut self, cost: usize) -> Result<(), RouteError> {
         self.cost += cost;
         if self.is_too_expensive() {
@@ -166,7 +166,8 @@ impl Routes {
         Ok(())
     }
 
-    /// Refuses an exchange of a subscriber before its bindings are compared, if they alone exceed the limit.
+    /// Fails early if a subscriber's exchange has so many bindings that comparing them would exceed
+    /// the cost limit by itself.
     #[inline]
     pub(super) fn check_subscriber_bindings(
         &mut self,
@@ -203,7 +204,8 @@ impl Routes {
         self.list.chunk_by(|a, b| a.shard == b.shard)
     }
 
-    /// Returns the delay in milliseconds in the internal queues of delayed exchanges.
+    /// Returns how long the message must wait in a delayed exchange's internal queue, in
+    /// milliseconds.
     pub fn delay(&self) -> Option<u64> {
         self.delay
     }
@@ -231,7 +233,7 @@ impl Routes {
         self.list.iter().any(|route| route.stream)
     }
 
-    /// Returns true if queues of other virtual hosts wait for [`Self::with_copies`].
+    /// Returns true if there are subscriber routes to be merged by [`Self::with_copies`].
     #[inline]
     pub fn has_subscribers(&self) -> bool {
         !self.subscribers.is_empty()
@@ -249,7 +251,7 @@ impl Routes {
         self.len() - self.copies
     }
 
-    /// Returns the routes with the queues of those subscribers whose copies `admit` accepts.
+    /// Returns these routes merged with those of each subscriber that `admit` accepts.
     #[cold]
     #[must_use]
     pub fn with_copies(&self, mut admit: impl FnMut(SubscriberCopies<'_>) -> bool) -> Self {
@@ -286,7 +288,7 @@ impl Routes {
         vhost: &Arc<str>,
         route: impl FnOnce(&mut Self) -> Result<(), RouteError>,
     ) {
-        // A message can pass several exchanges with the same subscriber.
+        // A message can reach the same subscriber through several exchanges.
         let known = self.subscribers.iter().position(|it| it.vhost == *vhost);
         let mut routes = match known {
             Some(at) => self.subscribers.swap_remove(at).routes,
@@ -346,7 +348,7 @@ pub enum RouteError {
     /// The exchange is internal: only other exchanges can route to it.
     #[error("the exchange is internal")]
     Internal,
-    /// The message would compare more than [`ROUTING_COST`] bindings.
+    /// Routing the message would take more than [`ROUTING_COST`] binding comparisons.
     #[error("the message matches too many bindings")]
     TooExpensive,
 }

@@ -31,7 +31,7 @@ pub struct ScopePattern {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Literal {
     bytes: Vec<u8>,
-    /// The positions in `bytes` at which the name of the virtual host belongs, in ascending order.
+    /// Ascending offsets in `bytes` at which to insert the virtual host's name.
     vhost_positions: Vec<usize>,
 }
 
@@ -42,7 +42,7 @@ impl ScopePattern {
         parsed.push_syntax(pattern).is_some() && parsed.matches(text, "")
     }
 
-    /// Reads patterns that are separated by slashes. Returns `None` if one is invalid.
+    /// Parses slash-separated patterns. Returns `None` if any is invalid.
     pub(super) fn read_all<'c>(
         mut text: &str,
         claim: impl Fn(&str) -> Option<&'c str>,
@@ -65,7 +65,8 @@ impl ScopePattern {
         }
     }
 
-    /// Appends text without variables. Returns `None` if two hexadecimal digits do not follow a percent sign.
+    /// Appends text that contains no variables. Returns `None` if a `%` isn't followed by two hex
+    /// digits.
     fn push_syntax(&mut self, text: &str) -> Option<()> {
         let mut bytes = text.bytes();
         while let Some(byte) = bytes.next() {
@@ -97,7 +98,8 @@ impl ScopePattern {
             return Some(());
         }
         let value = claim(variable).unwrap_or(variable);
-        // No name is longer, and a repeated variable must not multiply the memory of a token.
+        // No name can be longer than this, and repeating a variable must not inflate the token's
+        // memory use.
         let leading: usize = self.leading.iter().map(|literal| literal.bytes.len()).sum();
         if leading + self.last.bytes.len() + value.len() > NAME_BYTES {
             return None;
@@ -106,8 +108,8 @@ impl ScopePattern {
         Some(())
     }
 
-    /// The text must start with the first literal and end with the last one. Each literal between
-    /// them is matched at its first occurrence.
+    /// Returns whether `text` matches: it must start with the first literal, end with the last, and
+    /// contain the others in order.
     pub(super) fn matches(&self, text: &str, vhost: &str) -> bool {
         let last = self.last.in_vhost(vhost);
         let Some((first, middle)) = self.leading.split_first() else {
@@ -137,7 +139,7 @@ impl ScopePattern {
 }
 
 impl Literal {
-    /// Returns the text with the name of the virtual host in its positions.
+    /// Returns the literal with the virtual host's name substituted.
     fn in_vhost(&self, vhost: &str) -> Cow<'_, [u8]> {
         if self.vhost_positions.is_empty() {
             return Cow::Borrowed(&self.bytes);

@@ -1,7 +1,7 @@
 //! Dynamic shovels, which move messages between brokers.
 //!
-//! The topology only stores their settings, which the broker has checked before. The definition of a shovel is the JSON value of
-//! RabbitMQ's runtime parameter.
+//! The topology only stores their definitions, which the broker has already validated. A definition
+//! is the JSON value of RabbitMQ's runtime parameter.
 
 use alloc::format;
 use alloc::string::String;
@@ -23,14 +23,14 @@ pub struct Shovel {
     pub vhost: Arc<str>,
     /// Name, unique in the virtual host.
     pub name: Arc<str>,
-    /// The user whose permissions the shovel has in this broker. `None`: an administrator has created the shovel, which may
-    /// use everything and connect to other hosts.
+    /// The user whose permissions the shovel runs with on this broker. `None` if an administrator
+    /// created it, in which case it is unrestricted and may connect to other hosts.
     pub user: Option<Arc<str>>,
     /// The settings: source, destination and options.
     pub definition: SecretJson,
 }
 
-/// A JSON object with passwords. `Debug` does not show it.
+/// JSON that may contain passwords, and is therefore redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SecretJson(pub Arc<str>);
 
@@ -84,7 +84,7 @@ impl Topology {
         }
         match creator {
             Identity::Node(name) | Identity::User(name) => Ok(Some(Arc::clone(name))),
-            // The permissions end with the token.
+            // A token's permissions expire with it, but the shovel would keep running.
             Identity::Token(_) => Err(precondition(String::from(
                 "a shovel needs a user who exists without a token; create it as an administrator or with a password",
             ))),

@@ -1,11 +1,13 @@
-//! Subscriptions of one virtual host to an exchange of another.
+//! Lets one virtual host subscribe to an exchange in another.
 //!
-//! Both sides have to agree. A policy of the *source exchange* lists virtual hosts in its key `subscribers`. Each of them
-//! declares a *subscription exchange* with the name `<virtual host>/<exchange>` and the argument `x-source-vhost`. A
-//! message that a client publishes through the source exchange also passes these exchanges, and their queues get *copies*.
+//! Both sides must opt in. A policy on the *source exchange* lists the allowed virtual hosts under
+//! `subscribers`. Each of those declares a *subscription exchange* named
+//! `<virtual host>/<exchange>` with the argument `x-source-vhost`. Messages that clients publish
+//! through the source exchange are then also routed through the subscription exchanges, whose
+//! queues receive *copies*.
 //!
-//! The bindings belong to the subscriber, so the source neither sees nor pays for them. A copy goes no further than the
-//! subscriber's virtual host. Dead letters and delayed messages have no copies.
+//! The bindings belong to the subscriber, so the source neither sees nor pays for them. Copies
+//! never leave the subscriber's virtual host, and dead letters and delayed messages aren't copied.
 
 use alloc::format;
 use alloc::sync::Arc;
@@ -20,14 +22,15 @@ use super::vhost::Vhost;
 /// Policy key with the virtual hosts that may subscribe to an exchange.
 pub const SUBSCRIBERS: &str = "subscribers";
 
-/// Argument of a subscription exchange. The name alone is ambiguous, because names of virtual hosts can contain `/`.
+/// Argument naming a subscription exchange's source virtual host. The exchange name alone is
+/// ambiguous, because virtual host names can contain `/`.
 pub const SOURCE_VHOST: &str = "x-source-vhost";
 
 impl Topology {
-    /// Like [`Vhost::route`], and adds the queues of subscribers.
+    /// Like [`Vhost::route`], but also collects subscribers' queues.
     ///
     /// # Errors
-    /// Those of [`Vhost::route`]. A subscriber causes none.
+    /// The same as [`Vhost::route`]. A subscriber can never make routing fail.
     pub fn route(
         &self,
         vhost: &Vhost,
@@ -56,7 +59,7 @@ impl Topology {
         let Some(names) = policy.get(SUBSCRIBERS).and_then(|names| names.as_array()) else {
             return Vec::new();
         };
-        // The copies would arrive before the delay has passed.
+        // Delayed exchanges can't have subscribers, because the copies would skip the delay.
         if source.record.delayed {
             return Vec::new();
         }

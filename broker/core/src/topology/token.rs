@@ -15,10 +15,10 @@ use super::permission_records::Permission;
 use super::scope_pattern::ScopePattern;
 use crate::limits::TOKEN_SCOPES;
 
-/// A token user with the permissions from the token. The topology does not store them.
+/// A user authenticated by a token, with the permissions it grants. Not stored in the topology.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenIdentity {
-    /// The node has made the identity for its migration. No issuer can set this.
+    /// Set on identities that the node creates for a migration. No token issuer can set this.
     pub(super) is_migration: bool,
     name: Arc<str>,
     tags: Vec<Arc<str>>,
@@ -36,7 +36,7 @@ struct ScopePermission {
     permission: Permission,
     vhost: ScopePattern,
     name: ScopePattern,
-    /// Pattern for routing keys. Without it, the scope does not allow access to topics (RabbitMQ).
+    /// Pattern for routing keys. As in RabbitMQ, a scope without one grants no topic access.
     routing_key: Option<ScopePattern>,
 }
 
@@ -52,8 +52,9 @@ impl TokenIdentity {
         Self::with_claims(name, scopes, |_| None)
     }
 
-    /// Creates the identity from the scopes for this broker, without their prefix. Like RabbitMQ,
-    /// ignores invalid scopes. `claim` returns the value of a variable, which is a string claim of the token.
+    /// Creates an identity from this broker's scopes, with their prefix already stripped. Invalid
+    /// scopes are ignored, as in RabbitMQ. `claim` resolves a variable to one of the token's string
+    /// claims.
     ///
     /// # Errors
     /// Returns an error if there are more than [`TOKEN_SCOPES`] scopes.
@@ -81,7 +82,8 @@ impl TokenIdentity {
         })
     }
 
-    /// Returns an identity that may open the closed virtual hosts of a migration, whatever their connection limits.
+    /// Returns an identity that may open virtual hosts closed for migration, regardless of
+    /// connection limits.
     #[must_use]
     pub fn for_migration(self) -> Self {
         Self {
@@ -139,7 +141,7 @@ impl ScopePermission {
             "read" => Permission::Read,
             _ => return None,
         };
-        // With `{sub}.*`, the user `#` could otherwise bind to the messages of all users.
+        // Given `{sub}.*`, a user named `#` could otherwise bind to every user's messages.
         let allows_no_key =
             permission == Permission::Read && has_wildcard_from_claim(patterns, &claim);
         let mut patterns = ScopePattern::read_all(patterns, claim)?.into_iter();
@@ -162,7 +164,8 @@ impl ScopePermission {
     }
 }
 
-/// Returns true if a variable in the routing key of `<vhost>/<name>/<routing key>` has a wildcard of topic bindings as a word.
+/// Returns true if a variable in the routing key of `<vhost>/<name>/<routing key>` expands to a
+/// value with `*` or `#` as one of its words.
 fn has_wildcard_from_claim<'c>(patterns: &str, claim: impl Fn(&str) -> Option<&'c str>) -> bool {
     let routing_key = patterns.splitn(3, '/').nth(2).unwrap_or_default();
     routing_key

@@ -1,15 +1,15 @@
-//! Bindings of a topic exchange, as a tree of words.
+//! A topic exchange's bindings, stored as a trie of words.
 //!
-//! A binding key consists of words, separated by dots. `*` matches one word, and `#` matches any
-//! number of words. The empty key has no words; `a.` has two, and the second is empty. Each word is
-//! one level of the tree. A binding belongs to the node at which its key ends. The tree is
-//! persistent: a change copies only the path to the binding.
+//! A binding key is a dot-separated list of words, where `*` matches one word and `#` matches zero
+//! or more. The empty key has no words, and `a.` has two, the second of them empty. Each word is
+//! one level of the tree, and a binding is stored at the node where its key ends. The tree is
+//! persistent: a change copies only the path to that node.
 //!
-//! Matching reads the routing key once and keeps the set of nodes that match the words so far.
-//! Nodes below `#` stay in the set and are added only once. The words after the last `#` match the end
-//! of a routing key; [`TailTree`] contains them. The work is therefore at most words × nodes, for any
-//! combination of wildcards. Each node knows the work of its worst routing key, so that the topology
-//! can reject bindings that would make routing too slow.
+//! Matching reads the routing key once, tracking the set of nodes that match so far. Nodes for `#`
+//! stay in the set and are added only once. Words after the last `#` are matched against the end of
+//! the routing key by a [`TailTree`]. This bounds the work at words × nodes for any combination of
+//! wildcards. Each node also records its worst-case cost, so that the topology can reject bindings
+//! that would make routing too slow.
 
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
@@ -32,11 +32,11 @@ pub(super) struct TopicTree {
     any_word: Option<Arc<Self>>,
     any_words: Option<Arc<Self>>,
     bindings: RedBlackTreeSetSync<Arc<Binding>>,
-    /// Bindings with more words, but no further `#`. Only nodes for `#` have them.
+    /// Bindings that continue past this node without another `#`. Only set on `#` nodes.
     tails: Option<Arc<TailTree>>,
-    /// Number of nodes in this part of the tree.
+    /// Number of nodes in this subtree.
     nodes: u32,
-    /// Upper bound of the nodes that one routing key visits in this part of the tree.
+    /// Upper bound on the nodes that one routing key can visit in this subtree.
     cost: u32,
     /// Highest `cost` in `words`. A routing key visits at most one of them at a time.
     word_cost: u32,
@@ -56,8 +56,8 @@ impl TopicTree {
         }
     }
 
-    /// Returns an upper bound of the nodes that a message visits if the tree has a binding with this
-    /// key.
+    /// Returns an upper bound on the nodes a message would visit if a binding with this key were
+    /// added.
     pub(super) fn cost_with(&self, key: &str) -> u32 {
         let added = words(key).count() as u32;
         let all_nodes = KEY_WORDS.saturating_mul(self.nodes + added);
@@ -70,7 +70,7 @@ impl TopicTree {
         self.insert_below(Rest::of(&key), binding);
     }
 
-    /// Removes a binding, and the nodes that are then empty.
+    /// Removes a binding and prunes any nodes left empty.
     pub(super) fn remove(&mut self, binding: &Binding) {
         self.remove_below(Rest::of(&binding.routing_key), binding);
     }
@@ -239,7 +239,8 @@ impl TopicTree {
         self.update_cost();
     }
 
-    /// Returns the highest cost in `words`. Stops at the first one that equals the previous value.
+    /// Recomputes the highest cost in `words` after a removal, stopping early if a child still has
+    /// the old maximum.
     fn highest_word_cost(&self) -> u32 {
         let mut highest = 0;
         for child in self.words.values() {
@@ -327,9 +328,10 @@ impl<'k> Rest<'k> {
 
 /// The nodes that match the words so far.
 struct Walk<'t> {
-    /// Nodes that match only up to the current word.
+    /// Nodes that match exactly the words read so far.
     here: Vec<&'t TopicTree>,
-    /// Nodes for `#`, which match any number of further words, and the number of words before them.
+    /// `#` nodes, which also match any further words, each with the number of words read before it
+    /// was entered.
     anywhere: Vec<(&'t TopicTree, usize)>,
     /// Addresses of the nodes in `anywhere`.
     seen: BTreeSet<*const TopicTree>,
@@ -360,7 +362,8 @@ impl<'t> Walk<'t> {
         compared
     }
 
-    /// Adds a node that matches `read` words, and the nodes that it reaches by `#` without a word.
+    /// Adds a node that matches the first `read` words, plus any `#` nodes reachable from it
+    /// without consuming a word.
     fn enter(&mut self, node: &'t TopicTree, read: usize) {
         self.here.push(node);
         let mut below = node.any_words.as_deref();

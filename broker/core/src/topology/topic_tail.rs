@@ -1,7 +1,8 @@
-//! Binding keys of a topic exchange whose words after the last `#` match the end of a routing key.
+//! Matches the tail of a topic binding key (the words after its last `#`) against the end of a
+//! routing key.
 //!
-//! The words are compared from the end, so each binding is compared only once. A forward search would
-//! begin again at each word of the routing key.
+//! Words are compared back to front, so each binding is checked only once. A forward search would
+//! have to restart at every word of the routing key.
 
 use alloc::sync::Arc;
 
@@ -9,10 +10,10 @@ use super::binding::Binding;
 use super::exchange::BindingSet;
 use super::trie::NameMap;
 
-/// Bindings that are compared one by one. A larger set is divided by a further word.
+/// Up to this many bindings are scanned linearly. Larger sets are split by their next word.
 const BINDINGS_TOGETHER: usize = 8;
 
-/// Bindings by the words after the last `#`, beginning with the last word.
+/// Bindings indexed by the words after their last `#`, in reverse order.
 #[derive(Debug, Clone)]
 pub(super) enum TailTree {
     /// A few bindings.
@@ -21,13 +22,13 @@ pub(super) enum TailTree {
     Divided(DividedTails),
 }
 
-/// Bindings that agree in the later words.
+/// Bindings that share a suffix, split by the word before it.
 #[derive(Debug, Clone)]
 pub(super) struct DividedTails {
     words: NameMap<Arc<TailTree>>,
     /// Bindings whose next word is `*`.
     any_word: Option<Arc<TailTree>>,
-    /// Bindings without a further word.
+    /// Bindings whose tail has no more words.
     complete: BindingSet,
 }
 
@@ -51,7 +52,7 @@ impl TailTree {
         Self::Few(BindingSet::new_sync())
     }
 
-    /// Adds a binding. `depth`: number of words that all bindings of this tree agree in.
+    /// Adds a binding. `depth` is the length of the suffix that all bindings in this tree share.
     pub(super) fn insert(&mut self, depth: usize, binding: Arc<Binding>) {
         match self {
             Self::Divided(divided) => divided.insert(depth, binding),
@@ -92,8 +93,8 @@ impl TailTree {
         }
     }
 
-    /// Calls `found` with each binding that matches the end of `words`, which are the words of the
-    /// routing key that `#` and the tail have to match. Returns the number of compared bindings.
+    /// Calls `found` for each binding whose tail matches the end of `words`, the part of the
+    /// routing key left for `#` and the tail to match. Returns the number of bindings compared.
     pub(super) fn matches<'t>(
         &'t self,
         depth: usize,

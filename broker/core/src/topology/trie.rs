@@ -63,8 +63,8 @@ impl Key for QueueId {
     }
 }
 
-/// A node of the trie. Below the last bits of the hash, `present` is 0 and the children are
-/// unsorted leaves.
+/// A trie node. Once the hash bits are exhausted, `present` is 0 and the children are an unsorted
+/// list of colliding leaves.
 #[derive(Debug, Clone)]
 struct Node<K, V> {
     /// Bit set of the existing children.
@@ -95,8 +95,8 @@ impl<K: Key, V: Clone> Trie<K, V> {
         self.get_hashed(K::hash(key), key)
     }
 
-    /// Returns the value of a key whose [`Key::hash`] is known. Avoids hashing a key again for
-    /// lookups in many maps.
+    /// Looks up a key using its precomputed [`Key::hash`], to avoid rehashing when searching many
+    /// maps.
     pub(super) fn get_hashed(&self, hash: u64, key: &K::Lookup) -> Option<&V> {
         self.root.get(hash, 0, key)
     }
@@ -225,8 +225,8 @@ impl<K: Key, V: Clone> Node<K, V> {
             .collect();
     }
 
-    /// Removes an existing key. A branch with a single leaf becomes that leaf, so that the shape
-    /// depends only on the content.
+    /// Removes an existing key. A branch left with a single leaf collapses into it, so that the
+    /// trie's shape depends only on its contents.
     fn remove(&mut self, hash: u64, depth: u32, key: &K::Lookup) {
         let Some(position) = self.position(hash, depth, key) else {
             return;

@@ -39,7 +39,7 @@ impl UserRecord {
     }
 }
 
-/// A replaced password that is still valid, so that clients can change to the new one without
+/// An old password that stays valid for a while, so that clients can rotate to the new one without
 /// failed logins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PreviousPassword {
@@ -66,15 +66,16 @@ impl fmt::Debug for PasswordHash {
     }
 }
 
-/// The algorithm of a password hash. RabbitMQ's algorithms are fast, so passwords can be guessed from their hashes. The first
-/// login replaces such a hash.
+/// A password hashing algorithm. RabbitMQ's algorithms are fast enough to brute-force, so such
+/// hashes are upgraded on first login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HashingAlgorithm {
     /// `rabbit_password_hashing_sha256`, the default since RabbitMQ 3.6.
     Sha256,
     /// `rabbit_password_hashing_sha512`
     Sha512,
-    /// Argon2id (RFC 9106) with 19 MiB of memory, two passes and one lane. New hashes have this algorithm, which RabbitMQ lacks.
+    /// Argon2id (RFC 9106) with 19 MiB of memory, two passes and one lane. Used for all new hashes.
+    /// RabbitMQ doesn't support it.
     Argon2id,
     /// `rabbit_password_hashing_md5`, the default before RabbitMQ 3.6.
     Md5,
@@ -92,7 +93,7 @@ impl HashingAlgorithm {
         }
     }
 
-    /// Returns the name in definitions.
+    /// Returns the name used in definitions.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Sha256 => "rabbit_password_hashing_sha256",
@@ -102,7 +103,7 @@ impl HashingAlgorithm {
         }
     }
 
-    /// Returns the algorithm with this name in definitions.
+    /// Parses the name used in definitions.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL
             .into_iter()
@@ -124,8 +125,8 @@ impl HashingAlgorithm {
 pub struct UserLimits {
     /// Maximum number of connections. Further connections get 530.
     pub max_connections: Option<u32>,
-    /// Maximum number of channels on all connections. A further channel closes its connection with
-    /// 530.
+    /// Maximum number of channels across all connections. Opening one more closes that connection
+    /// with 530.
     pub max_channels: Option<u32>,
 }
 

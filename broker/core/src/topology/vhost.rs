@@ -32,12 +32,12 @@ const PREDECLARED: [(&str, ExchangeKind); 6] = [
     ("amq.match", ExchangeKind::Headers),
 ];
 
-/// A virtual host. Its content is as immutable as the [`super::Topology`] that contains it.
+/// A virtual host. Like the [`super::Topology`] that contains it, it is cheap to clone, and clones
+/// don't see later changes.
 #[derive(Debug, Clone)]
 pub struct Vhost {
     record: Arc<VhostRecord>,
     pub(super) policies: Policies,
-    /// By name.
     shovels: RedBlackTreeMapSync<Arc<str>, Arc<Shovel>>,
     exchanges: NameMap<Exchange>,
     queues: NameMap<Arc<QueueRecord>>,
@@ -47,8 +47,8 @@ pub struct Vhost {
     memory_bytes: u64,
 }
 
-/// Visits each exchange on the route of a message once. A route with a single exchange does not
-/// allocate.
+/// Tracks the exchanges that a message passes through, so that each is visited once. Doesn't
+/// allocate if there is only one.
 #[derive(Default)]
 struct ExchangeWalk<'t> {
     seen: BTreeSet<&'t Arc<str>>,
@@ -133,7 +133,7 @@ impl Vhost {
         self.exchanges.get(name).map(|exchange| &exchange.record)
     }
 
-    /// Returns all exchanges with the predeclared ones, in no particular order.
+    /// Returns all exchanges, including the predeclared ones, in no particular order.
     pub fn exchanges(&self) -> impl Iterator<Item = &Arc<ExchangeRecord>> {
         self.exchanges.values().map(|exchange| &exchange.record)
     }
@@ -198,9 +198,9 @@ impl Vhost {
         Ok(())
     }
 
-    /// Like [`Self::route`], for dead letters and delayed messages. Internal exchanges accept them,
-    /// and a missing exchange routes to no queue. The number of compared bindings is not limited,
-    /// because the message was accepted before.
+    /// Like [`Self::route`], but for dead letters and delayed messages. Internal exchanges are
+    /// allowed, a missing exchange routes nowhere, and the cost limit doesn't apply because the
+    /// message has already been accepted.
     pub fn route_internal(
         &self,
         message: &Envelope<'_>,
@@ -211,7 +211,7 @@ impl Vhost {
             self.route_by_queue_name(message, routes);
         } else if let Some(first) = self.exchanges.get(message.exchange) {
             routes.accept_any_cost();
-            // Only the cost could be an error.
+            // Cannot fail: the only possible error is the cost limit, which is disabled.
             let _ = self.route_through(first, message, random, routes, |_| {});
         }
         routes.finish();
@@ -250,7 +250,8 @@ impl Vhost {
             }
             routes.check_subscriber_bindings(|| exchange.matching_bindings(message.routing_key))?;
             if exchange.depends_on_message() || exchange.delayed_queue.is_some() {
-                // A message can have tens of thousands of headers, and pass many such exchanges.
+                // Charge for the headers too: a message can have tens of thousands of them and pass
+                // through many such exchanges.
                 let bytes = message.headers.unwrap_or_default().as_bytes().len();
                 routes.add_cost(bytes / limits::HEADER_BYTES_PER_BINDING)?;
             }
@@ -342,7 +343,8 @@ impl Vhost {
         };
         self.memory_bytes -= exchange.record.memory_bytes();
         self.remove_bindings_to(&BindingTarget::Exchange(Arc::clone(name)));
-        // The exchange can have 50,000 bindings. After its removal, its table need not change for each of them.
+        // Remove the exchange first, so that its routing table isn't updated for each of up to
+        // 50,000 bindings.
         self.exchanges.remove(name);
         exchange.for_each_binding(|binding| self.remove_binding(binding));
     }
@@ -352,7 +354,8 @@ impl Vhost {
         self.queues.insert(Arc::clone(&record.name), record);
     }
 
-    /// Replaces the record of a queue by `renamed`. Bindings name the queue by its id.
+    /// Replaces a queue's record with `renamed`. Bindings refer to the queue by id, so they are
+    /// unaffected.
     pub(super) fn rename_queue(&mut self, old: &QueueRecord, renamed: Arc<QueueRecord>) {
         self.queues.remove(&old.name);
         self.memory_bytes -= old.memory_bytes();
@@ -448,8 +451,8 @@ impl Vhost {
     }
 }
 
-/// Returns the header `x-delay` in milliseconds. As in RabbitMQ's plugin, messages without a
-/// positive delay do not wait. Messages that have waited have a negative delay.
+/// Returns the `x-delay` header in milliseconds. As in RabbitMQ's plugin, only positive values
+/// delay a message. A message that has already been delayed carries a negative value.
 fn delay_of(message: &Envelope<'_>) -> Option<u64> {
     let value = message.headers?.get("x-delay").ok()??;
     u64::try_from(delay_millis(value)?)

@@ -12,7 +12,7 @@ use warren_platform::random::random;
 /// The passwords and hashes that a login may match.
 #[derive(Debug, Default)]
 pub(super) struct ExpectedPassword {
-    /// The passwords of the node's own user. An empty one never matches.
+    /// The node user's plaintext passwords. An empty one never matches.
     pub(super) plain: [Vec<u8>; PLAIN_PASSWORDS],
     /// The password hash of a user in the topology.
     pub(super) hash: Option<PasswordHash>,
@@ -20,12 +20,12 @@ pub(super) struct ExpectedPassword {
     pub(super) previous: Option<PasswordHash>,
 }
 
-/// The number of valid passwords of the node's own user: the current, the next and the previous one.
+/// How many passwords the node user can have at once: current, next and previous.
 pub(super) const PLAIN_PASSWORDS: usize = 3;
 
 /// The result of a comparison.
 pub(super) struct Comparison {
-    /// The password is one of the node's own user.
+    /// The password matches one of the node user's.
     pub(super) is_plain: bool,
     /// The password matches the hash.
     pub(super) is_hashed: bool,
@@ -42,13 +42,13 @@ impl Comparison {
     }
 }
 
-/// The hash of an unknown user, so that its login takes as long as any other.
+/// Stand-in hash for unknown users, so that their logins take as long as any other.
 const DUMMY_HASH: [u8; 80] = [0; _];
 
 impl ExpectedPassword {
-    /// Compares a password in tens of milliseconds, with 19 MiB.
+    /// Checks a password. Takes tens of milliseconds and 19 MiB of memory.
     ///
-    /// Each refusal computes the same hashes, so its duration does not reveal which users exist or have a new
+    /// Every failed check computes the same hashes, so timing doesn't reveal which users exist or recently changed their
     /// password.
     pub(super) fn compare(&self, password: &[u8]) -> Comparison {
         let (is_hashed, argon2id) = compare_hash(self.hash.as_ref(), password);
@@ -78,8 +78,8 @@ impl ExpectedPassword {
     }
 }
 
-/// Returns whether the password matches the hash, and the Argon2id hash of the password. This always computes all
-/// algorithms.
+/// Returns whether the password matches `hash`, and the password's Argon2id hash. Always runs every algorithm, so that timing
+/// doesn't reveal which one is in use.
 fn compare_hash(hash: Option<&PasswordHash>, password: &[u8]) -> (Choice, Vec<u8>) {
     let algorithm = hash.map(|hash| hash.algorithm);
     let bytes = hash.map_or(&DUMMY_HASH[..], |hash| &hash.bytes);
@@ -94,7 +94,7 @@ fn compare_hash(hash: Option<&PasswordHash>, password: &[u8]) -> (Choice, Vec<u8
             _ => salt,
         };
         let digest = digest(candidate, salt, password);
-        // A hash with a wrong length never matches, nor does one that cannot be computed.
+        // Never match a digest of the wrong length, including the empty one from a failed computation.
         let is_whole = Choice::from(u8::from(digest.len() == candidate.digest_bytes()));
         is_hashed |= digest.ct_eq(expected) & is_it & is_whole;
         if candidate == HashingAlgorithm::Argon2id {
@@ -108,7 +108,7 @@ fn compare_hash(hash: Option<&PasswordHash>, password: &[u8]) -> (Choice, Vec<u8
     )
 }
 
-/// Returns whether this is the password of the hash.
+/// Returns whether `password` matches `hash`.
 pub(super) fn matches(hash: &PasswordHash, password: &[u8]) -> bool {
     compare_hash(Some(hash), password).0.into()
 }
@@ -135,7 +135,7 @@ pub(super) fn hash(password: &[u8]) -> PasswordHash {
     }
 }
 
-/// Compares two texts by their digests. The duration depends on neither the content nor a common prefix.
+/// Compares two byte strings in constant time by comparing their digests.
 pub(super) fn constant_time_eq(expected: &[u8], given: &[u8]) -> Choice {
     let expected = digest(HashingAlgorithm::Sha256, &[], expected);
     let given = digest(HashingAlgorithm::Sha256, &[], given);
@@ -146,7 +146,7 @@ fn fresh_salt() -> [u8; HashingAlgorithm::Argon2id.salt_bytes()] {
     random().to_ne_bytes()
 }
 
-/// Computes a hash. Returns an empty one if the algorithm does not accept the salt or the password.
+/// Computes a digest. It is empty if the algorithm rejects the salt or password.
 fn digest(algorithm: HashingAlgorithm, salt: &[u8], password: &[u8]) -> Vec<u8> {
     #[cfg(test)]
     tests::COMPUTED
@@ -204,8 +204,7 @@ pub(super) mod tests {
         runtime.expect("a runtime").block_on(test);
     }
 
-    /// Returns the algorithms of the hashes since the last call, in a test of
-    /// [`with_one_hashing_thread`].
+    /// Returns the algorithms computed since the last call. Only works inside [`with_one_hashing_thread`].
     pub(in crate::authentication) async fn take_computed() -> Vec<HashingAlgorithm> {
         let computed = warren_platform::blocking::run(|| COMPUTED.take()).await;
         let computed = computed.expect("no hash has panicked");

@@ -1,8 +1,8 @@
-//! Access to the management API for commands on the broker's own host, without a password.
+//! Passwordless access to the management API for commands run on the broker's own host.
 //!
-//! At each start, the broker writes a new token into its data directory. Only the broker's own user and root can
-//! read the file, and the broker accepts the token only from its own host. A copy of the volume is therefore
-//! useless to other hosts. In a cluster, the leader creates the token for the hosts of all nodes.
+//! On every start, the broker writes a new token to its data directory. Only the broker's user and root can read the file, and
+//! the token is only accepted from the local host, so a copy of the volume is useless elsewhere. In a cluster, the leader creates
+//! one token for all nodes.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -20,15 +20,15 @@ use warren_platform::random::random;
 use super::Authenticator;
 use super::hashing::constant_time_eq;
 
-/// The name of local commands in the audit log.
+/// The user name under which local commands appear in the audit log.
 pub(super) const LOCAL_COMMAND: &str = "local command";
 
-/// Returns whether `identity` has logged in with the token of the data directory.
+/// Returns whether `identity` logged in with the local access token.
 pub fn is_local_command(identity: &Identity) -> bool {
     matches!(identity, Identity::Node(name) if &**name == LOCAL_COMMAND)
 }
 
-/// The token of a running broker.
+/// The local access token of this broker process.
 pub(super) struct LocalToken {
     token: Secret,
     /// The address that local clients connect to, which is also their own address.
@@ -45,7 +45,7 @@ impl LocalToken {
         }
     }
 
-    /// Returns whether a client at `peer` has presented the token from this host.
+    /// Returns whether `token` is correct and `peer` is on this host.
     pub(super) fn accepts(&self, token: &[u8], peer: IpAddr) -> bool {
         let peer = peer.to_canonical();
         let is_local = peer.is_loopback() || peer == self.host.to_canonical();
@@ -56,14 +56,14 @@ impl LocalToken {
         constant_time_eq(token, self.token.expose()).into()
     }
 
-    /// Returns the content of the file for a management API on `port`.
+    /// Returns the contents of the access file for a management API on `port`.
     pub(super) fn access(&self, port: u16) -> LocalAccess {
         let token = String::from_utf8_lossy(self.token.expose()).into_owned();
         LocalAccess::new(SocketAddr::from((self.host, port)), token)
     }
 }
 
-/// Refuses all requests without the token in [`LOCAL_TOKEN_HEADER`], for a management API whose HTTP port is closed.
+/// Rejects requests that lack the token in [`LOCAL_TOKEN_HEADER`]. Used when the management API is only open to local commands.
 pub(crate) fn refuse_other_clients(router: Router, authentication: Arc<Authenticator>) -> Router {
     router.layer(from_fn(move |request: Request, next: Next| {
         let is_command = request

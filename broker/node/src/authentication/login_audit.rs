@@ -1,4 +1,4 @@
-//! Writes logins and denied requests to the audit log, sampled so that a client that tries again and again cannot flood it.
+//! Samples logins and denied requests for the audit log, so that a client retrying in a loop cannot flood it.
 
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
@@ -20,16 +20,16 @@ pub(super) struct LoginAudit {
     refused_logins: LogSampler<RefusedLogins>,
     /// Denied HTTP requests, by user.
     denials: LogSampler<Arc<str>>,
-    /// When a login of an HTTP user from a source was last logged, by the hash of its name.
+    /// When an HTTP login was last logged, keyed by user name hash and source address.
     http_logins: Mutex<LruCache<(u64, IpAddr), Instant>>,
     names: RandomState,
 }
 
-/// Refused logins that are sampled together.
+/// The key by which failed logins are grouped for sampling.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct RefusedLogins {
     source: IpAddr,
-    /// The throttle refused them, so their credentials were not checked.
+    /// The logins were throttled, so their credentials were never checked.
     is_throttled: bool,
 }
 
@@ -43,8 +43,8 @@ impl LoginAudit {
         }
     }
 
-    /// Returns whether a successful login is logged: each AMQP login, and one HTTP login of a user and source every
-    /// [`LOGIN_LOG_INTERVAL`], because HTTP clients log in with each request.
+    /// Returns whether to log a successful login. AMQP logins are always logged. HTTP clients log in on every request, so they
+    /// are logged once per [`LOGIN_LOG_INTERVAL`] for each user and source.
     pub(super) fn should_log_login(
         &self,
         protocol: LoginProtocol,
@@ -66,7 +66,7 @@ impl LoginAudit {
         !is_recent
     }
 
-    /// Returns whether a refused login gets a line of its own; otherwise counts it.
+    /// Returns whether to log a failed login individually. If not, it is counted for the next summary.
     pub(super) fn should_log_refusal(&self, reason: &LoginError, peer: IpAddr) -> bool {
         let is_throttled = matches!(reason, LoginError::TooManyFailures);
         let limit = if is_throttled { 1 } else { LOGGED_FAILURES };
@@ -77,12 +77,12 @@ impl LoginAudit {
         self.refused_logins.should_log(logins, limit)
     }
 
-    /// Returns whether a denied request gets a line of its own; otherwise counts it.
+    /// Returns whether to log a denied request individually. If not, it is counted for the next summary.
     pub(super) fn should_log_denial(&self, user: &Arc<str>) -> bool {
         self.denials.should_log(Arc::clone(user), LOGGED_FAILURES)
     }
 
-    /// Logs the counts of suppressed lines every [`LOG_SAMPLE_INTERVAL`], for ever.
+    /// Logs the counts of suppressed lines every [`LOG_SAMPLE_INTERVAL`]. Never returns.
     pub(super) async fn run(self: Arc<Self>) {
         loop {
             sleep(LOG_SAMPLE_INTERVAL).await;

@@ -1,9 +1,10 @@
 //! Slows down password guessing.
 //!
-//! Failed logins count for the user at its source address, and for the source address alone. The
-//! latter do not delay users who have logged in from this address before, so that they can log in while
-//! others guess names. A few failures a minute cause no delay. Further attempts have to wait, 0.5 to 5 seconds apart. The
-//! node refuses an attempt that would wait longer. Successful logins do not count.
+//! Failed logins are counted per user and source address, and per source address alone. The per-address count doesn't delay users
+//! who have logged in from that address before, so they aren't locked out while someone else guesses names.
+//!
+//! A few failures per minute cause no delay. Beyond that, attempts are spaced 0.5 to 5 seconds apart, and any that would have to
+//! wait longer are rejected. Successful logins are not counted.
 
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
@@ -19,32 +20,32 @@ use crate::limits::{
 use crate::throttling::lru_cache::LruCache;
 use crate::throttling::source_network;
 
-/// Delays logins of users and source addresses that have failed lately. It remembers [`FAILURE_SOURCES`] of them.
+/// Delays logins for users and source addresses with recent failures. Tracks up to [`FAILURE_SOURCES`] of them.
 pub(crate) struct LoginThrottle {
     failures: Mutex<LruCache<Key, Failures>>,
-    /// Hashes user names, which clients choose and which may be long, with a random key.
+    /// Randomly keyed hasher for user names, which are chosen by clients and may be long.
     names: RandomState,
 }
 
 /// The priority of a login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Priority {
-    /// Users at an address from which they have logged in before.
+    /// The user has logged in from this address before.
     Known,
-    /// All others.
+    /// Any other login.
     Unknown,
 }
 
-/// A source address, with the hashed name of a user or alone.
+/// A hashed user name and a source address. `None` stands for all users at that address.
 type Key = (Option<u64>, IpAddr);
 
 /// The failures of one key.
 #[derive(Debug, Clone, Copy)]
 struct Failures {
-    /// Failures that counted at `since`. They decay with time.
+    /// The failure count as of `since`. It decays over time.
     count: f64,
     since: Instant,
-    /// The start time of the last attempt that had to wait.
+    /// When the last delayed attempt was scheduled to run.
     last_turn: Instant,
 }
 
@@ -56,7 +57,7 @@ impl LoginThrottle {
         }
     }
 
-    /// Reserves the next turn for a login attempt and returns its time, or `None` if the attempt is refused.
+    /// Schedules a login attempt and returns when it may run, or `None` if the wait would be too long.
     pub(crate) fn reserve_turn(
         &self,
         user: &str,
@@ -107,7 +108,7 @@ impl LoginThrottle {
         }
     }
 
-    /// Returns the keys of a login, each with its free failures a minute.
+    /// Returns the keys that a login counts against, each with the failures per minute that it allows without delay.
     fn keys(&self, user: &str, peer: IpAddr) -> [(Key, f64); 2] {
         let source = source_network(peer);
         [
@@ -121,7 +122,7 @@ impl LoginThrottle {
 }
 
 impl Failures {
-    /// Returns the failures that still count, where `free` of them decay in a minute.
+    /// Returns the current failure count, which decays by `free` per minute.
     fn count(&self, free: f64, now: Instant) -> f64 {
         let minutes = now.saturating_duration_since(self.since).as_secs_f64() / 60.0;
         (self.count - minutes * free).max(0.0)
@@ -135,7 +136,7 @@ impl Failures {
         }
     }
 
-    /// Returns the time between two turns, which doubles with each failure.
+    /// Returns the delay between attempts, which doubles with each failure.
     fn pause(&self, free: f64, now: Instant) -> Duration {
         let beyond = (self.count(free, now) - free).clamp(0.0, 16.0);
         FAILURE_PAUSE_MIN
@@ -160,7 +161,7 @@ mod tests {
     const PEER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
     const OTHER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2));
 
-    /// Returns the waiting times of simultaneous failing attempts until one is refused.
+    /// Makes simultaneous failing attempts until one is rejected, and returns their delays.
     fn waits(throttle: &LoginThrottle, user: &str, peer: IpAddr, now: Instant) -> Vec<Duration> {
         let attempt = || {
             let turn = throttle.reserve_turn(user, peer, Unknown, now)?;

@@ -1,4 +1,4 @@
-//! The bearer token for metrics with the names of virtual hosts, queues and clients.
+//! The bearer token that protects metrics labelled with virtual host, queue and client names.
 
 use std::net::IpAddr;
 
@@ -12,9 +12,9 @@ use super::hashing::constant_time_eq;
 use super::secret_files::{SecretFile, SecretFiles};
 use crate::authentication::login_throttle::{LoginThrottle, Priority};
 
-/// Checks the token of requests for metrics.
+/// Checks the token on metrics requests.
 pub(crate) struct MetricsToken {
-    /// The file of `metrics.token_file`, if it is set.
+    /// `metrics.token_file`, if set.
     file: Option<SecretFiles>,
     throttle: LoginThrottle,
 }
@@ -36,10 +36,10 @@ impl MetricsToken {
         }
     }
 
-    /// Returns the access of a request with these headers. Delays it if `peer` has sent many wrong tokens.
+    /// Returns which metrics a request may read. Delays the request if `peer` has sent many wrong tokens.
     ///
     /// # Errors
-    /// The request has other credentials than the token, its source has failed too often, or the file cannot be read.
+    /// Fails if the request has the wrong credentials, its source is throttled, or the token file cannot be read.
     pub(crate) async fn access(
         &self,
         headers: &HeaderMap,
@@ -51,7 +51,8 @@ impl MetricsToken {
         let Some(header) = headers.get(AUTHORIZATION) else {
             return Ok(MetricsAccess::Totals);
         };
-        // The token takes the place of the user, so that a scraper with an old token does not delay others at its address.
+        // Throttle by token in place of a user name, so that a scraper with an outdated token doesn't delay others at the same
+        // address.
         let name = String::from_utf8_lossy(header.as_bytes());
         let turn = self
             .throttle
@@ -73,7 +74,7 @@ async fn has_token(header: &HeaderValue, file: &SecretFiles) -> Result<bool, Log
     Ok(constant_time_eq(presented.as_bytes(), &token).into())
 }
 
-/// Returns the token of the header `Authorization`. It is never empty, so an empty file accepts no request.
+/// Extracts the token from an `Authorization` header. The result is never empty, so an empty token file matches nothing.
 fn bearer_token(header: &str) -> Option<&str> {
     let (scheme, token) = header.trim().split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())

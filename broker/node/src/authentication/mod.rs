@@ -77,7 +77,7 @@ pub enum Credentials {
 }
 
 impl Credentials {
-    /// Returns the name of the mechanism in the audit log.
+    /// Returns the mechanism name to use in the audit log.
     fn mechanism(&self) -> &'static str {
         match self {
             Self::Password(_) => "password",
@@ -96,7 +96,7 @@ impl Credentials {
     }
 }
 
-/// Delay of logins after earlier failures.
+/// Whether a login is delayed by earlier failures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Throttling {
     Applies,
@@ -142,40 +142,40 @@ pub enum LoginError {
     /// A file with credentials cannot be read.
     #[error("cannot read {path}: {source}")]
     Secret {
-        /// The file.
+        /// Path of the file.
         path: String,
-        /// The error of the read.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// Earlier failures would delay this attempt for too long.
+    /// The login was throttled because of earlier failures.
     #[error(
         "too many recent failed logins for this user or from this address; the credentials were not checked"
     )]
     TooManyFailures,
-    /// The token of an issuer is invalid.
+    /// An OAuth 2 token is invalid.
     #[error("the token was rejected: {0}")]
     Token(#[from] TokenError),
-    /// Kubernetes has not accepted the token.
+    /// Kubernetes did not accept the token.
     #[error("the ServiceAccount token was rejected: {0}")]
     Review(#[from] ReviewError),
-    /// The token for metrics is wrong.
+    /// The metrics token is wrong.
     #[error("the token is not the one in metrics.token_file")]
     MetricsToken,
-    /// The client has sent a token, but no issuer is configured for it, or several are.
+    /// The token matches no configured issuer, or more than one.
     #[error(
         "the token matches none of the configured issuers, or matches more than one of their audiences"
     )]
     NoIssuer,
-    /// The client's certificate names no user.
+    /// The user named in the client certificate does not exist.
     #[error("the user named in the certificate does not exist")]
     UnknownCertificate,
-    /// The password was not compared with its hash.
+    /// The password could not be checked against its hash.
     #[error("failed to check the password: the hashing thread panicked, or the node is stopping")]
     NotCompared,
 }
 
 impl LoginError {
-    /// Returns whether the credentials were not checked, so that a later attempt with them can succeed.
+    /// Returns whether the credentials were never actually checked, in which case a retry may succeed.
     pub fn is_unchecked(&self) -> bool {
         matches!(
             self,
@@ -188,7 +188,7 @@ impl LoginError {
 }
 
 impl Authenticator {
-    /// Starts to fetch the keys of token issuers, and to log the counts of suppressed audit lines.
+    /// Creates the authenticator and starts the tasks that fetch issuer keys and summarize suppressed audit lines.
     pub(crate) fn start(
         config: &Config,
         topology: Arc<ArcSwap<Topology>>,
@@ -221,10 +221,10 @@ impl Authenticator {
         });
     }
 
-    /// Authenticates a client. This may wait for a password hash, a token issuer or the API server of Kubernetes.
+    /// Authenticates a client. May wait for password hashing, a token issuer or the Kubernetes API server.
     ///
     /// # Errors
-    /// The credentials are refused. The reason must not be sent to the client.
+    /// Fails if the credentials are rejected. The reason must not be sent to the client.
     pub async fn authenticate(
         &self,
         credentials: &Credentials,
@@ -246,12 +246,12 @@ impl Authenticator {
         result
     }
 
-    /// Authenticates the newer credentials of an open connection (`connection.update-secret`).
+    /// Authenticates new credentials for an open connection (`connection.update-secret`).
     ///
-    /// Failures of others do not delay it, because a connection whose new token is refused is closed.
+    /// Token renewals are exempt from throttling, because a rejected renewal closes the connection.
     ///
     /// # Errors
-    /// The credentials are refused.
+    /// Fails if the credentials are rejected.
     pub(crate) async fn renew(
         &self,
         credentials: &Credentials,
@@ -298,24 +298,24 @@ impl Authenticator {
         }
     }
 
-    /// Writes a refused request for metrics to the audit log.
+    /// Writes a rejected metrics request to the audit log.
     pub(crate) fn log_refused_scrape(&self, reason: &LoginError, peer: IpAddr) {
         if self.audit.should_log_refusal(reason, peer) {
             audit_log::login("", "metrics-token", Some(reason));
         }
     }
 
-    /// Returns whether a denied request of a user gets a line of its own in the audit log; otherwise counts it.
+    /// Returns whether to audit-log this denied request individually. If not, it is counted for the next summary.
     pub fn should_log_denial(&self, user: &Arc<str>) -> bool {
         self.audit.should_log_denial(user)
     }
 
-    /// Logs the counts of suppressed audit lines, when the node stops.
+    /// Logs the counts of suppressed audit lines. Called at shutdown.
     pub(crate) fn log_suppressed(&self) {
         self.audit.log_suppressed();
     }
 
-    /// Returns the access of local commands to the management API, which listens on `port`.
+    /// Returns the address and token that local commands need for the management API on `port`.
     pub(crate) fn local_access(&self, port: u16) -> LocalAccess {
         self.local_token.access(port)
     }
@@ -325,7 +325,7 @@ impl Authenticator {
         self.token_verifiers.borrow().issuers().to_vec()
     }
 
-    /// Returns whether the built-in `guest` exists. It does until the first user is configured or created.
+    /// Returns whether the built-in `guest` user exists, which it does until the first user is configured or created.
     pub fn has_built_in_guest(&self) -> bool {
         self.passwords.has_built_in_guest(&self.topology.load())
     }
@@ -336,18 +336,18 @@ impl Authenticator {
             .accepts_guest_from_other_hosts(&self.topology.load())
     }
 
-    /// Returns the name of the node's own user, which is not in the topology. `None`: its file could never be read.
+    /// Returns the name of the node user, which is defined outside the topology. Returns `None` if there is none, or its file has
+    /// never been readable.
     pub fn node_user(&self, topology: &Topology) -> Option<String> {
         self.passwords.node_user_name(topology)
     }
 
-    /// Returns whether the configuration names the node's own user.
+    /// Returns whether the configuration defines a node user.
     pub fn configures_node_user(&self) -> bool {
         self.passwords.configures_node_user()
     }
 
-    /// Returns whether the configured node's own user has this name. Then no user of the topology can have
-    /// it.
+    /// Returns whether `user` is the name of the configured node user, and so unavailable to users in the topology.
     pub fn is_reserved(&self, user: &str) -> bool {
         self.configures_node_user()
             && self
@@ -355,7 +355,7 @@ impl Authenticator {
                 .is_some_and(|name| name == user)
     }
 
-    /// Hashes a new password. It takes tens of milliseconds, and waits for others.
+    /// Hashes a new password. Takes tens of milliseconds, and may queue behind other hashes.
     ///
     /// # Errors
     /// The password cannot be hashed.
@@ -363,8 +363,7 @@ impl Authenticator {
         self.passwords.hash(password).await
     }
 
-    /// Hashes the password of a user. If the user has this password already, the current hash is returned, so that nothing
-    /// changes.
+    /// Hashes a password for `user`. If it is already their password, returns the current hash so that the update is a no-op.
     ///
     /// # Errors
     /// The password cannot be hashed.
@@ -377,8 +376,7 @@ impl Authenticator {
         self.passwords.hash_unless_current(password, current).await
     }
 
-    /// Checks a user name with a password. If the password is a token, its holder logs in, whatever the user name is (as in
-    /// RabbitMQ).
+    /// Checks a user name and password. If the password is a token, the user name is ignored, as in RabbitMQ.
     async fn check_login(&self, login: &Login, peer: IpAddr) -> Result<Authenticated, LoginError> {
         let password = login.password.expose();
         if self.is_token(password) {
@@ -390,8 +388,8 @@ impl Authenticator {
 
     /// Checks a token.
     ///
-    /// Signatures cannot be guessed, so failures do not delay tokens of issuers. The requests to the issuer, and the tokens
-    /// that the API server of Kubernetes reviews, are limited instead.
+    /// Signatures can't be guessed, so failures don't throttle OAuth 2 tokens. Instead, requests to the issuer and token reviews
+    /// by the Kubernetes API server are rate limited.
     async fn check_token(
         &self,
         encoded: &[u8],
@@ -400,7 +398,7 @@ impl Authenticator {
     ) -> Result<Authenticated, LoginError> {
         let token = UnverifiedToken::parse(encoded).map_err(TokenError::from)?;
         let mut verifiers = self.token_verifiers.subscribe();
-        // A refused login can be repeated, but a refused renewal closes its connection.
+        // Only renewals retry: a client can repeat a failed login, but a failed renewal closes its connection.
         let retry_time = match throttling {
             Throttling::Applies => Duration::ZERO,
             Throttling::Exempt => RENEWAL_RETRY_TIME,
@@ -414,7 +412,7 @@ impl Authenticator {
                 TokenVerifier::Issuer(issuer) => {
                     let authenticated = tokio::select! {
                         result = issuer.authenticate(&token, retry_time) => result?,
-                        // An issuer of the former configuration may no longer fetch keys.
+                        // Start over, because an issuer from the old configuration may have stopped fetching keys.
                         Ok(()) = verifiers.changed() => continue,
                     };
                     if let Identity::User(name) = &authenticated.identity {
@@ -445,7 +443,7 @@ impl Authenticator {
         })
     }
 
-    /// Returns whether these credentials are checked as a token.
+    /// Returns whether these credentials will be treated as a token.
     pub fn has_token(&self, credentials: &Credentials) -> bool {
         match credentials {
             Credentials::Password(login) => self.is_token(login.password.expose()),
@@ -458,8 +456,8 @@ impl Authenticator {
         self.token_verifiers.borrow().accepts_tokens() && is_jwt(password)
     }
 
-    /// Checks the user name of a certificate. The user has to exist, because a CA does not create users. The node's own user
-    /// cannot log in with a certificate.
+    /// Checks the user name from a client certificate. The user must already exist in the topology, so the node user cannot log
+    /// in this way.
     fn check_certificate(&self, user: &str, peer: IpAddr) -> Result<Authenticated, LoginError> {
         self.passwords.check_origin(user, false, peer)?;
         let topology = self.topology.load();
@@ -480,7 +478,7 @@ impl Authenticator {
         Ok(identity)
     }
 
-    /// Asks the metadata task to replace a weak hash. If that fails, the next login asks again.
+    /// Asks the metadata task to replace a weak hash. If that fails, the next login tries again.
     fn store_hash(&self, user: &str, rehashed: RehashedPassword) {
         info!(user, "rehashing the password with a stronger algorithm");
         let rehash = Administration::RehashPassword {
@@ -499,7 +497,7 @@ impl Authenticator {
     }
 }
 
-/// Asks the API server of Kubernetes about the token of a ServiceAccount.
+/// Verifies a ServiceAccount token with the Kubernetes API server.
 async fn review_token(
     reviews: &Arc<TokenReviews>,
     login: TokenLogin<'_>,
@@ -510,7 +508,7 @@ async fn review_token(
     let name = reviews.login(login, throttling).await?;
     Ok(Authenticated {
         expires: Some(expires),
-        // The API server has verified the whole token.
+        // The claims can be trusted now that the API server has verified the token.
         pod: token.unverified_claims().pod(),
         ..Authenticated::permanent(Identity::User(name))
     })

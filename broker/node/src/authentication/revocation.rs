@@ -1,4 +1,4 @@
-//! Revocation of tokens before they expire: their pod was deleted, or the configuration no longer trusts their issuer.
+//! Revokes tokens before they expire, when their pod is deleted or the configuration stops trusting their issuer.
 
 use std::fmt;
 use std::future::pending;
@@ -22,17 +22,17 @@ pub struct RevocableToken {
     pub(super) token: Secret,
     pub(super) identity: Identity,
     pub(super) verifier: TokenVerifier,
-    /// Has seen the configuration that `verifier` belongs to.
+    /// Watches for configurations newer than the one that `verifier` came from.
     pub(super) verifiers: watch::Receiver<Arc<TokenVerifiers>>,
 }
 
-/// The text of `connection.close` for a revoked token.
+/// The `connection.close` reply text for a revoked token.
 const GONE: &str = "the token is no longer valid: its pod or ServiceAccount was deleted";
 const UNTRUSTED: &str = "the token is no longer valid: its issuer is no longer trusted";
 const CHANGED: &str = "the token is no longer valid: the settings for its issuer have changed";
 
 impl RevocableToken {
-    /// Waits until the token is revoked, and returns the text for the client.
+    /// Waits until the token is revoked, and returns the reason to send to the client.
     pub(crate) async fn wait_until_revoked(self) -> &'static str {
         let Self {
             token,
@@ -61,7 +61,8 @@ impl fmt::Debug for RevocableToken {
     }
 }
 
-/// Waits until a new configuration has another verifier for the token, or other settings for it. `None`: it has none.
+/// Waits until a configuration change replaces or reconfigures the token's verifier. Returns `None` if the token no longer has
+/// one.
 async fn next_verifier(
     verifiers: &mut watch::Receiver<Arc<TokenVerifiers>>,
     token: &Secret,
@@ -69,13 +70,13 @@ async fn next_verifier(
 ) -> Option<TokenVerifier> {
     loop {
         if verifiers.changed().await.is_err() {
-            // The node stops.
+            // The node is shutting down.
             return pending().await;
         }
         let token = UnverifiedToken::parse(token.expose()).ok()?;
         let next = verifiers.borrow_and_update().verifier_for(&token)?;
         if let (TokenVerifier::Issuer(_), TokenVerifier::ApiServer(_)) = (verifier, &next) {
-            // The API server does not know the tokens of an issuer.
+            // The issuer was removed, and the API server can't verify its tokens.
             return None;
         }
         if !next.is_same(verifier) {
@@ -85,7 +86,8 @@ async fn next_verifier(
 }
 
 impl TokenVerifier {
-    /// Waits until the verifier rejects the token, and returns the text for the client. `accepted_by`: the verifier of the login.
+    /// Waits until this verifier rejects the token, and returns the reason to send to the client. `accepted_by` is the verifier
+    /// that accepted it at login.
     async fn wait_until_rejected(
         &self,
         token: &Secret,
@@ -114,7 +116,7 @@ impl TokenVerifier {
 }
 
 impl Issuer {
-    /// Verifies a token with new settings, and returns if they reject it or give its holder other rights.
+    /// Rechecks a token against new settings. Only returns if they reject it or grant different permissions.
     async fn wait_until_rejected(
         &self,
         token: &Secret,
@@ -131,7 +133,7 @@ impl Issuer {
             };
             match authenticated {
                 Ok(authenticated) if authenticated.identity == *identity => return pending().await,
-                // The token is accepted until the keys have been fetched.
+                // Keep accepting the token until the keys have been fetched.
                 Err(TokenError::KeysUnavailable) => sleep(KEYS_REFRESH_MIN).await,
                 Ok(_) | Err(_) => return CHANGED,
             }
@@ -139,7 +141,7 @@ impl Issuer {
     }
 }
 
-/// Returns a random delay, because all connections notice a new configuration at the same time.
+/// Returns a random delay that spreads out rechecks, since all connections see a configuration change at once.
 fn recheck_delay(random: u128) -> Duration {
     let millis = random % TOKEN_RECHECK_TIME.as_millis();
     Duration::from_millis(u64::try_from(millis).unwrap_or_default())
@@ -163,7 +165,7 @@ mod tests {
         "[[issuers]]\nissuer = 'https://127.0.0.1:1'\njwks_uri = 'https://127.0.0.1:1/keys'\n";
     const KUBERNETES: &str = "[kubernetes]\naudience = 'orders'";
 
-    /// Why a token ends within an hour after the configuration became another one.
+    /// Switches to `config` and returns why the token is revoked, if that happens within an hour.
     async fn end_after(config: &str) -> Option<&'static str> {
         let metrics = Metrics::new().expect("metrics");
         let next = |before: &TokenVerifiers, config: &str| {
@@ -190,7 +192,7 @@ mod tests {
             .authenticate_cached(&parsed())
             .expect("a good token")
             .identity;
-        // The issuer rotates the key of the token out.
+        // The issuer rotates out the key that signed the token.
         issuer.set_keys(VerificationKeys::default());
         let token = RevocableToken {
             token: token.as_bytes().into(),

@@ -1,4 +1,4 @@
-//! Files with secrets, such as a mounted Kubernetes Secret, which may change at any time.
+//! Reads secrets from files that may change at any time, such as a mounted Kubernetes Secret.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,11 +12,11 @@ use warren_platform::blocking;
 use super::LoginError;
 use crate::limits::SECRET_TIMEOUT;
 
-/// Files that are read together. If the volume does not respond, one thread blocks, and readers fail after
+/// A set of files that are read together. If the volume hangs, at most one thread blocks and callers fail after
 /// [`SECRET_TIMEOUT`].
 pub(super) struct SecretFiles {
     files: Arc<[SecretFile]>,
-    /// An unfinished read, whose reader timed out.
+    /// A read that is still running after its caller timed out.
     reading: Mutex<Option<blocking::BlockingWork<Secrets>>>,
     #[cfg(test)]
     begun: std::sync::atomic::AtomicUsize,
@@ -67,7 +67,7 @@ impl SecretFiles {
         }
     }
 
-    /// Reads the files one after the other, in their order, because the volume may change in between.
+    /// Reads the files sequentially in the given order, which matters because they may change between reads.
     ///
     /// # Errors
     /// A file cannot be read, or the volume does not respond in time.
@@ -85,7 +85,7 @@ impl SecretFiles {
     async fn read_on_thread(&self) -> Result<Secrets, JoinError> {
         let mut reading = self.reading.lock().await;
         if let Some(earlier) = &mut *reading {
-            // The earlier read may have seen older files. Until it ends, another thread would block too.
+            // Wait for the earlier read rather than block a second thread, but discard its result, which may be stale.
             let _ = earlier.await;
         }
         #[cfg(test)]
@@ -109,7 +109,7 @@ impl SecretFiles {
     }
 }
 
-/// Reads a file without the line end that editors append.
+/// Reads a file, stripping the trailing newline that editors add.
 pub(super) fn read_secret(path: &Path) -> Result<Vec<u8>, LoginError> {
     let mut secret = std::fs::read(path).map_err(|source| LoginError::Secret {
         path: path.display().to_string(),
@@ -152,7 +152,7 @@ mod tests {
         );
     }
 
-    /// Releases readers of a pipe, also when the test fails, because the runtime waits for its threads.
+    /// Unblocks a pipe's readers on drop, even if the test fails, because the runtime waits for its threads.
     struct Pipe(PathBuf);
 
     impl Drop for Pipe {
@@ -186,7 +186,7 @@ mod tests {
             1,
             "one thread waits for it"
         );
-        // When the volume responds again, readers get the present content, not that of the earlier read.
+        // Once the volume responds again, readers get the current contents rather than the earlier read's result.
         let next = directory.path().join("next");
         std::fs::write(&next, "now").expect("written");
         let mut pipe = std::fs::OpenOptions::new()

@@ -15,7 +15,7 @@ use super::*;
 
 const PEER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 
-/// The hashes take almost all of the time of a login.
+/// Hashing dominates login time, so equal hashes mean equal timing.
 #[test]
 fn each_refused_login_computes_the_same_hashes() {
     let mut topology = Topology::new(NonZeroU16::MIN, TopologyLimits::default());
@@ -55,7 +55,7 @@ fn each_refused_login_computes_the_same_hashes() {
     });
 }
 
-/// The message of a panic appears in the log.
+/// Panic messages end up in the logs.
 #[test]
 fn panic_message_does_not_contain_the_secret() {
     const CANARY: &[u8] = b"canary-7f3a-canary-7f3a";

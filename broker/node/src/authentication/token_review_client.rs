@@ -1,7 +1,7 @@
-//! Asks the API server of Kubernetes whose token a pod shows (TokenReview, `authentication.k8s.io/v1`).
+//! Verifies ServiceAccount tokens with the Kubernetes TokenReview API (`authentication.k8s.io/v1`).
 //!
-//! The API server also rejects tokens whose pod or ServiceAccount was deleted. The holder of a token is the user of the
-//! topology with Kubernetes' name for the account, `system:serviceaccount:<namespace>:<name>`.
+//! The API server also rejects tokens whose pod or ServiceAccount has been deleted. A token logs in as the topology user named
+//! `system:serviceaccount:<namespace>:<name>`.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -83,7 +83,7 @@ impl TokenReviewClient {
         client
     }
 
-    /// Returns when a token expires, or refuses it by its own claims, which saves a review.
+    /// Returns when a token expires. Rejects it early if its audience is wrong or it has expired, which saves a review.
     pub(super) fn expiry(&self, token: &UnverifiedToken<'_>) -> Result<SystemTime, ReviewError> {
         let claims = token.unverified_claims();
         if !claims.contains("aud", &self.config.audience) {
@@ -95,7 +95,7 @@ impl TokenReviewClient {
             .ok_or(ReviewError::Expired)
     }
 
-    /// Returns the name of the account that a token belongs to, within [`REVIEW_TIMEOUT`].
+    /// Returns the name of the token's ServiceAccount. Times out after [`REVIEW_TIMEOUT`].
     pub(super) async fn review(&self, token: &[u8]) -> Result<Arc<str>, ReviewError> {
         let response = timeout(REVIEW_TIMEOUT, self.request_review(token))
             .await
@@ -124,7 +124,7 @@ impl TokenReviewClient {
             .concat();
         let own_token = String::from_utf8(file_content)
             .map_err(|_| "the broker's own ServiceAccount token is not valid text")?;
-        // The token was parsed before, so it consists of base64 and dots.
+        // Nothing is lost: the token has already been parsed, so it is only base64 and dots.
         let token = String::from_utf8_lossy(token);
         let request = json!({
             "apiVersion": "authentication.k8s.io/v1",

@@ -1,4 +1,4 @@
-//! The issuers and the API server of Kubernetes that `[authentication]` trusts to verify tokens.
+//! The token verifiers configured in `[authentication]`: OAuth 2 issuers and the Kubernetes API server.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub(super) struct TokenVerifiers {
 pub(super) enum TokenVerifier {
     /// The issuer whose key has to verify the signature.
     Issuer(Arc<Issuer>),
-    /// The API server of Kubernetes, which reviews tokens of ServiceAccounts.
+    /// The Kubernetes API server, which reviews ServiceAccount tokens.
     ApiServer(Arc<TokenReviews>),
 }
 
@@ -97,14 +97,14 @@ impl TokenVerifiers {
         &self.config.issuers
     }
 
-    /// Returns whether any token can be verified.
+    /// Returns whether any token verifier is configured.
     pub(super) fn accepts_tokens(&self) -> bool {
         !self.issuers.is_empty() || self.service_accounts.is_some()
     }
 
-    /// Returns the verifier of a token: its issuer, or the API server for tokens of unknown issuers.
+    /// Selects the verifier for a token: its issuer if that is configured, otherwise the API server.
     ///
-    /// An issuer can have settings for several audiences. Like in RabbitMQ, a token for two of them has no verifier.
+    /// An issuer may be configured once per audience. As in RabbitMQ, a token that matches more than one gets no verifier.
     pub(super) fn verifier_for(&self, token: &UnverifiedToken<'_>) -> Option<TokenVerifier> {
         let named = self
             .issuers
@@ -117,7 +117,7 @@ impl TokenVerifiers {
         let claims = token.unverified_claims();
         let mut addressed =
             named.filter(|issuer| claims.contains("aud", &issuer.config().audience));
-        // Without a match, the first one reports the wrong audience.
+        // If no audience matches, let the first issuer report the mismatch.
         let issuer = addressed.next().unwrap_or(first);
         if addressed.next().is_some() {
             return None;

@@ -1,4 +1,4 @@
-//! The node's log: opens it and reports durable records to the shards.
+//! Opens and replays the node's message log, starts the log thread, and reports synced records to consensus.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -35,32 +35,31 @@ use crate::node_log::repair::LogRepair;
 use crate::node_log::sizes::LogSizes;
 use crate::observability::metrics::Metrics;
 
-/// The largest message has to fit into one record, with the other commands of its entry and the
-/// header.
+/// The largest message must fit in one record, together with the header and the other commands in its entry.
 const _: () =
     assert!(MESSAGE_BYTES_MAX + 2 * ENTRY_BYTES as u64 + (1 << 20) < MAX_PAYLOAD_LEN as u64);
 
-/// Receives the contents of the log in the order in which they apply.
+/// Receives the log's contents in replay order.
 pub trait LogReplay {
-    /// A shard's state up to an entry. It comes before all entries.
+    /// A shard's state as of the checkpoint. Snapshots arrive before any entries.
     fn snapshot(&mut self, _shard: ShardId, _bytes: &[u8]) -> anyhow::Result<()> {
         Ok(())
     }
-    /// An entry that the shard's snapshot does not contain.
+    /// An entry that is newer than the shard's snapshot.
     fn entry(&mut self, _shard: ShardId, _at: Place, _bytes: &[u8]) -> anyhow::Result<()> {
         Ok(())
     }
-    /// Messages of any shards that compaction has written to a new place.
+    /// A compaction record, which moves messages of any shard to a new location.
     fn compaction(&mut self, _at: Location, _bytes: &[u8]) -> anyhow::Result<()> {
         Ok(())
     }
-    /// The members of the cluster from record `id` on.
+    /// The cluster membership as of record `id`.
     fn members(&mut self, _id: RecordId, _members: Members) {}
-    /// Records that are damaged on the disk, in a log that opens without them. `shard`: `None` if they can belong to any shard.
+    /// Corrupt records that were skipped. `shard` is `None` if they could belong to any shard.
     fn damaged(&mut self, _shard: Option<ShardId>, _at: Place, _bytes: &[u8]) {}
 }
 
-/// The last two changes of the cluster's members in a log. A cut can remove the last one.
+/// The last two membership changes in a log. Both are kept because truncation may remove the newer one.
 #[derive(Debug, Default)]
 pub(crate) struct LastMembers(pub(crate) VecDeque<(RecordId, Members)>);
 
@@ -73,7 +72,7 @@ impl LogReplay for LastMembers {
     }
 }
 
-/// The opened log.
+/// A log that is open, but has no log thread yet.
 pub(crate) struct OpenedLog {
     pub(crate) log: Log<FileDisk>,
     /// The last record of each shard.
@@ -82,8 +81,9 @@ pub(crate) struct OpenedLog {
     pub(crate) repair: LogRepair,
 }
 
-/// Opens the log of the cluster in the data directory, and replays it into `replay`. `accepts_loss`: opens the
-/// log without damaged records, instead of failing. `lost_parts`: opens it without these records in any case.
+/// Opens the log in the data directory and replays it into `replay`.
+///
+/// Corrupt records are an error, unless `accepts_loss` is set or they are listed in `lost_parts`, in which case they are skipped.
 pub(crate) fn open(
     config: &Config,
     cluster_id: u128,
@@ -108,7 +108,7 @@ pub(crate) fn open(
     })
 }
 
-/// Replays a log in other files than those of a running node into `replay`. `accepts_loss`: skips damaged records.
+/// Replays a log that doesn't belong to a running node into `replay`. Skips corrupt records if `accepts_loss` is set.
 pub fn replay_files<D: Disk>(
     disk: D,
     cluster_id: u128,
@@ -126,7 +126,7 @@ pub fn replay_files<D: Disk>(
     Ok(log)
 }
 
-/// Locks the directory of the log, and returns the settings of the log for its volume.
+/// Locks the log directory and returns log options sized for its volume.
 pub(crate) fn volume(
     config: &Config,
     cluster_id: u128,
@@ -148,17 +148,17 @@ pub(crate) fn volume(
     let options = Options {
         cluster_id,
         segment_len: bounds.segment_bytes,
-        // Publishers stop at the whole reserve. Acknowledgements may use all of it except this part,
-        // which the next checkpoint needs.
+        // Publishers are blocked once free space drops to the reserve. Acknowledgements may use all of it except this eighth,
+        // which is kept for the next checkpoint.
         reserve: bounds.reserve_bytes / 8,
-        // A checkpoint of a node with others waits for the log.
+        // In a cluster, a checkpoint waits for the log, so a full log needs a spare segment to make progress.
         has_spare_segment: config.cluster.is_some(),
         ..Options::default()
     };
     Ok((disk, options, bounds))
 }
 
-/// Replays the content of a log.
+/// Feeds a log's contents to a [`LogReplay`], stopping at the first error.
 struct Replayer<'a, R> {
     replay: &'a mut R,
     /// The last record of each shard.
@@ -186,7 +186,7 @@ impl<'a, R: LogReplay> Replayer<'a, R> {
     }
 }
 
-/// Replays a part of the log. `last`: the last record of each shard.
+/// Replays one snapshot or record, updating `last`, the last record of each shard.
 fn recovered(
     found: Recovered,
     last: &mut BTreeMap<ShardId, RecordId>,
@@ -245,7 +245,8 @@ fn recovered(
             stamp,
             payload,
         } => {
-            // The log's own records have no content, and compacted messages are still at their old place.
+            // Only entries matter: the log's internal records have no payload, and compacted messages still exist at their old
+            // location.
             let is_entry = tag.is_none_or(|tag| tag.kind == Kind::Entry);
             if is_entry {
                 let shard = tag.map(|tag| ShardId(tag.shard));
@@ -256,8 +257,8 @@ fn recovered(
     }
 }
 
-/// Continues without the rest of a record that is intact on the disk, but cannot be decoded. Otherwise no node could start
-/// any more. Returns the error if another program can read the record.
+/// Logs and skips the rest of a record that passes its checksum but cannot be decoded, since failing would keep every node from
+/// starting. Returns an error if the record is in a format that another release may understand.
 fn skip_invalid(error: &anyhow::Error, id: RecordId, tag: Tag) -> anyhow::Result<()> {
     if let Some(EntryError::Version(version)) = error.downcast_ref() {
         return Err(EntryError::Version(*version).into());
@@ -275,13 +276,13 @@ fn skip_invalid(error: &anyhow::Error, id: RecordId, tag: Tag) -> anyhow::Result
     Ok(())
 }
 
-/// Applies an entry that the shard's snapshot does not contain.
+/// Applies an entry unless the shard's snapshot already covers it.
 fn replay_entry(
     id: RecordId,
     last: &mut RecordId,
     apply: impl FnOnce() -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    // A log that has lost its end uses these indexes again, in a later term.
+    // Compare whole ids, not just indexes: a log that has lost its tail reuses indexes in a later term.
     if id <= *last {
         return Ok(());
     }
@@ -289,7 +290,7 @@ fn replay_entry(
     apply()
 }
 
-/// Returns the record for messages that compaction moves.
+/// Wraps a compaction payload in a log record.
 ///
 /// # Errors
 /// The payload is too long.
@@ -303,7 +304,7 @@ pub(crate) fn compaction_record(payload: Bytes) -> Result<Record, RecordError> {
     })
 }
 
-/// Converts a position of the log to the type that shards use.
+/// Converts a log position to the equivalent type used by shards.
 pub fn location(position: Position) -> Location {
     Location {
         segment: position.segment,
@@ -312,7 +313,7 @@ pub fn location(position: Position) -> Location {
     }
 }
 
-/// Converts a location of a shard to the type that the log uses.
+/// Converts a shard's location to the equivalent type used by the log.
 pub fn position(location: Location) -> Position {
     Position {
         segment: location.segment,
@@ -321,8 +322,8 @@ pub fn position(location: Location) -> Position {
     }
 }
 
-/// Time from a change of the topology to the next checkpoint. The log has each change only once, but the checkpoint has a
-/// second copy.
+/// Delay between a topology change and the checkpoint that it triggers. The log stores the change only once, whereas checkpoints
+/// have a redundant copy.
 const TOPOLOGY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Counts the bytes since the last checkpoint, and wakes the checkpoint task when the next one is
@@ -333,7 +334,7 @@ pub(crate) struct CheckpointTrigger {
     total: Arc<AtomicU64>,
     enough: Arc<AtomicU64>,
     notify: Arc<Notify>,
-    /// Notified by the first change of the topology after a checkpoint.
+    /// Notified when the topology changes.
     topology: Arc<Notify>,
 }
 
@@ -350,7 +351,7 @@ impl CheckpointTrigger {
         due
     }
 
-    /// Returns the bytes that the log has written since the last checkpoint before the start of this leader.
+    /// Returns the bytes written to the log, counting from the last checkpoint before this leader started.
     pub(crate) fn total(&self) -> u64 {
         self.total.load(Ordering::Relaxed)
     }
@@ -368,12 +369,12 @@ impl CheckpointTrigger {
         self.notify.notify_one();
     }
 
-    /// Requests a checkpoint in a minute, because the topology has changed.
+    /// Schedules a checkpoint in one minute to protect a topology change.
     pub(crate) fn topology_changed(&self) {
         self.topology.notify_one();
     }
 
-    /// Waits until a checkpoint is due. `has_others`: other nodes have copies of the topology.
+    /// Waits until a checkpoint is due. Topology changes are ignored if `has_others` is set, because other nodes replicate them.
     pub(crate) async fn wait(&self, has_others: bool) {
         let after_change = async {
             self.topology.notified().await;
@@ -407,13 +408,13 @@ pub(crate) struct NodeLog {
     pub(crate) pending_links: Arc<Mutex<PendingLinks>>,
     pub(crate) checkpoint: CheckpointTrigger,
     pub(crate) space: DiskMonitor,
-    /// The channels to the shards, by shard number. The first one belongs to the metadata.
+    /// Channels to the shards, indexed by shard number. The first is the metadata shard.
     pub(crate) signals: Vec<UnboundedSender<ShardSignal>>,
     pub(crate) bounds: LogSizes,
 }
 
 impl OpenedLog {
-    /// Replays the log again. A node needs this when it begins to lead others.
+    /// Replays the log again, as a follower must when it becomes the leader.
     pub(crate) fn replay(&mut self, replay: &mut impl LogReplay) -> anyhow::Result<()> {
         let mut replayer = Replayer::new(replay);
         self.log.replay(|found| replayer.add(found))?;
@@ -421,9 +422,9 @@ impl OpenedLog {
         Ok(())
     }
 
-    /// Returns a reader of message bodies for the recovery, before the log thread runs.
+    /// Returns a message body reader for use during recovery, before the log thread starts.
     pub(crate) fn bodies(&self) -> LogBodyReader {
-        // Recovery sends no messages to clients.
+        // No limit is needed, because recovery sends no messages to clients.
         let shared_reads = SharedReads::new(u64::MAX);
         LogBodyReader::new(self.repair.clone(), SyncedEnd::default(), shared_reads)
     }
@@ -445,7 +446,7 @@ impl NodeLog {
             ..
         } = opened;
         let begins_term = log.last().term < consensus.view().borrow().term;
-        // The log thread reports to the consensus, which then has to know the shards.
+        // Register the shards before the log thread starts reporting records to consensus.
         consensus.serve(signals.clone(), log.end());
         let retention = log.retention();
         let synced = SyncedEnd::default();
@@ -456,7 +457,7 @@ impl NodeLog {
             CheckpointTrigger::new(log.bytes_since_checkpoint(), bounds.checkpoint_bytes);
         repair.set_checkpoint_trigger(checkpoint.clone());
         let space = DiskMonitor::new(retention.clone(), bounds.reserve_bytes, alarms);
-        // On a full volume, the alarm is on before the first client connects.
+        // Measure now, so that a full volume raises the alarm before the first client connects.
         space.measure();
         let completions = ShardNotifier {
             shards: signals.clone(),
@@ -487,9 +488,9 @@ impl NodeLog {
         })
     }
 
-    /// Returns a reader of message bodies for one shard.
+    /// Returns a message body reader for one shard.
     pub(crate) fn bodies(&self, shard: ShardId) -> LogBodyReader {
-        // A shard stops when all senders of its signals are gone.
+        // Use a weak sender, because a shard only stops once all of its signal senders are dropped.
         let signals = self.signals[usize::from(shard.0)].downgrade();
         LogBodyReader::new(
             self.repair.clone(),
@@ -500,10 +501,10 @@ impl NodeLog {
     }
 }
 
-/// Reports durable records to the consensus, which notifies the shards.
+/// Reports synced records to consensus, which notifies the shards once they are committed.
 struct ShardNotifier {
     consensus: Consensus,
-    /// The channels to the shards, by shard number. The first one belongs to the metadata.
+    /// Channels to the shards, indexed by shard number. The first is the metadata shard.
     shards: Vec<UnboundedSender<ShardSignal>>,
     synced: SyncedEnd,
     checkpoint: CheckpointTrigger,
@@ -517,7 +518,7 @@ impl ShardNotifier {
     /// Publishes the new end of the synced log.
     fn advance(&mut self, end: LogEnd) {
         self.synced.set(end.point);
-        // A new segment uses disk space, so the free space is measured now.
+        // Starting a segment allocates disk space, so measure the free space again.
         if self.segment != end.point.segment {
             self.segment = end.point.segment;
             self.space.measure();
@@ -526,7 +527,7 @@ impl ShardNotifier {
 }
 
 impl Drop for ShardNotifier {
-    /// After a panic of the log thread, shards would wait forever.
+    /// Aborts if the log thread panics, because the shards would otherwise wait forever.
     fn drop(&mut self) {
         if std::thread::panicking() {
             error!("the message log thread panicked; ending the process");
@@ -552,11 +553,10 @@ impl Completion for ShardNotifier {
         self.checkpoint.written(batch.bytes);
     }
 
-    /// The contents of the disk are unknown after an error. A restart reads them again.
+    /// Aborts after a disk error. What reached the disk is unknown until a restart reads it back.
     fn failed(&mut self, error: LogError) {
         if !error.is_final() {
-            // The node stops while the log waits for space. Records that were not written were not
-            // confirmed.
+            // The node is shutting down while the log waits for space. The unwritten records were never confirmed.
             return warn!(%error, "the node is stopping while the disk is full; unconfirmed messages will be lost");
         }
         error!(%error, "cannot write the message log; ending the process to avoid confirming unwritten messages");

@@ -1,8 +1,7 @@
-//! The background check of the log.
+//! Scrubs the log in the background.
 //!
-//! Messages can wait in the log for weeks, and damage to them is noticed only when they are read. This
-//! task reads all segments again and again, so that damage is repaired while other nodes still have the
-//! records.
+//! Messages can sit in the log for weeks, and corruption would otherwise go unnoticed until they are read. This task keeps
+//! rereading all segments, so that corruption is repaired while other nodes still have intact copies.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -16,26 +15,26 @@ use warren_storage::{FileDisk, LogError, Retention};
 use crate::node_log::repair::LogRepair;
 use crate::observability::problems::{ProblemKind, Problems};
 
-/// Pause after all segments were checked.
+/// Pause between full passes.
 const PAUSE: Duration = Duration::from_mins(1);
 
-/// Time between two checks whether the segments still have their files.
+/// How often to check that the segment files still exist.
 const FILES_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Bytes that are read between two pauses of a limited check.
+/// Bytes to read between rate-limiting pauses.
 const STEP: u32 = 1 << 20;
 
-/// Checks the log of this node.
+/// The log scrubber.
 pub(crate) struct LogCheck {
     pub(crate) repair: LogRepair,
     pub(crate) retention: Retention<FileDisk>,
-    /// Maximum number of bytes that are read each second. 0: no check.
+    /// Read rate limit. 0 disables scrubbing.
     pub(crate) bytes_per_second: u64,
 }
 
 impl LogCheck {
-    /// Runs until the node stops. `report` gets the segments whose damaged records no node has, and `None` if the
-    /// checkpoint is damaged.
+    /// Runs until the node stops. Calls `report` with each segment that no node can fully repair, or with `None` if the
+    /// checkpoint is corrupt.
     pub(crate) async fn run(self, report: impl Fn(Option<u32>)) {
         if self.bytes_per_second == 0 {
             return;
@@ -66,9 +65,9 @@ impl LogCheck {
     }
 }
 
-/// Reports segments that another program has deleted or replaced. Runs until the node stops.
+/// Raises a health issue if another program deletes or replaces segment files. Runs until the node stops.
 ///
-/// The node does not restart itself, because its open files can be the last copies.
+/// The node deliberately doesn't restart, because its open file descriptors may hold the last copies.
 pub(crate) async fn report_missing_files(retention: Retention<FileDisk>, problems: Problems) {
     loop {
         let retention = retention.clone();
@@ -100,7 +99,7 @@ fn end_process(error: &LogError) {
     logging::abort();
 }
 
-/// Limits the speed of a check.
+/// Rate limiter for the scrubber.
 struct Pace {
     bytes_per_second: u64,
     began: Instant,
@@ -119,7 +118,7 @@ impl Pace {
         }
     }
 
-    /// Counts bytes that were read, and waits if the check is too fast.
+    /// Accounts for `bytes` read, and sleeps if the scrubber is ahead of its rate limit.
     fn count(&mut self, bytes: u32) {
         self.bytes += u64::from(bytes);
         self.since_pause += bytes;

@@ -1,4 +1,4 @@
-//! Rebuilds topology and shards from the log.
+//! Rebuilds the topology and the shards from the log.
 
 use std::collections::BTreeMap;
 
@@ -20,17 +20,17 @@ pub struct RecoveredState {
     pub topology: Topology,
     /// The messages of all queues.
     pub shards: BTreeMap<ShardId, Shard>,
-    /// Number of damaged parts of the log, without which the replay has continued.
+    /// Number of corrupt log ranges that replay skipped.
     pub(crate) damaged_parts: u64,
-    /// True if a change of the topology is lost, such as the declaration of a queue.
+    /// Whether a topology change, such as a queue declaration, was lost.
     has_lost_changes: bool,
     /// Milliseconds by which [`Self::lead`] postpones the expiry of messages.
     pub(crate) expiry_pause_ms: u64,
 }
 
 impl RecoveredState {
-    /// Creates the state of an empty node. `memory_limit`: that of the process, in bytes.
-    /// `has_others`: whether other nodes can lead the cluster.
+    /// Creates the state of an empty node. `memory_limit` is the process limit in bytes, and `has_others` says whether another
+    /// node could become the leader.
     pub fn empty(limits: &LimitsConfig, memory_limit: u64, has_others: bool) -> Self {
         let mut topology = Topology::new(SHARDS, topology_limits(limits, memory_limit));
         if has_others {
@@ -47,7 +47,7 @@ impl RecoveredState {
         }
     }
 
-    /// Sets the node's defaults for queues. [`Self::lead`] applies the consumer timeout to the queues in the log, too.
+    /// Sets the node's queue defaults. [`Self::lead`] also applies the consumer timeout to recovered queues.
     pub(crate) fn with_queue_defaults(self, config: &Config) -> Self {
         let queue_type = match config.default_queue_type {
             DefaultQueueType::Classic => QueueType::Classic,
@@ -154,7 +154,7 @@ pub(crate) fn create(queue: &QueueRecord, topology: &Topology) -> ShardInput {
     }
 }
 
-/// Returns the limits that the topology checks. `memory_limit`: memory limit of the process in bytes.
+/// Returns the limits that the topology enforces. `memory_limit` is the process limit in bytes.
 fn topology_limits(config: &LimitsConfig, memory_limit: u64) -> TopologyLimits {
     TopologyLimits {
         memory_bytes: config.topology_bytes.unwrap_or(memory_limit / 4),

@@ -1,4 +1,4 @@
-//! Repairs damaged records of the log with those of other nodes.
+//! Repairs corrupt log records with copies from other nodes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -21,32 +21,32 @@ use warren_storage::{
 use crate::node_log::log::{CheckpointTrigger, position};
 use crate::observability::problems::{ProblemKind, Problems};
 
-/// Time between two repairs of a segment that stays damaged. Each damaged message would otherwise read the whole
-/// segment.
+/// Minimum time between repairs of a segment that stays corrupt. Without it, every corrupt message would trigger a scan of the
+/// whole segment.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Time before the next attempt if a node that could have the records does not answer. It doubles each time.
+/// Initial retry delay when a node that may have the records is unresponsive. Doubles on each attempt.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// A publish command that matches its checksum at its place.
+/// A publish command whose checksum has been verified against its location.
 pub(crate) struct PlacedCommand {
     pub(crate) bytes: Bytes,
     pub(crate) place: Place,
 }
 
-/// A publish command that was read from the log.
+/// The result of reading a publish command from the log.
 pub(crate) enum StoredCommand {
     Intact(PlacedCommand),
-    /// It is damaged, and a node that could have it does not answer.
+    /// The local copy is corrupt, and a node that may have another is unresponsive.
     Awaited,
-    /// No node has it any more.
+    /// No node has an intact copy.
     Lost,
 }
 
-/// The copies of this leader's messages on the other members.
+/// Fetches copies of the leader's messages from other members.
 pub(crate) trait OtherCopies: OtherLogs {
-    /// Returns the first copy at `position` that `check` accepts. Waits for the other members.
+    /// Returns the first copy at `position` that `check` accepts. Blocks while asking the other members.
     fn command(
         &self,
         position: Position,
@@ -54,7 +54,7 @@ pub(crate) trait OtherCopies: OtherLogs {
     ) -> StoredCommand;
 }
 
-/// The logs of the other nodes. `cluster` has the connections to them.
+/// Access to the other nodes' logs, implemented by the `cluster` module.
 #[derive(Clone)]
 pub(crate) struct OtherNodes(pub(crate) Arc<dyn OtherCopies + Send + Sync>);
 
@@ -72,13 +72,13 @@ impl OtherLogs for OtherNodes {
 #[derive(Clone)]
 pub(crate) struct LogRepair {
     reader: LogReader<FileDisk>,
-    /// `None`: the node has no section `[cluster]`.
+    /// `None` if the configuration has no `[cluster]` section.
     others: Option<OtherNodes>,
-    /// Locked during a repair. Several shards can find the same damage at once.
+    /// Serializes repairs, because several shards may hit the same corruption at once.
     running: Arc<Mutex<()>>,
-    /// Segments that stay damaged, and the time of their last repair.
+    /// Segments that are still corrupt, and when each was last repaired.
     unrepaired: Arc<Mutex<BTreeMap<u32, Instant>>>,
-    /// Segments with damaged messages that queues wait for, each with one of these messages.
+    /// Segments with corrupt messages that queues are waiting for, with one such message for each.
     awaited: Arc<Mutex<BTreeMap<u32, Location>>>,
     /// Notified when a segment is added to `awaited`.
     has_awaited: Arc<Notify>,
@@ -103,20 +103,21 @@ impl LogRepair {
         &self.reader
     }
 
-    /// Lets [`Self::request_checkpoint`] use this trigger.
+    /// Sets the trigger that [`Self::request_checkpoint`] uses.
     pub(crate) fn set_checkpoint_trigger(&self, trigger: CheckpointTrigger) {
         let _ = self.checkpoint.set(trigger);
     }
 
-    /// Requests a checkpoint, after which the log does not need its damaged parts. Has no effect unless this node serves clients.
+    /// Requests a checkpoint, so that recovery no longer depends on the corrupt parts of the log. Does nothing unless this node
+    /// serves clients.
     pub(crate) fn request_checkpoint(&self) {
         if let Some(trigger) = self.checkpoint.get() {
             trigger.now();
         }
     }
 
-    /// Returns the publish command at `at`, after a repair if it does not match its checksum. Waits for the disk, and asks the
-    /// other nodes once, so do not call this from async tasks.
+    /// Returns the publish command at `at`, repairing it first if its checksum doesn't match. Blocks on the disk and on one round
+    /// of requests to other nodes, so do not call it from async tasks.
     ///
     /// # Errors
     /// The disk fails.
@@ -127,8 +128,8 @@ impl LogRepair {
         if self.awaited.lock().contains_key(&at.segment) {
             return Ok(StoredCommand::Awaited);
         }
-        // Only the answers about this message decide whether it is lost. The result of a repair depends on further reads
-        // from a disk that has just failed.
+        // Decide whether the message is lost from the other nodes' responses alone. The outcome of a segment repair depends on
+        // more reads from a disk that has just failed.
         let copy = self.copy_of_others(at);
         if matches!(copy, StoredCommand::Awaited) {
             self.awaited.lock().insert(at.segment, at);
@@ -157,7 +158,7 @@ impl LogRepair {
     /// Asks the other nodes for the publish command at `at`, and waits for their answers.
     fn copy_of_others(&self, at: Location) -> StoredCommand {
         match &self.others {
-            // A leader lacks a segment only if it had the last copy, or no queue needs the segment any more.
+            // The leader only lacks a segment if it had the last copy, or if no queue needs the segment any more.
             Some(others) if self.reader.has_segment(at.segment) => others
                 .0
                 .command(position(at), &|bytes| self.checked(at, bytes)),
@@ -165,7 +166,8 @@ impl LogRepair {
         }
     }
 
-    /// Lets queues that wait for damaged messages try again, as soon as the other nodes answer. Runs until the node stops.
+    /// Retries fetching the corrupt messages that queues are waiting for, and unblocks those queues once the other nodes respond.
+    /// Runs until the node stops.
     pub(crate) async fn watch_awaited(self, problems: Problems) {
         let mut pause = FIRST_PAUSE;
         loop {
@@ -191,7 +193,7 @@ impl LogRepair {
         }
     }
 
-    /// Returns the publish command at `at`, or `None` if it is damaged or belongs to another place. Waits for the disk.
+    /// Returns the publish command at `at`, or `None` if it is corrupt or was written for another location. Blocks on disk I/O.
     ///
     /// # Errors
     /// The disk fails.
@@ -201,7 +203,7 @@ impl LogRepair {
             Err(ReadError::Io { source, position }) if !is_bad_sector(&source) => {
                 Err(ReadError::Io { source, position })
             }
-            // The segment was lost, or the disk cannot read this part of it.
+            // The segment is missing, or the disk has a bad sector here.
             Err(_) => Ok(None),
         }
     }
@@ -213,8 +215,8 @@ impl LogRepair {
         Some(PlacedCommand { bytes, place })
     }
 
-    /// Verifies all records of a segment, and replaces damaged ones. Waits for the disk and for other nodes, so do not
-    /// call this from async tasks.
+    /// Verifies every record in a segment and replaces the corrupt ones. Blocks on the disk and on other nodes, so do not call it
+    /// from async tasks.
     ///
     /// # Errors
     /// The disk fails.
@@ -222,7 +224,7 @@ impl LogRepair {
         self.check(segment, |_| ())
     }
 
-    /// As [`Self::repair`], but calls `pause` with the length of each record in bytes.
+    /// Like [`Self::repair`], but calls `pause` with each record's length in bytes, for rate limiting.
     ///
     /// # Errors
     /// The disk fails.
@@ -231,7 +233,7 @@ impl LogRepair {
         if parts.is_empty() {
             return Ok(Repaired::Completely);
         }
-        // Another thread may have repaired them meanwhile.
+        // Check again under the lock, because another thread may have repaired the segment in the meantime.
         let _running = self.running.lock();
         let repaired = repair_segment(&self.reader, segment, &self.others)?;
         if self.others.is_some() {
@@ -245,7 +247,7 @@ impl LogRepair {
     }
 }
 
-/// Describes the problem that queues wait for messages in these segments.
+/// Builds the health issue message for queues that are blocked on messages in these segments.
 fn unavailable(segments: &BTreeMap<u32, Location>) -> String {
     let files: Vec<String> = segments.keys().copied().map(file_name).collect();
     format!(

@@ -1,11 +1,10 @@
-//! Sizes of the log for a volume and a memory limit.
+//! Derives the log's size limits from the volume size and the memory limit.
 
 use warren_config::LogConfig;
 
 use crate::limits::SHARDS;
 
-/// Sizes of the log's parts in bytes. They grow with the volume and the memory limit
-/// up to a maximum.
+/// The log's size limits in bytes. They scale with the volume and the memory limit, up to a maximum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LogSizes {
     /// Length of a segment: 1/64 of the volume, from 1 MiB to 64 MiB, a power of two.
@@ -15,32 +14,27 @@ pub(crate) struct LogSizes {
     /// Disk space that publishers must leave free for acknowledgements, compaction and checkpoints:
     /// 1/8 of the volume, at most 512 MiB.
     pub(crate) reserve_bytes: u64,
-    /// Maximum bytes of records that wait for the log thread: 1/8 of the reserve, 1/16 of the
-    /// memory limit, at most 64 MiB.
+    /// Capacity of the log thread's write queue: the smallest of 1/8 of the reserve, 1/16 of the memory limit and 64 MiB.
     pub(crate) queue_bytes: usize,
-    /// Maximum bytes of commands that wait in one shard: its part of 1/4 of the reserve, 1/256 of the
-    /// memory limit.
+    /// Maximum bytes of commands waiting in one shard: its share of 1/4 of the reserve, capped at 1/256 of the memory limit.
     pub(crate) waiting_bytes: usize,
     /// Maximum bytes of messages that are rewritten after one checkpoint: 1/8 of the reserve.
     pub(crate) compaction_bytes: u64,
-    /// Maximum bytes in the inbox of one shard: its part of 1/8 of the reserve, 1/1024 of the memory
-    /// limit, at most 256 KiB.
+    /// Capacity of one shard's inbox: its share of 1/8 of the reserve, capped at 1/1024 of the memory limit and at 256 KiB.
     pub(crate) inbox_bytes: usize,
 }
 
 const MIB: u64 = 1 << 20;
 
 impl LogSizes {
-    /// Returns the sizes for a volume of `volume` bytes and a memory limit. The configuration takes
-    /// precedence.
+    /// Computes the sizes for a volume of `volume` bytes and a memory limit. Values set in `config` take precedence.
     pub(crate) fn new(config: &LogConfig, volume: u64, memory_limit: u64) -> Self {
         let segment = (volume / 64).clamp(MIB, 64 * MIB);
         // Both values fit into u32, because they are at most 64 MiB.
         let power = 1_u64 << segment.ilog2();
         let reserve_bytes = (volume / 8).clamp(4 * MIB, 512 * MIB);
-        // Messages that were accepted before the disk alarm are written after it, into one more
-        // segment. The sizes below leave enough of the reserve for dead letters, which would
-        // otherwise never continue.
+        // Messages accepted before the disk alarm are still written after it, possibly into one more segment. The sizes below
+        // leave enough of the reserve for dead-lettering, which would otherwise be stuck for good.
         let shards = u64::from(SHARDS.get());
         Self {
             segment_bytes: config.segment_bytes.unwrap_or(power as u32),

@@ -1,6 +1,6 @@
-//! Reports that the disk of a leader or a single broker does not respond.
+//! Raises a health issue when the disk of a leader or standalone broker is unresponsive.
 //!
-//! Nothing else shows this: the shards queue their records for the log thread, and continue to answer.
+//! Nothing else would reveal this, because the shards just queue their records for the log thread and keep responding.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use warren_storage::{FileDisk, LogHandle, LogReader};
 
 use crate::observability::problems::{ProblemKind, Problems};
 
-/// Time for which a record can wait for its sync before the disk counts as stalled.
+/// How long a record may wait to be synced before the disk counts as stalled.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time between two checks.
+/// How often to check the disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 const DISK_STALLED: &str =
@@ -30,7 +30,7 @@ pub(crate) async fn report_stalled_disk(
         is_sync_overdue || reader.has_stalled_read()
     };
     loop {
-        // If the whole process has stalled, the disk responds before the second check.
+        // Check twice: if it was the whole process that stalled, the disk responds before the second check.
         let was_stalled = is_stalled();
         sleep(CHECK_INTERVAL).await;
         if was_stalled && is_stalled() {

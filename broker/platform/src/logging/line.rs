@@ -136,7 +136,7 @@ impl Fields {
             // Writing to a string cannot fail.
             let _ = match value {
                 Value::String(text) if is_plain(&text) => write!(line, " {name}={text}"),
-                // Writes the value as JSON, with quotation marks.
+                // Anything else is written as JSON, which quotes strings.
                 value => write!(line, " {name}={value}"),
             };
         }
@@ -194,7 +194,7 @@ fn is_harmful(character: char) -> bool {
         || matches!(character, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Returns whether a text line can have the value without quotation marks.
+/// Returns whether a value can appear unquoted in a text log line.
 fn is_plain(text: &str) -> bool {
     !text.is_empty() && !text.contains([' ', '"', '=', '\\']) && !text.contains(char::is_whitespace)
 }

@@ -18,7 +18,7 @@ use tracing_subscriber::{EnvFilter, Registry};
 use line::{LineLayer, Style};
 use stderr::STDERR;
 
-/// The maximum time to write the last lines when the process ends.
+/// How long to wait for queued log lines to be written at exit.
 const LAST_LINES: Duration = Duration::from_secs(1);
 
 /// The format of log lines.
@@ -63,12 +63,12 @@ pub enum LoggingError {
     /// The filter is invalid.
     #[error(transparent)]
     Filter(#[from] UnknownFilter),
-    /// The operating system cannot start the thread.
+    /// The logging thread could not be spawned.
     #[error("cannot start the logging thread: {0}")]
     Thread(#[from] io::Error),
 }
 
-/// Flushes the log when it is dropped.
+/// Flushes queued log lines when dropped.
 #[derive(Debug)]
 #[must_use]
 pub struct LoggingGuard(());
@@ -79,7 +79,7 @@ impl Drop for LoggingGuard {
     }
 }
 
-/// Writes `text` between the log lines, without a time or a level. Like them, it never blocks.
+/// Writes `text` through the log queue, without a timestamp or level. Never blocks.
 pub fn print(text: &str) {
     STDERR.push(&format!("{text}\n"));
 }
@@ -89,7 +89,7 @@ pub fn flush() {
     STDERR.flush(LAST_LINES);
 }
 
-/// Writes the last log lines and aborts the process.
+/// Flushes queued log lines and aborts the process.
 pub fn abort() -> ! {
     flush();
     process::abort()

@@ -11,7 +11,7 @@ use tracing::warn;
 use crate::limits::LOG_QUEUE_BYTES;
 use crate::sync::Mutex;
 
-/// The log lines of this process.
+/// The process-wide queue of log lines.
 pub(super) static STDERR: LazyLock<LineQueue> = LazyLock::new(LineQueue::new);
 
 /// Lines that wait to be written. Lines beyond [`LOG_QUEUE_BYTES`] are dropped and counted.
@@ -25,7 +25,7 @@ pub(super) struct LineQueue {
 #[derive(Default)]
 struct Waiting {
     lines: String,
-    /// True if the thread is writing earlier lines.
+    /// True while the writer thread is writing lines that it has taken from the queue.
     is_writing: bool,
     /// Lines dropped since the last warning about them.
     dropped: u64,
@@ -72,8 +72,7 @@ impl LineQueue {
             drop(waiting);
             let lost = write_lines(&mut stream, &lines);
             if lost > 0 {
-                // The warning waits for the next successful write, because it would otherwise be
-                // lost as well.
+                // Postpone the warning until a write succeeds, or it would be lost too.
                 self.dropped.inc_by(lost);
                 self.lock().dropped += dropped + lost;
             } else if dropped > 0 {
@@ -102,7 +101,7 @@ impl LineQueue {
     }
 }
 
-/// Writes the lines and returns the number of incomplete ones.
+/// Writes `lines` and returns how many could not be written in full.
 fn write_lines(stream: &mut impl Write, lines: &str) -> u64 {
     let mut rest = lines.as_bytes();
     while !rest.is_empty() {

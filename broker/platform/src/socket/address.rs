@@ -1,8 +1,8 @@
-//! Addresses in settings and flags.
+//! Parses socket addresses from configuration.
 
 use std::net::SocketAddr;
 
-/// Parses the address of a setting, a variable or a flag.
+/// Parses a socket address from a setting, an environment variable or a flag.
 ///
 /// # Errors
 /// The text is not an IP address with a port.

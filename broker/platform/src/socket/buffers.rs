@@ -5,7 +5,7 @@ use std::cell::{Cell, RefCell};
 
 use crate::limits::{INCOMPLETE_FRAME_BYTES, KEPT_BUFFER_BYTES, READ_BYTES};
 
-/// The longest incomplete frame, plus one read behind it.
+/// Room for the longest incomplete frame plus one read.
 const SCRATCH_BYTES: usize = READ_BYTES + INCOMPLETE_FRAME_BYTES;
 
 thread_local! {
@@ -22,7 +22,8 @@ pub fn with_read_buffer<R>(work: impl FnOnce(&mut [u8]) -> R) -> R {
     })
 }
 
-/// Returns an empty buffer. Return it with [`return_write_buffer`].
+/// Borrows this thread's spare write buffer, which is empty. Give it back with
+/// [`return_write_buffer`].
 pub fn write_buffer() -> Vec<u8> {
     SPARE.take()
 }

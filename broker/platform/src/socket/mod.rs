@@ -1,4 +1,4 @@
-//! A client's socket, and the deadlines for reading the broker's output.
+//! Non-blocking socket I/O, with deadlines that disconnect clients that read too slowly.
 
 mod address;
 pub mod buffers;
@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 use crate::limits::{CLOSE_TIMEOUT, SEND_BYTES_PER_SECOND, SEND_TIMEOUT, WRITTEN_BYTES};
 use crate::socket::buffers::with_read_buffer;
 
-/// A socket with the position up to which its output has been written.
+/// A stream that tracks how much of the caller's output buffer has been written.
 #[derive(Debug)]
 pub struct Socket<S> {
     stream: S,
@@ -27,15 +27,15 @@ pub struct Socket<S> {
     written: usize,
     /// True if the stream may still buffer output, as TLS does.
     unflushed: bool,
-    /// True if the client may have received a part of a frame.
+    /// True if the client may have received only part of a frame.
     is_partial: bool,
     read_deadline: ReadDeadline,
 }
 
-/// An event of a socket.
+/// The outcome of polling a socket.
 #[derive(Debug)]
 pub enum SocketEvent {
-    /// This number of bytes is in the read buffer, behind the partial ones.
+    /// This many bytes were read into the thread's read buffer, after the leftover bytes.
     Read(usize),
     /// The stream has accepted this number of bytes.
     Wrote(usize),
@@ -43,7 +43,8 @@ pub enum SocketEvent {
     Lost(io::Error),
 }
 
-/// The bytes that the next read continues, and the maximum to read. `None`: do not read.
+/// The leftover bytes from the previous read and the maximum number of bytes to read, or `None` to
+/// skip reading.
 pub type ReadRequest<'a> = Option<(&'a [u8], usize)>;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
@@ -68,8 +69,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
         bytes.len() - self.written
     }
 
-    /// Writes without registering a waker. `None`: there is no output, or the socket accepts none
-    /// now.
+    /// Tries to write without registering a waker. Returns `None` if there is nothing to write or
+    /// the write would block.
     pub fn write_now(&mut self, bytes: &[u8]) -> Option<SocketEvent> {
         let unsent = bytes
             .get(self.written..)
@@ -125,15 +126,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
         } else {
             self.read_deadline.extend(len, Instant::now());
             if self.written >= WRITTEN_BYTES {
-                // For a client that is always slightly behind, the buffer would never become empty.
+                // Compact now, or the buffer would grow forever for a client that is always
+                // slightly behind.
                 bytes.drain(..self.written);
                 self.written = 0;
             }
         }
     }
 
-    /// Removes all output that has not been written. Returns false if the client waits for the rest of a frame, so that it would
-    /// not understand other output.
+    /// Discards unsent output. Returns false and keeps it if a frame may be partly written, because
+    /// the client could not parse anything else sent in its place.
     pub fn discard_unsent(&mut self, bytes: &mut Vec<u8>) -> bool {
         if !self.is_partial {
             bytes.clear();
@@ -141,8 +143,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
         !self.is_partial
     }
 
-    /// Moves unsent output into a smaller buffer if it uses little of the present one. Otherwise each
-    /// client that does not read could keep a large buffer.
+    /// Moves unsent output to a smaller buffer if it fills less than a quarter of the current one,
+    /// so that stalled clients don't each pin a large buffer.
     pub fn shrink(&mut self, bytes: &mut Vec<u8>) {
         let unsent = &bytes[self.written..];
         if !unsent.is_empty() && unsent.len() < bytes.capacity() / 4 {
@@ -152,30 +154,32 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
         }
     }
 
-    /// Continues at the start of another buffer, to which the caller has moved the unsent output.
+    /// Resets the write position after the caller has moved the unsent output to a new buffer.
     pub fn forget_written(&mut self) {
         self.written = 0;
     }
 
-    /// Gives a client with unsent output the whole [`SEND_TIMEOUT`] again. [`Self::finish_within`] still applies.
+    /// Restarts the [`SEND_TIMEOUT`] for a client with unsent output. [`Self::finish_within`] still
+    /// applies.
     pub fn restart_deadline(&mut self) {
         self.read_deadline.end();
         self.read_deadline.begin(Instant::now());
     }
 
-    /// Sets the deadline for reading all remaining output.
+    /// Sets a deadline for the client to read all remaining output, unless one is already set.
     pub fn finish_within(&mut self, time: Duration) {
         self.read_deadline
             .all_by
             .get_or_insert_with(|| Instant::now() + time);
     }
 
-    /// Returns the time by which the client has to have read more.
+    /// Returns the time by which the client must read more output.
     pub fn deadline(&self) -> Option<Instant> {
         self.read_deadline.deadline()
     }
 
-    /// Closes the socket. `client_closes`: whether the client closes its side first.
+    /// Closes the socket. If `client_closes` is set, first waits briefly for the client to close
+    /// its side.
     pub async fn close(mut self, client_closes: bool) {
         if client_closes {
             let _ = timeout(CLOSE_TIMEOUT, wait_for_close(&mut self.stream)).await;
@@ -185,10 +189,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
     }
 }
 
-/// The time that a client has to read its output.
+/// Deadlines for a client to read its pending output.
 ///
-/// A client that reads a little now and then has to read [`SEND_BYTES_PER_SECOND`] on average. Each byte extends its
-/// time, up to [`SEND_TIMEOUT`] from now.
+/// A slow client must average [`SEND_BYTES_PER_SECOND`]. Each byte it reads extends the deadline,
+/// up to [`SEND_TIMEOUT`] from now.
 #[derive(Debug, Default)]
 struct ReadDeadline {
     /// Deadline for reading more. `None` while the socket accepts all output.
@@ -198,12 +202,12 @@ struct ReadDeadline {
 }
 
 impl ReadDeadline {
-    /// Starts the deadline when the socket accepts no output.
+    /// Starts the deadline, unless it is already running. Called when a write would block.
     fn begin(&mut self, now: Instant) {
         self.more_by.get_or_insert(now + SEND_TIMEOUT);
     }
 
-    /// Extends the deadline by the time that the read bytes are worth.
+    /// Extends the deadline by the time that reading `bytes` takes at the minimum rate.
     fn extend(&mut self, bytes: usize, now: Instant) {
         if let Some(more_by) = &mut self.more_by {
             let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
@@ -212,7 +216,7 @@ impl ReadDeadline {
         }
     }
 
-    /// Ends the deadline when the client has read all output.
+    /// Clears the deadline once the client has read all output.
     fn end(&mut self) {
         self.more_by = None;
     }
@@ -243,7 +247,7 @@ fn poll_write<S: AsyncWrite + Unpin>(
         })
 }
 
-/// Reads up to `most` bytes into the read buffer, behind a copy of the partial ones.
+/// Reads up to `max_bytes` into the thread's read buffer, after a copy of `partial`.
 fn poll_read<S: AsyncRead + Unpin>(
     stream: &mut S,
     partial: &[u8],
@@ -272,8 +276,8 @@ fn poll_read<S: AsyncRead + Unpin>(
 mod tests {
     use super::*;
 
-    /// Returns how long a client stays connected that reads `bytes` bytes after each `pause`.
-    /// `None`: longer than an hour.
+    /// Returns how long a client stays connected if it reads `bytes` bytes after each `pause`, or
+    /// `None` if that is over an hour.
     fn time_until_disconnect(bytes: usize, pause: Duration) -> Option<Duration> {
         let begin = Instant::now();
         let mut read_deadline = ReadDeadline::default();

@@ -1,4 +1,4 @@
-//! A socket with its partly received frame.
+//! Pairs a socket with the input left over between reads.
 
 use std::future::{pending, poll_fn};
 
@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::buffers::with_read_buffer;
 use super::{Socket, SocketEvent};
 
-/// A socket with the received bytes that the state machine has not consumed.
+/// A socket and the received bytes that the state machine has not consumed yet.
 pub struct Peer<S> {
     /// The stream with its unsent output.
     pub socket: Socket<S>,
@@ -27,8 +27,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Peer<S> {
         }
     }
 
-    /// Passes the received bytes to `read`, which returns the number of consumed ones, and keeps the
-    /// others.
+    /// Passes the leftover bytes and `len` newly read ones to `read`, which returns how many it
+    /// consumed. The rest is kept for next time.
     pub fn consume(&mut self, len: usize, read: impl FnOnce(&[u8]) -> usize) {
         let partial = &mut self.partial;
         with_read_buffer(|buffer| {
@@ -43,7 +43,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Peer<S> {
     }
 }
 
-/// Writes output if the socket accepts it, and reads otherwise. `reads`: the maximum number of bytes; `None` does not read.
+/// Writes output if the socket accepts it, and otherwise reads up to `reads` bytes (nothing if
+/// `None`). Never completes if there is no `peer`.
 pub async fn poll_peer<S: AsyncRead + AsyncWrite + Unpin>(
     peer: Option<&mut Peer<S>>,
     output: &[u8],

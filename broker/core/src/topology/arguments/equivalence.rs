@@ -1,4 +1,5 @@
-//! Comparison of declarations with existing queues and exchanges, with RabbitMQ's error texts.
+//! Checks that a redeclaration matches the existing queue or exchange, using RabbitMQ's error
+//! messages.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -10,7 +11,7 @@ use super::{lookup, precondition};
 use crate::Exception;
 use crate::value_text::shown;
 
-/// Checks that a property is unchanged. `of` is the queue or exchange in error texts.
+/// Checks that a property is unchanged. `of` names the queue or exchange in error messages.
 pub(in super::super) fn check_property<T: PartialEq + ToString>(
     property: &str,
     of: &str,
@@ -44,7 +45,7 @@ pub(in super::super) fn check_same(
     )
 }
 
-/// Checks that two values of an argument are equal. `show` formats them for error texts.
+/// Checks that two values of an argument are equal. `show` formats them for error messages.
 pub(super) fn check_same_value<'v>(
     name: &str,
     of: &str,
@@ -74,7 +75,7 @@ fn typed<'v>(value: Value<'v>, show: fn(Value<'v>) -> String) -> String {
     format!("the value {} of type '{value_type}'", quoted(value, show))
 }
 
-/// The start of RabbitMQ's reply text. AMQP has no reply code for this error alone.
+/// Prefix of RabbitMQ's reply text. AMQP has no dedicated reply code for this error.
 const INEQUIVALENT: &str = "inequivalent arg";
 
 impl Exception {
@@ -84,8 +85,8 @@ impl Exception {
     }
 }
 
-/// Returns the error for a declaration that differs from the existing object. `received` and
-/// `current` include their quotes.
+/// Builds the error for a declaration that differs from the existing object. `received` and
+/// `current` must already be quoted.
 pub(super) fn inequivalent(property: &str, of: &str, received: &str, current: &str) -> Exception {
     precondition(format!(
         "{INEQUIVALENT} '{property}' for {of}: received {received} but current is {current}"
@@ -96,8 +97,8 @@ fn equivalent(received: Value<'_>, current: Value<'_>) -> bool {
     type_class(received) == type_class(current) && same_value(received, current)
 }
 
-/// Returns the class of a value. Only values of the same class can be equal. All integer types are
-/// one class, and so are strings and binaries.
+/// Groups value types for comparison: only values in the same class can be equal. All integer types
+/// share a class, as do strings and binaries.
 fn type_class(value: Value<'_>) -> &'static str {
     match value {
         Value::F32(_) | Value::F64(_) => "float",

@@ -34,7 +34,7 @@ pub const EXCHANGE_ARGUMENTS: [&str; 6] = [
     MANAGED_BY,
 ];
 
-/// Checks the arguments of a new exchange. `exchange` is its name in error texts.
+/// Validates the arguments of a new exchange. `exchange` names it in error messages.
 pub(in super::super) fn check(
     exchange: &str,
     kind: ExchangeKind,
@@ -84,8 +84,8 @@ fn check_hash(exchange: &str, arguments: &[u8]) -> Result<(), Exception> {
     }
 }
 
-/// Returns the type of a declared exchange. Like RabbitMQ, call this function before the name is
-/// checked.
+/// Parses the type of a declared exchange. Call this before validating the name, so that errors
+/// come in RabbitMQ's order.
 pub(in super::super) fn kind_of(name: &str, arguments: &[u8]) -> Result<ExchangeKind, Exception> {
     if name == DELAYED_TYPE {
         return delayed_kind(arguments);
@@ -116,7 +116,7 @@ fn delayed_kind(arguments: &[u8]) -> Result<ExchangeKind, Exception> {
     plain_kind(inner)
 }
 
-/// Checks that the arguments of a repeated declaration are unchanged.
+/// Checks that a redeclaration doesn't change the arguments.
 pub(in super::super) fn check_same_arguments(
     exchange: &str,
     received: &[u8],

@@ -57,18 +57,17 @@ pub(super) fn precondition(text: String) -> Exception {
     Exception::channel(ReplyCode::PreconditionFailed, text)
 }
 
-/// Formats the name of a queue for error texts.
+/// Formats a queue name for error messages.
 pub(super) fn queue_named(name: &str, vhost: &str) -> String {
     Entity::Queue.named(name, vhost)
 }
 
-/// Formats the name of an exchange for error texts.
+/// Formats an exchange name for error messages.
 pub(super) fn exchange_named(name: &str, vhost: &str) -> String {
     Entity::Exchange.named(name, vhost)
 }
 
-/// Returns the error for an argument that must be a string. `of` is the queue or exchange in error
-/// texts.
+/// Builds the error for an argument of the wrong type. `of` names the queue or exchange.
 pub(super) fn wrong_type(value: Value<'_>, name: &str, of: &str) -> Exception {
     precondition(format!(
         "invalid type '{}' for arg '{name}' in {of}",

@@ -1,7 +1,7 @@
-//! Validation of queue arguments, by the table in `queue_arguments/mod.rs`.
+//! Validates queue arguments against the table in `queue_arguments/mod.rs`.
 //!
-//! Values are checked in the order of the table, then the declaration is searched for arguments that its queue type
-//! does not accept. RabbitMQ uses the same order, so clients see the same first error.
+//! Values are checked in table order first, and only then are arguments rejected that the queue
+//! type doesn't accept. RabbitMQ uses the same order, so clients see the same first error.
 
 use alloc::format;
 use alloc::string::String;
@@ -19,8 +19,8 @@ use super::{check_size, lookup, precondition, wrong_type};
 use crate::value_text::{printable, shown};
 use crate::{Exception, limits};
 
-/// Adds `x-queue-type` if the declaration does not contain it and the default is not classic. The
-/// queue then keeps its type when the default of the virtual host changes.
+/// Adds `x-queue-type` if it is missing and the default isn't classic, so that the queue keeps its
+/// type if the virtual host's default changes later.
 pub(in super::super) fn with_type(arguments: &Bytes, default: QueueType) -> Bytes {
     let named =
         lookup(arguments, QueueType::ARGUMENT).is_some_and(|value| value != Value::LongString(b""));
@@ -40,7 +40,7 @@ pub(in super::super) fn with_type(arguments: &Bytes, default: QueueType) -> Byte
     Bytes::from(bytes)
 }
 
-/// Checks the arguments of a new queue. `queue` is its name in error texts.
+/// Validates the arguments of a new queue. `queue` names it in error messages.
 pub(in super::super) fn check(queue: &str, arguments: &[u8]) -> Result<(), Exception> {
     check_size(queue, arguments)?;
     if let Some(value) = lookup(arguments, DEAD_LETTER_EXCHANGE)
@@ -113,7 +113,8 @@ fn arguments_of(queue_type: QueueType) -> impl Iterator<Item = &'static QueueArg
 }
 
 impl QueueArgument {
-    /// Checks a value. `queue` is the queue's name in error texts; `arguments` are all arguments of the declaration.
+    /// Validates this argument's value. `queue` names the queue in error messages, and `arguments`
+    /// is the declaration's full argument table.
     fn check(&self, queue: &str, value: Value<'_>, arguments: &[u8]) -> Result<(), Exception> {
         if matches!(self.value, ArgumentValue::DeduplicationHeader)
             && value != Value::from(DEDUPLICATION_HEADER)
@@ -230,8 +231,8 @@ fn dead_letter_routing_key(value: Value<'_>, arguments: &[u8]) -> Result<(), Str
     Err("routing_key_but_no_dlx_defined".into())
 }
 
-/// Checks that the arguments of a repeated declaration are unchanged. Only arguments that the queue
-/// type supports are compared.
+/// Checks that a redeclaration doesn't change the arguments. Only those that the queue type
+/// supports are compared.
 pub(in super::super) fn check_same_arguments(
     queue: &str,
     received: &[u8],
@@ -289,7 +290,7 @@ fn millis(value: Value<'_>) -> Option<u64> {
     }
 }
 
-/// Returns an age in milliseconds, as in RabbitMQ's error texts.
+/// Formats an age in milliseconds, as RabbitMQ's error messages do.
 fn shown_age(value: Value<'_>) -> String {
     millis(value).map_or_else(|| shown(value), |millis| format!("{millis}"))
 }

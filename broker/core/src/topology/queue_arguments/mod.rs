@@ -45,9 +45,9 @@ pub(super) struct QueueArgument {
     pub(super) types: QueueTypes,
     /// Valid values in declarations.
     pub(super) value: ArgumentValue,
-    /// The policy key of the same name; `None` if policies cannot set it.
+    /// The corresponding policy key, or `None` if policies cannot set this argument.
     pub(super) policy: Option<PolicyKey>,
-    /// Selects a value if the declaration and a policy both have one.
+    /// Which value wins if both the declaration and a policy set one.
     pub(super) precedence: Precedence,
     /// Effect on the queue.
     pub(super) effect: Effect,
@@ -69,7 +69,8 @@ impl QueueArgument {
     }
 }
 
-/// Returns whether the broker knows a queue argument. It stores other ones, which have no effect.
+/// Returns whether the broker recognizes a queue argument. Unknown ones are stored but have no
+/// effect.
 pub fn is_queue_argument(name: &str) -> bool {
     name == super::predeclared::MANAGED_BY || QueueArgument::named(name).is_some()
 }
@@ -77,12 +78,12 @@ pub fn is_queue_argument(name: &str) -> bool {
 /// Valid values of an argument.
 #[derive(Clone, Copy)]
 pub(super) enum ArgumentValue {
-    /// Any value. The text is for users: the values that have an effect.
+    /// Any value is accepted. The string tells users which values have an effect.
     Any(&'static str),
     Boolean,
-    /// An integer from 0.
+    /// A non-negative integer.
     Count,
-    /// An integer from 1.
+    /// A positive integer.
     Positive,
     /// Milliseconds from 0 to ten years.
     Millis,
@@ -102,7 +103,7 @@ pub(super) enum ArgumentValue {
     CacheSize,
     /// [`DEDUPLICATION_HEADER`].
     DeduplicationHeader,
-    /// `routing-key` or `header:` and a name. Excludes `x-max-priority`.
+    /// `routing-key` or `header:NAME`. Cannot be combined with `x-max-priority`.
     OrderingKey,
 }
 
@@ -116,8 +117,8 @@ pub(super) struct PolicyKey {
     /// True if a policy with this key also matches queues of types that do not accept the argument. RabbitMQ excludes
     /// such queues for most keys.
     pub(super) matches_all_types: bool,
-    /// Selects a value if a policy and an operator policy both have one. `None` if operator
-    /// policies cannot have the key.
+    /// Which value wins if both a policy and an operator policy set one. `None` if the key isn't
+    /// allowed in operator policies.
     pub(super) operator: Option<OperatorMerge>,
 }
 
@@ -129,15 +130,15 @@ pub(super) enum PolicyValue {
     Integer,
     Text,
     OneOf(&'static [&'static str]),
-    /// A list of texts.
+    /// A list of strings.
     Names,
     /// A number and a unit of time.
     Age,
-    /// `routing-key` or `header:` and a name.
+    /// `routing-key` or `header:NAME`.
     OrderingKey,
 }
 
-/// Selects a value if a policy and an operator policy both have one.
+/// Which value wins if both a policy and an operator policy set a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OperatorMerge {
     /// The smaller number.
@@ -150,7 +151,7 @@ pub(super) enum OperatorMerge {
     Operator,
 }
 
-/// Selects a value if the declaration and a policy both have one.
+/// Which value wins if both the declaration and a policy set one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Precedence {
     /// The argument.
@@ -236,7 +237,8 @@ impl PolicyKey {
     }
 }
 
-/// Queue arguments, as RabbitMQ 4.3 accepts them and in its order of validation: clients see the same first error.
+/// All queue arguments, listed in RabbitMQ 4.3's validation order so that clients see the same
+/// first error.
 pub(super) static QUEUE_ARGUMENTS: &[QueueArgument] = &[
     QueueArgument {
         name: "x-expires",
@@ -265,7 +267,7 @@ pub(super) static QUEUE_ARGUMENTS: &[QueueArgument] = &[
     QueueArgument {
         name: DEAD_LETTER_EXCHANGE,
         types: QueueTypes::CLASSIC_AND_QUORUM,
-        // The type is checked before all other arguments.
+        // This value's type is checked separately, before all other arguments.
         value: ArgumentValue::Any("string"),
         policy: Some(policy(
             PolicyValue::Text,
@@ -706,7 +708,7 @@ pub(super) static QUEUE_ARGUMENTS: &[QueueArgument] = &[
     },
 ];
 
-/// The part of a message that an `x-ordering-key` names; `None` if it names none.
+/// Parses an `x-ordering-key` value, returning `None` if it is invalid.
 pub(super) fn ordering_key(text: &str) -> Option<OrderingKey> {
     if text == "routing-key" {
         return Some(OrderingKey::ROUTING_KEY);
@@ -715,14 +717,14 @@ pub(super) fn ordering_key(text: &str) -> Option<OrderingKey> {
     (!name.is_empty()).then(|| OrderingKey::header(name))
 }
 
-/// The value as a number from 0; `None` for negative numbers and other types.
+/// Returns the value if it is a non-negative integer.
 fn number(value: Value<'_>) -> Option<u64> {
     value
         .as_integer()
         .and_then(|number| u64::try_from(number).ok())
 }
 
-/// The milliseconds of an `x-max-age` value; `None` if the value is not an age, or 0.
+/// Parses an `x-max-age` value into milliseconds. Returns `None` if it is invalid or 0.
 pub(super) fn age_millis(age: &[u8]) -> Option<u64> {
     interval_millis(age).filter(|millis| *millis > 0)
 }

@@ -20,7 +20,7 @@ const PERMISSIONS: [&str; 3] = ["configure", "write", "read"];
 /// Actions that grant a tag.
 const TAGS: [&str; 4] = ["administrator", "monitoring", "management", "policymaker"];
 
-/// Returns the scopes of the entries with the configured type. They begin with the audience and a dot.
+/// Returns the scopes granted by entries of the configured type, each prefixed with the audience and a dot.
 pub(super) fn scopes_of(claims: &Claims, config: &IssuerConfig) -> Vec<String> {
     let Some(own_type) = &config.resource_server_type else {
         return Vec::new();
@@ -39,7 +39,7 @@ fn scopes_of_entry(entry: &Value, audience: &str) -> Vec<String> {
     let locations: Vec<_> = strings(&entry["locations"])
         .filter_map(|location| patterns_of(location, audience))
         .collect();
-    // An entry for other brokers grants no tags either.
+    // An entry meant for other brokers must not grant tags either.
     if locations.is_empty() {
         return Vec::new();
     }
@@ -60,7 +60,7 @@ fn scopes_of_entry(entry: &Value, audience: &str) -> Vec<String> {
     scopes
 }
 
-/// Returns a location as `<vhost>/<name>/<routing key>`, or `None` if it is ambiguous or for other brokers.
+/// Converts a location to `<vhost>/<name>/<routing key>`. Returns `None` if it is ambiguous or meant for other brokers.
 fn patterns_of(location: &str, audience: &str) -> Option<String> {
     let attributes: BTreeMap<_, _> = location.split('/').filter_map(attribute).collect();
     if !ScopePattern::is_match(attributes.get("cluster")?, audience) {
@@ -76,7 +76,7 @@ fn patterns_of(location: &str, audience: &str) -> Option<String> {
     Some(format!("{vhost}/{name}/{routing_key}"))
 }
 
-/// Reads `key:value`. Like RabbitMQ, ends the value at a further colon.
+/// Parses `key:value`. As in RabbitMQ, a second colon ends the value.
 fn attribute(text: &str) -> Option<(&str, &str)> {
     let mut words = text.split(':').filter(|word| !word.is_empty());
     Some((words.next()?, words.next()?))

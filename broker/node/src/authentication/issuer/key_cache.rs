@@ -1,8 +1,8 @@
-//! The signing keys of an issuer, and the schedule of the requests for them.
+//! Caches an issuer's signing keys and schedules the requests that refresh them.
 //!
-//! Only the issuer can distinguish a new key from a forged one. So a token that no cached key
-//! verifies waits for a request that starts after the token has arrived. All such tokens share that
-//! request, and their number has no limit that unauthenticated clients could fill.
+//! Only the issuer can tell a new key from a forged one. A token that no cached key verifies therefore waits for a request that
+//! starts after the token arrived. Any number of tokens can share that request, so there is no queue for unauthenticated clients
+//! to fill.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use super::TokenError;
 use crate::authentication::jwt::{Claims, JwtError, UnverifiedToken, VerificationKeys};
 use crate::limits::{KEYS_LIFETIME, KEYS_REFRESH, KEYS_REFRESH_MIN, KEYS_RETRY};
 
-/// The newest keys of an issuer. One task fetches them.
+/// An issuer's latest keys, fetched by a single task.
 #[derive(Default)]
 pub(super) struct KeyCache {
-    /// Receivers are notified at the end of each request.
+    /// Notifies receivers whenever a request completes.
     state: watch::Sender<State>,
     request_needed: Notify,
 }
@@ -26,11 +26,11 @@ pub(super) struct KeyCache {
 #[derive(Default, Clone)]
 struct State {
     fetched: Option<Arc<FetchedKeys>>,
-    /// The number of the request that has returned `fetched`.
+    /// Sequence number of the request that returned `fetched`.
     fetched_by: u64,
-    /// The number of the latest request. The first one is 1.
+    /// Sequence number of the latest request, starting at 1.
     started: u64,
-    /// The highest number of a request that has ended.
+    /// Highest sequence number of any completed request.
     ended: u64,
     last_start: Option<Instant>,
 }
@@ -41,7 +41,7 @@ struct FetchedKeys {
 }
 
 impl KeyCache {
-    /// Creates a cache that has the keys of another one.
+    /// Creates a cache seeded with the keys from `other`.
     pub(super) fn with_keys_of(other: &Self) -> Self {
         let state = State {
             fetched: other.state.borrow().fetched.clone(),
@@ -53,10 +53,10 @@ impl KeyCache {
         }
     }
 
-    /// Waits until a request is due, and returns its number for [`Self::end_request`].
+    /// Waits until a request is due, and returns its sequence number for [`Self::end_request`].
     ///
-    /// Requests to a slow issuer overlap. Otherwise a request for a forged token would double the time
-    /// that a login waits. The end of a request changes the schedule, so call this again after it.
+    /// Requests to a slow issuer may overlap. Otherwise, a request triggered by a forged token would double the wait for a real
+    /// login. Completing a request changes the schedule, so call this again afterwards.
     pub(super) async fn start_request(&self) -> u64 {
         let state = self.state.borrow().clone();
         if let Some(last_start) = state.last_start {
@@ -77,7 +77,7 @@ impl KeyCache {
         number
     }
 
-    /// Stores the result of a request. `None`: it has failed, and the earlier keys stay in use.
+    /// Stores a request's result. `None` means that it failed, and the existing keys stay in use.
     pub(super) fn end_request(&self, number: u64, keys: Option<VerificationKeys>) {
         self.state.send_modify(|state| {
             state.ended = state.ended.max(number);
@@ -102,8 +102,8 @@ impl KeyCache {
         state.verify(token, allowed)
     }
 
-    /// Verifies the signature of a token, and waits for the issuer's current keys if the cached ones
-    /// reject it. Failed requests are repeated for `retry_time`.
+    /// Verifies a token's signature, waiting for fresh keys if the cached ones reject it. Retries failed requests for
+    /// `retry_time`.
     pub(super) async fn verify<'t>(
         &self,
         token: &'t UnverifiedToken<'_>,
@@ -112,7 +112,7 @@ impl KeyCache {
     ) -> Result<&'t Claims, TokenError> {
         let retry_until = Instant::now() + retry_time;
         let mut states = self.state.subscribe();
-        // A request that is under way may return the keys from before the rotation.
+        // Wait for the next request, because one already in flight may return keys from before a rotation.
         let needed = states.borrow().started + 1;
         loop {
             let state = states.borrow_and_update().clone();
@@ -137,7 +137,7 @@ impl KeyCache {
 }
 
 impl State {
-    /// Returns whether the latest request that has ended was a failure.
+    /// Returns whether the latest completed request failed.
     fn has_failed(&self) -> bool {
         self.ended > self.fetched_by
     }
@@ -156,7 +156,8 @@ impl State {
     }
 }
 
-/// A wrong signature counts, because a new key can have the ID of the old one, or no ID.
+/// Returns whether fresh keys might fix `error`. That includes a bad signature, because a new key may reuse an old key ID or have
+/// none.
 fn other_keys_may_help(error: &TokenError) -> bool {
     matches!(
         error,

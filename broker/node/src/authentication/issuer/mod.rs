@@ -1,4 +1,4 @@
-//! Token issuers (OAuth 2, OpenID Connect): their keys, and the claims that their tokens need.
+//! Verifies tokens from OAuth 2 and OpenID Connect issuers: fetches their keys and validates claims.
 
 mod authorization_details;
 mod key_cache;
@@ -26,7 +26,7 @@ use crate::limits::{KEYS_REFRESH, NOT_BEFORE_LEEWAY};
 use crate::observability::metrics::Metrics;
 use key_cache::KeyCache;
 
-/// An issuer with the keys that were fetched last.
+/// A token issuer and its cached keys.
 pub(super) struct Issuer {
     config: IssuerConfig,
     client: HttpsClient,
@@ -36,7 +36,7 @@ pub(super) struct Issuer {
     refreshed_at: IntGauge,
 }
 
-/// The URL of an issuer's keys, with the time at which it was looked up.
+/// An issuer's JWKS URL and when it was discovered.
 #[derive(Clone)]
 struct KeysUrl {
     url: String,
@@ -85,7 +85,7 @@ struct Discovery {
 }
 
 impl Issuer {
-    /// Creates an issuer. It takes over the keys of `before` if both have the same source of keys.
+    /// Creates an issuer, reusing the keys of `before` if they come from the same source.
     pub(super) fn new(config: IssuerConfig, before: Option<&Self>, metrics: Metrics) -> Self {
         let keys = match before {
             Some(before) if before.config.has_keys_of(&config) => {
@@ -106,12 +106,12 @@ impl Issuer {
         &self.config
     }
 
-    /// Returns the value of `iss` in its tokens.
+    /// Returns the `iss` claim that this issuer's tokens carry.
     pub(super) fn name(&self) -> &str {
         &self.config.issuer
     }
 
-    /// Fetches the keys every [`KEYS_REFRESH`], and earlier when they do not verify a token. Runs for ever.
+    /// Fetches the keys every [`KEYS_REFRESH`], or sooner if they fail to verify a token. Never returns.
     pub(super) async fn refresh_keys(self: Arc<Self>) {
         let mut requests = FuturesUnordered::new();
         let mut last_url = None;
@@ -133,7 +133,7 @@ impl Issuer {
                 self.refreshed_at.set(unix_seconds());
                 Some(url)
             }
-            // This is an answer, and it withdraws the earlier keys.
+            // Unlike a failed request, this is a valid response, so it withdraws the cached keys.
             Err(error @ RefreshError::Keys(KeySetError::NoneUsable)) => {
                 self.metrics.issuer_refresh_failures.inc();
                 warn!(issuer, %error, "the issuer has no usable keys; rejecting all of its tokens");
@@ -155,7 +155,7 @@ impl Issuer {
         self.keys.end_request(0, Some(keys));
     }
 
-    /// Fetches the keys. A recent `last_url` saves the discovery, and so half of the time that logins wait.
+    /// Fetches the keys. Reusing a recent `last_url` skips discovery, which halves the time that logins wait.
     async fn fetch_keys(
         &self,
         last_url: Option<KeysUrl>,
@@ -171,7 +171,7 @@ impl Issuer {
         Ok((keys, url))
     }
 
-    /// Returns the configured URL of the keys, or the one in the issuer's OpenID configuration.
+    /// Returns the configured JWKS URL, or discovers it from the issuer's OpenID configuration.
     async fn keys_url(&self) -> Result<String, RefreshError> {
         if let Some(url) = &self.config.jwks_uri {
             return Ok(url.clone());
@@ -188,8 +188,8 @@ impl Issuer {
         Ok(discovery.jwks_uri)
     }
 
-    /// Verifies a token and returns its holder. If the cached keys reject the token, this waits for the current ones, and
-    /// repeats failed requests for `retry_time`. It never returns if [`Self::refresh_keys`] stops meanwhile.
+    /// Verifies a token and returns the identity that it grants. If the cached keys reject it, waits for fresh ones and retries
+    /// failed requests for `retry_time`. Hangs if [`Self::refresh_keys`] stops in the meantime.
     pub(super) async fn authenticate(
         &self,
         token: &UnverifiedToken<'_>,
@@ -200,7 +200,7 @@ impl Issuer {
         self.check_claims(claims, SystemTime::now())
     }
 
-    /// Verifies a token with the cached keys, and returns its holder.
+    /// Verifies a token using only the cached keys.
     pub(super) fn authenticate_cached(
         &self,
         token: &UnverifiedToken<'_>,
@@ -209,8 +209,8 @@ impl Issuer {
         self.check_claims(claims, SystemTime::now())
     }
 
-    /// Checks a token that `earlier` has accepted, and returns its holder. With the same source of keys, the signature stays
-    /// valid, also if the issuer has withdrawn its key since.
+    /// Rechecks a token that `earlier` accepted. If the key source is unchanged, the signature is still trusted, even if the
+    /// issuer has since withdrawn the key.
     pub(super) fn authenticate_again(
         &self,
         token: &UnverifiedToken<'_>,
@@ -224,7 +224,7 @@ impl Issuer {
         self.authenticate_cached(token)
     }
 
-    /// Checks the claims of a verified token, and returns its holder.
+    /// Validates the claims of a verified token and returns the identity that it grants.
     fn check_claims(&self, claims: &Claims, now: SystemTime) -> Result<Authenticated, TokenError> {
         if claims.get("iss").and_then(Value::as_str) != Some(self.name()) {
             return Err(TokenError::Claim("iss"));
@@ -255,7 +255,8 @@ impl Issuer {
         })
     }
 
-    /// Returns the user name from the first configured claim that the token has. The holder may be free to choose a later one.
+    /// Returns the user name from the first configured claim that is present. An invalid value doesn't fall through to later
+    /// claims, which the token's holder may control.
     fn user_name<'c>(&self, claims: &'c Claims) -> Option<&'c str> {
         let mut names = self.config.username_claims.iter();
         let name = names.find_map(|claim| claims.get(claim))?.as_str()?;

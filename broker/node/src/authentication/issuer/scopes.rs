@@ -43,14 +43,14 @@ pub(super) fn scopes_of(claims: &Claims, config: &IssuerConfig) -> BTreeSet<Stri
         .collect()
 }
 
-/// Scopes with their prefix, and aliases.
+/// The scopes and aliases collected so far, with their prefixes intact.
 struct FoundScopes<'a> {
     audience: &'a str,
     scopes: Vec<String>,
 }
 
 impl FoundScopes<'_> {
-    /// Adds the scopes of the claim `key`. If no claim has that name, its dots separate nested names.
+    /// Adds the scopes in the claim `key`. If there is no claim with that exact name, treats it as a dotted path.
     fn add_claim(&mut self, claims: &Claims, key: &str) {
         if let Some(value) = claims.top_level(key) {
             self.add(value);
@@ -62,7 +62,7 @@ impl FoundScopes<'_> {
         }
     }
 
-    /// Adds the scopes at a path. At a list, the path continues in each of its objects.
+    /// Adds the scopes found at `path`, descending into every object of any list along the way.
     fn add_at(&mut self, value: &Value, path: &[&str]) {
         match (value, path) {
             (_, []) => self.add(value),
@@ -85,8 +85,8 @@ impl FoundScopes<'_> {
         }
     }
 
-    /// Adds a value such as `scopes` in Keycloak's list of permissions. Only here does RabbitMQ split
-    /// the strings of a list at their spaces, and ignore a map.
+    /// Adds a field such as `scopes` in Keycloak's permission list. This is the only place where RabbitMQ splits list items on
+    /// spaces and ignores maps.
     fn add_field_of_list_item(&mut self, value: &Value) {
         match value {
             Value::Array(list) => {
@@ -99,7 +99,7 @@ impl FoundScopes<'_> {
         }
     }
 
-    /// Adds a string, a list, or the broker's entry in a map by audience.
+    /// Adds scopes from a string, a list, or this broker's entry in a map keyed by audience.
     fn add(&mut self, value: &Value) {
         let audience = self.audience;
         match value.get(audience) {
@@ -115,8 +115,8 @@ impl FoundScopes<'_> {
     }
 }
 
-/// Returns the words of a string, or the strings of a list and of the lists in it. Those are not
-/// split, because the name of a role or group can contain spaces.
+/// Splits a string on spaces, or flattens a list of strings. List items are not split, because role and group names can contain
+/// spaces.
 fn items(value: &Value) -> Vec<&str> {
     match value {
         Value::String(text) => text.split(' ').filter(|word| !word.is_empty()).collect(),

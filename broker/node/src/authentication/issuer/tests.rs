@@ -10,7 +10,7 @@ use super::super::jwt::tests::{Signer, document};
 use super::*;
 
 const ISSUER: &str = "https://login.example.com/realms/orders";
-/// The time at which tokens are shown, in seconds.
+/// The current time in these tests, in seconds since the Unix epoch.
 const NOW: u64 = 1_800_000_000;
 
 fn config(more: &str) -> IssuerConfig {
@@ -21,7 +21,7 @@ fn issuer(more: &str) -> Issuer {
     Issuer::new(config(more), None, Metrics::new().expect("metrics"))
 }
 
-/// The claims of a token that is right, with some of them changed; null takes one away.
+/// Returns valid claims with `changes` applied. A null value removes the claim.
 fn claims(changes: Value) -> Value {
     let mut claims = json!({
         "iss": ISSUER, "aud": "orders", "exp": NOW + 60, "sub": "alice", "scope": "orders.read:*/* other.write:*/*",

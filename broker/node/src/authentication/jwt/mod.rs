@@ -1,7 +1,7 @@
 //! JSON Web Tokens (RFC 7519) and the keys that verify them (RFC 7517).
 //!
-//! The crate `jsonwebtoken` reads keys and verifies signatures. This module decides which key and which algorithm may
-//! verify a token. It ignores keys that a token brings along (`jwk`, `jku`, `x5c`, `x5u`).
+//! The `jsonwebtoken` crate parses keys and verifies signatures, while this module decides which key and algorithm may verify a
+//! token. Keys supplied by the token itself (`jwk`, `jku`, `x5c`, `x5u`) are ignored.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -119,7 +119,7 @@ impl<'t> UnverifiedToken<'t> {
         }
         let algorithm = library_algorithm(self.algorithm);
         let mut error = JwtError::UnknownKey;
-        // During a rotation, several keys can fit a token without key ID.
+        // During key rotation, a token without a key ID may match several keys.
         for key in keys.0.iter().filter(|key| key.fits(self)) {
             if verify(self.signature, self.signed, &key.key, algorithm).unwrap_or(false) {
                 return Ok(&self.claims);
@@ -155,7 +155,7 @@ impl Claims {
         }
     }
 
-    /// Returns the pod that Kubernetes made the token for.
+    /// Returns the pod that Kubernetes bound the token to.
     pub(super) fn pod(&self) -> Option<PodUid> {
         let pod = self.0.get("kubernetes.io")?.get("pod")?;
         PodUid::parse(pod.get("uid")?.as_str()?)
@@ -170,19 +170,19 @@ impl Claims {
             .as_f64()
             .filter(|seconds| seconds.is_finite())
             .ok_or(InvalidTime)?;
-        // `SystemTime` overflows on what lies far beyond.
+        // Clamp, because a huge value would overflow `SystemTime`.
         let since_epoch = Duration::from_secs_f64(seconds.clamp(0.0, LATEST_SECONDS));
         Ok(Some(UNIX_EPOCH + since_epoch))
     }
 }
 
-/// A claim that should be a time is not a number.
+/// Error: a time claim is not a number.
 pub(super) struct InvalidTime;
 
 /// The end of the year 9999.
 const LATEST_SECONDS: f64 = 253_402_300_799.0;
 
-/// Returns whether a password has the form of a JSON Web Token.
+/// Returns whether a password looks like a JSON Web Token.
 pub(super) fn is_jwt(password: &[u8]) -> bool {
     split(password).is_some_and(|[header, ..]| decode_json::<Map<_, _>>(header).is_some())
 }
@@ -198,7 +198,7 @@ fn decode_json<T: DeserializeOwned>(part: &[u8]) -> Option<T> {
     serde_json::from_slice(&json).ok()
 }
 
-/// Returns the name of an algorithm in the library that verifies signatures.
+/// Converts an algorithm to its `jsonwebtoken` equivalent.
 fn library_algorithm(algorithm: SignatureAlgorithm) -> Algorithm {
     match algorithm {
         SignatureAlgorithm::RS256 => Algorithm::RS256,
@@ -261,7 +261,7 @@ impl VerificationKeys {
 }
 
 impl VerificationKey {
-    /// Returns whether the key has the algorithm of a token, and its key ID if the token has one.
+    /// Returns whether this key supports the token's algorithm and matches its key ID, if it has one.
     fn fits(&self, token: &UnverifiedToken<'_>) -> bool {
         self.algorithms
             .contains(&library_algorithm(token.algorithm))
@@ -293,7 +293,7 @@ impl VerificationKey {
     }
 }
 
-/// Removes the traces of Java that UAA and other issuers leave in a key: a sign byte, padding, and its name for RS256.
+/// Normalizes the Java quirks in keys from UAA and other issuers: a leading sign byte, base64 padding, and Java's name for RS256.
 fn normalize_rsa_key(key: &mut Value) {
     for name in ["n", "e"] {
         if let Some(Value::String(number)) = key.get_mut(name)

@@ -1,4 +1,4 @@
-//! Tokens that are right, and all ways in which others have been taken for right.
+//! Tests of valid tokens, and of the known ways to get an invalid one accepted.
 
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::rsa::KeySize;
@@ -85,7 +85,7 @@ impl Signer {
         }
     }
 
-    /// A token with that head and these claims.
+    /// Signs a token with the given header and claims.
     pub(in crate::authentication) fn token_with(&self, head: &Value, claims: &Value) -> String {
         let part = |value: &Value| BASE64_URL_SAFE_NO_PAD.encode(value.to_string());
         let signed = format!("{}.{}", part(head), part(claims));
@@ -106,11 +106,11 @@ fn rsa_numbers(der: &[u8]) -> [&[u8]; 2] {
     let (_, _, sequence) = element(der);
     let (n, behind, _) = element(sequence);
     let (e, _, _) = element(behind);
-    // A number whose first bit is set has a zero in front.
+    // DER adds a leading zero to an integer whose top bit is set.
     [n, e].map(|number| number.strip_prefix(&[0]).unwrap_or(number))
 }
 
-/// The content of the first element, what is behind it, and once more its content.
+/// Parses the first DER element. Returns its contents, the bytes after it, and its contents again.
 fn element(der: &[u8]) -> (&[u8], &[u8], &[u8]) {
     let long = der[1].checked_sub(0x80).map_or(0, usize::from);
     let len = match long {

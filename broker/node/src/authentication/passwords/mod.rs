@@ -1,4 +1,5 @@
-//! Password authentication of the node's own user and of the topology's users.
+//! Password authentication for the users in the topology and for the *node user*, which is either defined in the node's
+//! configuration or the built-in `guest`.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::path::Path;
@@ -31,46 +32,46 @@ use crate::throttling::lru_cache::LruCache;
 use crate::throttling::permits::{KeyedPermit, KeyedPermits};
 use crate::throttling::source_network;
 
-/// The node's own user while the configuration names none and the topology has never had a user.
+/// The built-in node user. It exists as long as none is configured and the topology has never had a user.
 pub const GUEST: &str = "guest";
 
-/// Checks passwords of the node's own user and of the topology's users.
+/// Checks passwords for the node user and the users in the topology.
 pub(super) struct Passwords {
     configured_user: Option<ConfiguredUser>,
-    /// False if RabbitMQ's settings name another first user than the built-in `guest`, or none.
+    /// False if RabbitMQ-style settings replace or disable the built-in `guest`.
     starts_with_guest: bool,
     /// Users that can only log in from this host.
     loopback_users: ArcSwap<Vec<String>>,
-    /// Limits password hashes that are computed at the same time. Each takes [`HASH_BYTES`] and one core.
+    /// Limits concurrent password hashing. Each hash takes [`HASH_BYTES`] and one core.
     hashing: KeyedPermits<IpAddr>,
-    /// Limits the logins with [`Priority::Unknown`] that have or await a permit of `hashing`. The
-    /// others wait here, so that they are not ahead of known users.
+    /// Limits how many [`Priority::Unknown`] logins may hold or queue for a `hashing` permit. The rest wait here, so that they
+    /// don't queue ahead of known users.
     unknown: KeyedPermits<IpAddr>,
     alarms: Arc<Alarms>,
     checked: Arc<Mutex<CheckedPasswords>>,
 }
 
-/// The node's own user in the configuration.
+/// Where the configured node user's credentials come from.
 enum ConfiguredUser {
-    /// The user of `[default_user]`.
+    /// The files named in `[default_user]`.
     Files {
         files: SecretFiles,
-        /// The name that was read last. It stays reserved while the files cannot be read.
+        /// The most recently read name, which stays reserved while the files are unreadable.
         last_name: Mutex<Vec<u8>>,
     },
-    /// The user of variables such as `WARREN_DEFAULT_USER`.
+    /// Environment variables such as `WARREN_DEFAULT_USER`.
     Variables(DefaultCredentials),
 }
 
-/// Caches of correct and of wrong passwords, so that a client that returns costs no further hash.
+/// Caches correct and wrong passwords, so that repeated logins need no hashing.
 ///
-/// They contain keyed digests of a login together with the expected hashes. A digest is worthless
-/// once the password changes, and does not reveal the password.
+/// Entries are keyed digests of the login and the expected hashes. They don't reveal the password, and stop matching once it
+/// changes.
 struct CheckedPasswords {
     key: [u8; 32],
     correct: LruCache<[u8; 32], ()>,
     wrong: LruCache<[u8; 32], ()>,
-    /// Users with the source addresses from which they have logged in.
+    /// User and source address pairs that have logged in successfully.
     known: LruCache<(String, IpAddr), ()>,
 }
 
@@ -81,14 +82,14 @@ pub(super) struct PasswordLogin {
     pub(super) rehashed: Option<RehashedPassword>,
 }
 
-/// A weak hash of a user, and the Argon2id hash that should replace it.
+/// A user's weak hash, and the Argon2id hash that should replace it.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct RehashedPassword {
     pub(super) old: PasswordHash,
     pub(super) new: PasswordHash,
 }
 
-/// The name and passwords of the node's own user. An empty name matches no login.
+/// The node user's name and passwords. An empty name never matches.
 #[derive(Default)]
 struct NodeUser {
     name: Vec<u8>,
@@ -98,19 +99,19 @@ struct NodeUser {
 /// The passwords that a login may match.
 struct ExpectedLogin {
     password: ExpectedPassword,
-    /// The login names the node's own user.
+    /// The login is for the node user.
     is_node_user: bool,
-    /// Why the files of the node's own user cannot be read.
+    /// Why the node user's files could not be read.
     unreadable: Option<LoginError>,
 }
 
-/// The permission to compute a hash, with its memory.
+/// A permit to compute one hash, and the memory reserved for it.
 struct HashPermit {
     _memory: MemoryReservation,
     _turn: HashTurn,
 }
 
-/// The permits for a hash. The first one is that of [`Passwords::unknown`].
+/// The permits held for one hash. The first comes from [`Passwords::unknown`].
 type HashTurn = (Option<KeyedPermit>, KeyedPermit);
 
 /// The blocking part of a login.
@@ -154,7 +155,7 @@ impl Passwords {
 
     /// Checks a user name and password.
     ///
-    /// The files of the node's own user are read at every login, so a changed Kubernetes Secret applies to the next login.
+    /// The node user's files are read on every login, so an updated Kubernetes Secret takes effect immediately.
     pub(super) async fn check(
         &self,
         topology: &Topology,
@@ -185,10 +186,10 @@ impl Passwords {
         Ok(PasswordLogin { identity, rehashed })
     }
 
-    /// Computes the hash of a password and compares it.
+    /// Hashes the password and compares it with the expected one.
     ///
-    /// Clients that try one wrong password again and again, such as applications with an old
-    /// configuration, count as one failure and do not delay others at their address.
+    /// Repeating the same wrong password, as a misconfigured application does, counts as a single failure and so doesn't delay
+    /// other clients at that address.
     async fn compare(
         &self,
         expected: ExpectedLogin,
@@ -199,7 +200,7 @@ impl Passwords {
     ) -> Result<Option<RehashedPassword>, LoginError> {
         let priority = self.checked.lock().priority(login, peer);
         let permit = self.acquire_turn(login, peer, priority, throttle).await?;
-        // Logins with the same password wait for the first of them, and then need no hash.
+        // Check the cache again: an identical login may have finished while this one was waiting.
         match self.find_checked(&digest) {
             Some(true) => return Ok(None),
             Some(false) => return Err(expected.refusal()),
@@ -219,8 +220,7 @@ impl Passwords {
             CheckedPassword::Correct(rehashed) => Ok(rehashed),
             CheckedPassword::Wrong => {
                 if priority == Priority::Known {
-                    // The refusal takes as long as that of an unknown user, so that its duration
-                    // does not reveal who has logged in from this address.
+                    // Queue as an unknown user would, so that timing doesn't reveal who has logged in from this address.
                     let source = source_network(peer);
                     drop(self.acquire_permits(Priority::Unknown, source).await);
                 }
@@ -229,9 +229,9 @@ impl Passwords {
         }
     }
 
-    /// Waits for the permit to compute a hash, and for the login's turn after earlier failures.
+    /// Waits for a hashing permit and for any throttling delay.
     ///
-    /// The turn is reserved after the permit, so that each login sees the failures of those before it.
+    /// The throttle is consulted after the permit is acquired, so that each login sees the failures of those ahead of it.
     async fn acquire_turn(
         &self,
         login: &Login,
@@ -259,8 +259,7 @@ impl Passwords {
         self.acquire_hash(Priority::Known, source).await
     }
 
-    /// Waits for a permit, and for the memory of a hash. Without that memory, the kernel would end the
-    /// node.
+    /// Waits for a hashing permit and reserves the hash's memory, so that hashing can't get the node OOM-killed.
     async fn acquire_hash(&self, priority: Priority, source: IpAddr) -> HashPermit {
         let turn = self.acquire_permits(priority, source).await;
         let began = Instant::now();
@@ -298,7 +297,7 @@ impl Passwords {
             .map_err(|_| LoginError::NotCompared)
     }
 
-    /// Hashes a password, unless it is the password of `current`.
+    /// Hashes a password, or returns `current` if the password already matches it.
     pub(super) async fn hash_unless_current(
         &self,
         password: Secret,
@@ -312,7 +311,7 @@ impl Passwords {
         hash.await.map_err(|_| LoginError::NotCompared)
     }
 
-    /// Returns whether a login is known to be correct or wrong. `None`: it needs a hash.
+    /// Returns the cached result for a login, or `None` if it has to be hashed.
     fn find_checked(&self, digest: &[u8; 32]) -> Option<bool> {
         let mut checked = self.checked.lock();
         if checked.correct.get(digest).is_some() {
@@ -321,13 +320,13 @@ impl Passwords {
         checked.wrong.get(digest).map(|()| false)
     }
 
-    /// Applies a new `authentication.loopback_users` to further logins.
+    /// Applies a new `authentication.loopback_users` to future logins.
     pub(super) fn set_loopback_users(&self, users: Vec<String>) {
         self.loopback_users.store(Arc::new(users));
     }
 
-    /// Refuses the users of `authentication.loopback_users` from other hosts. The configured node's own user
-    /// is exempt, because its password was chosen for this broker.
+    /// Rejects remote logins by users in `authentication.loopback_users`. A configured node user is exempt, because its password
+    /// was chosen for this broker.
     pub(super) fn check_origin(
         &self,
         user: &str,
@@ -354,7 +353,8 @@ impl Passwords {
         self.starts_with_guest && self.configured_user.is_none() && !topology.has_had_users()
     }
 
-    /// Returns the name of the node's own user as it was read last. `None`: it could never be read, or there is no such user.
+    /// Returns the node user's most recently read name. Returns `None` if there is no node user, or its name has never been
+    /// readable.
     pub(super) fn node_user_name(&self, topology: &Topology) -> Option<String> {
         match &self.configured_user {
             Some(user) => user.name(),
@@ -363,7 +363,7 @@ impl Passwords {
         }
     }
 
-    /// Returns whether the configuration names the node's own user.
+    /// Returns whether the configuration defines a node user.
     pub(super) fn configures_node_user(&self) -> bool {
         self.configured_user.is_some()
     }
@@ -374,11 +374,10 @@ impl Passwords {
             None if self.has_built_in_guest(topology) => (NodeUser::guest(), None),
             None => (NodeUser::default(), None),
         };
-        // `&` always compares the names, so that the duration does not reveal whether there is such
-        // a user.
+        // `&` doesn't short-circuit, so timing doesn't reveal whether a node user exists.
         let is_node_user = !node_user.name.is_empty()
             & bool::from(constant_time_eq(&node_user.name, login.user.as_bytes()));
-        // The name of the node's own user hides a user of the topology with the same name.
+        // The node user shadows a topology user with the same name.
         let password = match topology.user(&login.user) {
             _ if is_node_user => ExpectedPassword {
                 plain: node_user.passwords,
@@ -402,7 +401,7 @@ impl Passwords {
 }
 
 impl ExpectedLogin {
-    /// Returns the error of a login with a wrong password.
+    /// Returns the error to report for a wrong password.
     fn refusal(self) -> LoginError {
         self.unreadable.unwrap_or(LoginError::Credentials)
     }
@@ -448,8 +447,8 @@ impl ConfiguredUser {
         of_files.or(of_variables)
     }
 
-    /// The files are read in this order, so that no password is missed if the volume changes in between: the next password
-    /// becomes the present one, and that becomes the previous one. The end of the previous password is read before it.
+    /// The read order ensures that no password is missed if a rotation (next to current, current to previous) happens between
+    /// reads. The previous password's expiry is read before the password itself.
     fn of_files(user: DefaultUserConfig) -> Self {
         let name = read_secret(&user.name_file).unwrap_or_default();
         let files = SecretFiles::new([
@@ -465,7 +464,7 @@ impl ConfiguredUser {
         }
     }
 
-    /// Returns the user's name. `None`: the file could never be read.
+    /// Returns the user's name, or `None` if its file has never been readable.
     fn name(&self) -> Option<String> {
         let name = match self {
             Self::Files { last_name, .. } => String::from_utf8(last_name.lock().clone()).ok()?,
@@ -474,8 +473,8 @@ impl ConfiguredUser {
         Some(name).filter(|name| !name.is_empty())
     }
 
-    /// Returns the present name and passwords. If files cannot be read, the user has the last name and no
-    /// password.
+    /// Returns the current name and passwords. If the files are unreadable, returns the last known name, no passwords and the
+    /// error.
     async fn read(&self) -> (NodeUser, Option<LoginError>) {
         let (files, last_name) = match self {
             Self::Files { files, last_name } => (files, last_name),
@@ -513,8 +512,8 @@ impl ConfiguredUser {
     }
 }
 
-/// Returns whether a password is still valid. `until`: its end in seconds since the Unix epoch. An empty text is no end, and
-/// an invalid one has passed.
+/// Returns whether a password that expires at `until`, in seconds since the Unix epoch, is still valid. An empty value never
+/// expires, and an unparsable one counts as expired.
 fn is_valid_until(until: &[u8], now_ms: u64) -> bool {
     if until.is_empty() {
         return true;
@@ -526,7 +525,7 @@ fn is_valid_until(until: &[u8], now_ms: u64) -> bool {
 }
 
 impl CheckedPasswords {
-    /// Returns the priority of a login. Users at their usual address do not wait for guesses of others.
+    /// Returns a login's priority. Users at an address that they have used before don't queue behind other clients' guesses.
     fn priority(&mut self, login: &Login, peer: IpAddr) -> Priority {
         let source = (login.user.clone(), source_network(peer));
         match self.known.get(&source) {

@@ -81,7 +81,7 @@ fn with_default_user(user: DefaultUserConfig) -> Config {
     }
 }
 
-/// A user whose files are beside that with its name.
+/// Returns a user config whose password files are next to `name_file`.
 fn files(name_file: &Path) -> DefaultUserConfig {
     let beside = |name: &str| name_file.with_file_name(name);
     DefaultUserConfig {
@@ -470,7 +470,7 @@ fn simultaneous_logins_with_one_password_share_a_hash() {
         assert!(results.iter().all(Result::is_ok));
         let computed = take_computed().await;
         let is_argon2id = |algorithm: &&_| **algorithm == HashingAlgorithm::Argon2id;
-        // The first logins begin before any password is known.
+        // The first few logins start before any result is cached.
         let count = computed.iter().filter(is_argon2id).count();
         assert!((1..=HASHES_AT_ONCE).contains(&count), "{count} hashes");
     });

@@ -1,7 +1,7 @@
-//! Reviews of ServiceAccount tokens by the API server of Kubernetes, with a cache and limits.
+//! Caches and rate limits Kubernetes reviews of ServiceAccount tokens.
 //!
-//! A token is reviewed once at a time. The number of reviews at a time is limited, in total and for each source address,
-//! and rejected tokens slow down further logins of their account.
+//! Concurrent logins with the same token share one review. Concurrency is limited both overall and per source address, and
+//! rejected tokens throttle further logins for their account.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,10 +32,10 @@ use crate::throttling::source_network;
 /// Reviews tokens and caches the results for a while.
 pub(super) struct TokenReviews {
     pub(super) client: TokenReviewClient,
-    /// By the digest of the token.
+    /// Keyed by token digest.
     cache: Mutex<LruCache<[u8; 32], CachedReview>>,
     permits: KeyedPermits<IpAddr>,
-    /// Limits repeated reviews for open connections, so that logins do not wait for all of them.
+    /// Limits periodic re-reviews for open connections, so that they don't starve new logins.
     repeated: Semaphore,
     throttle: LoginThrottle,
     /// True while [`report_outage`] runs.
@@ -94,9 +94,9 @@ impl TokenReviews {
         Ok(review.result().await?)
     }
 
-    /// Starts a review as soon as the limits and the throttle admit it.
+    /// Starts a review once the concurrency limits and the throttle allow it.
     ///
-    /// The turn is reserved after the permit, so that each login sees the failures of those before it.
+    /// The throttle is consulted after the permit is acquired, so that each login sees the failures of those ahead of it.
     async fn review(
         self: &Arc<Self>,
         login: TokenLogin<'_>,
@@ -141,10 +141,10 @@ impl TokenReviews {
         .map_err(|_| ReviewError::Unavailable("too many token reviews are in progress".into()))
     }
 
-    /// Starts to review a token, unless that has begun.
+    /// Starts reviewing a token, unless a review is already cached or in progress.
     ///
-    /// The review continues without its client, which may be less patient than the API server is slow. The result serves
-    /// the next login, and a rejected token counts against `login`.
+    /// The review runs to completion even if the client gives up on a slow API server. The result is cached for the next login,
+    /// and a rejection counts against `login`.
     fn start_review(
         self: &Arc<Self>,
         encoded: &[u8],
@@ -192,9 +192,9 @@ impl TokenReviews {
         review
     }
 
-    /// Waits until the API server rejects a token. Errors of the API server do not revoke a token.
+    /// Re-reviews a token periodically until the API server rejects it. API server errors don't revoke it.
     ///
-    /// The first review has a random delay, so that connections that came together are not reviewed together.
+    /// The first delay is random, so that connections opened together aren't all reviewed together.
     pub(super) async fn wait_until_rejected(self: &Arc<Self>, encoded: &[u8]) {
         let mut pause = first_pause(random());
         loop {
@@ -217,7 +217,7 @@ impl TokenReviews {
         review.result().await
     }
 
-    /// Returns a valid review, or one that is in progress.
+    /// Returns an unexpired or in-progress review.
     fn cached(&self, key: &[u8; 32]) -> Option<CachedReview> {
         self.cache()
             .get(key)
@@ -230,9 +230,9 @@ impl TokenReviews {
     }
 }
 
-/// Reports a problem while the API server reviews no token, and `reviews` is in use.
+/// Raises a health issue while token reviews keep failing, for as long as `reviews` is alive.
 ///
-/// The task asks by itself, because a client's token can cause an error too, and because no further login may come.
+/// It sends its own probes, because a client's token can also cause errors, and because there may be no further logins.
 async fn report_outage(reviews: Weak<TokenReviews>, problems: Problems) {
     loop {
         sleep(REVIEW_PROBE_INTERVAL).await;

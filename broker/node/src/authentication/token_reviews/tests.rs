@@ -1,4 +1,4 @@
-//! A real server answers here as the API server does.
+//! Tests token reviews against a fake API server.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,7 +19,7 @@ use crate::limits::{FAILURES_PER_MINUTE, REVIEW_TIMEOUT, REVIEWS_OF_SOURCE_AT_ON
 const PEER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 const BILLING: &str = "system:serviceaccount:shop:billing";
 
-/// An API server that knows tokens by their claim `good`.
+/// A fake API server that accepts tokens with the claim `good`.
 struct ApiServer {
     address: SocketAddr,
     asked: Arc<AtomicUsize>,
@@ -30,7 +30,7 @@ struct ApiServer {
 }
 
 impl ApiServer {
-    /// It answers so many questions together, when they all are there.
+    /// Starts a server that holds requests until `together` of them have arrived, then answers them all.
     async fn answering(together: usize) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
             .await
@@ -102,7 +102,7 @@ impl ApiServer {
             .await
     }
 
-    /// Returns whether no failure delays the account.
+    /// Returns whether the account is unthrottled.
     fn is_free(&self) -> bool {
         let now = Instant::now();
         self.reviews
@@ -112,7 +112,7 @@ impl ApiServer {
     }
 }
 
-/// One of many tokens of the account, which the API server knows or not.
+/// Returns a distinct token for each `number`. The API server accepts it if `good` is set.
 fn token(number: usize, good: bool) -> String {
     let mut claims = json!({"sub": BILLING, "number": number});
     if good {
@@ -125,7 +125,7 @@ fn token(number: usize, good: bool) -> String {
 
 #[tokio::test]
 async fn simultaneous_valid_logins_succeed_with_few_reviews_at_a_time() {
-    // Were there fewer at once, none would ever be answered.
+    // With fewer concurrent reviews than this, the server would never respond.
     let server = ApiServer::answering(REVIEWS_OF_SOURCE_AT_ONCE).await;
     let tokens: Vec<_> = (0..5 * REVIEWS_OF_SOURCE_AT_ONCE)
         .map(|number| token(number, true))
@@ -170,7 +170,7 @@ async fn logins_with_one_token_share_a_review() {
 #[tokio::test]
 async fn rejected_tokens_delay_further_logins_after_five() {
     let server = ApiServer::answering(1).await;
-    // A little of the first comes back while the others fail.
+    // One extra failure is needed, because the count decays a little while the test runs.
     let failing = FAILURES_PER_MINUTE as usize + 1;
     for number in 0..failing {
         assert!(server.is_free(), "{number}");
@@ -272,7 +272,7 @@ fn repeated_reviews_are_spread_over_time() {
         pauses[0] >= REVIEW_LIFETIME && pauses[999] < REVIEW_INTERVAL,
         "{pauses:?}"
     );
-    // In each tenth of the time there are some.
+    // The delays are spread over every tenth of the range.
     let tenth = (REVIEW_INTERVAL - REVIEW_LIFETIME) / 10;
     for number in 0..10 {
         let begin = REVIEW_LIFETIME + tenth * number;
@@ -287,7 +287,7 @@ fn repeated_reviews_are_spread_over_time() {
 
 #[tokio::test]
 async fn repeated_reviews_leave_permits_for_logins() {
-    // Both of those and the login are answered together, and not before.
+    // The server only responds once the re-reviews and the login are all in flight.
     let server = ApiServer::answering(REPEATED_REVIEWS_AT_ONCE + 1).await;
     let tokens: Vec<_> = (0..REVIEWS_AT_ONCE + REPEATED_REVIEWS_AT_ONCE)
         .map(|number| token(number, true))

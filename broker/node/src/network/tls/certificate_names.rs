@@ -1,4 +1,4 @@
-//! Reads the names in client certificates and selects the one that is a user's name.
+//! Extracts the names from a client certificate and selects the one to use as the user name.
 
 use std::fmt::{self, Write};
 use std::sync::Arc;
@@ -21,10 +21,9 @@ pub(crate) struct CertificateNames {
     pub(crate) subject: String,
     /// The issuer in the same format.
     pub(crate) issuer: String,
-    /// The subject's common names. `None`: the name is not valid UTF-8.
+    /// The subject's common names. An entry is `None` if it is not valid UTF-8.
     common_names: Vec<Option<String>>,
-    /// The subject's alternative names of the kinds that can be user names, in the certificate's
-    /// order.
+    /// The subject alternative names that can serve as user names, in certificate order.
     alternative: Vec<AlternativeName>,
 }
 
@@ -92,11 +91,11 @@ impl CertificateNames {
         })
     }
 
-    /// Returns the user name, byte for byte as in the certificate. If there are several alternative
-    /// names of the kind, the first one is used, as in RabbitMQ.
+    /// Returns the user name exactly as it appears in the certificate. If there are several alternative names of the requested
+    /// type, uses the first, as RabbitMQ does.
     ///
     /// # Errors
-    /// The certificate has no such name, several common names, or a name that no user can have.
+    /// Fails if the name is missing or not a valid user name, or if there are several common names to choose from.
     pub(crate) fn user(&self, from: CertificateLogin) -> Result<&str, NameError> {
         let name = match from {
             CertificateLogin::SanUri => self.first(|name| matches!(name, AlternativeName::Uri(_))),
@@ -165,8 +164,8 @@ static KINDS: [(Oid<'static>, &str); 16] = [
     (oid!(0.9.2342.19200300.100.1.1), "UID"),
 ];
 
-/// Formats a name in RabbitMQ's form of RFC 4514, which imported users have. Special characters in values
-/// are escaped, so that two different names never have the same text.
+/// Formats a name in RabbitMQ's variant of RFC 4514, so that it matches imported users. Special characters are escaped, so
+/// distinct names never produce the same string.
 fn distinguished_name(name: &X509Name<'_>) -> String {
     let mut text = String::new();
     let parts: Vec<_> = name.iter_rdn().collect();

@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use super::version_1::RENEWAL;
 use crate::limits::TLS_FILE_BYTES;
 
-/// The reason why the TLS files cannot be used. `setting`: the configuration key that names the
-/// file.
+/// Why the TLS files cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read.
@@ -47,7 +46,7 @@ pub enum TlsError {
         /// The PEM label of the missing item.
         label: &'static str,
     },
-    /// A certificate cannot be read.
+    /// A certificate cannot be parsed.
     #[error("{path} ({setting}) is invalid: {reason}; issue a new one")]
     Certificate {
         /// The file.
@@ -57,7 +56,7 @@ pub enum TlsError {
         /// The cause.
         reason: String,
     },
-    /// The key cannot be read.
+    /// The private key is invalid.
     #[error(
         "{path} (tls.key) has an invalid private key: {reason}; use an RSA, ECDSA or Ed25519 key without a password"
     )]
@@ -67,7 +66,7 @@ pub enum TlsError {
         /// The cause.
         reason: String,
     },
-    /// The key has a password.
+    /// The private key is password-protected.
     #[error(
         "{path} (tls.key) is encrypted, and the broker cannot decrypt keys; remove the password with `openssl pkey -in \
          {path} -out key.pem`"
@@ -116,7 +115,7 @@ pub enum TlsError {
         /// The file.
         path: PathBuf,
     },
-    /// No other certificate in the file has signed the first one.
+    /// The first certificate is not signed by any of the others in the file.
     #[error(
         "the first certificate in {path} (tls.certificate) is not signed by the certificates that follow it: {reason}; \
          include either the complete chain of intermediate certificates or none"
@@ -127,7 +126,7 @@ pub enum TlsError {
         /// The cause.
         reason: String,
     },
-    /// No CA certificate is valid now.
+    /// None of the CA certificates is currently valid.
     #[error(
         "no CA certificate in {path} (tls.ca) is currently valid; add the current CAs that sign client certificates"
     )]

@@ -23,7 +23,7 @@ use super::validity;
 use super::version_1::{self, UpgradingVerifier};
 use crate::limits::TLS_FILE_BYTES;
 
-/// The contents of the TLS files at one moment.
+/// The contents of the TLS files from a single read.
 pub(super) struct Material {
     certificate: Vec<u8>,
     key: Secret,
@@ -38,16 +38,16 @@ pub(super) struct ServerConfigs {
     pub(super) amqps: Arc<ServerConfig>,
     /// For HTTP.
     pub(super) https: Arc<ServerConfig>,
-    /// Earliest end of the server certificate and its intermediate CAs, in seconds since 1970.
+    /// Earliest expiry among the server certificate and its intermediate CAs, in seconds since 1970.
     pub(super) not_after: i64,
-    /// Time at which the first CA of `tls.ca` expires, in seconds since 1970.
+    /// Earliest expiry among the CAs in `tls.ca`, in seconds since 1970.
     pub(super) ca_not_after: Option<i64>,
-    /// Time at which the first revocation list expires, in seconds since 1970.
+    /// Earliest expiry among the revocation lists, in seconds since 1970.
     pub(super) next_update: Option<i64>,
     pub(super) expiry: Expiry,
 }
 
-/// The time from which handshakes fail because of an expired file.
+/// When handshakes will start to fail because a file has expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Expiry {
     /// In seconds since 1970.
@@ -63,8 +63,8 @@ pub(super) struct ConfiguredFile<'a> {
     pub(super) setting: &'static str,
 }
 
-/// Returns the errors in the TLS files. Combinations are checked only if each file is valid. `now`:
-/// the time at which the certificates have to be valid.
+/// Validates the TLS files as of `now` and returns the errors found. The files are only checked against each other if each is
+/// valid on its own.
 pub fn check_files(config: &TlsConfig, now: SystemTime) -> Vec<TlsError> {
     let TlsConfig {
         certificate,
@@ -162,10 +162,10 @@ impl Material {
             .into()
     }
 
-    /// Creates the server configurations. `now`: the time at which the certificates have to be valid; `None` skips that check.
+    /// Builds the server configurations, checking validity periods against `now` if it is given.
     ///
     /// # Errors
-    /// A file has invalid contents, the files do not fit together, or a certificate is not valid at `now`.
+    /// Fails if a file is invalid, the files don't match each other, or a certificate is not valid at `now`.
     pub(super) fn server_configs(
         &self,
         config: &TlsConfig,
@@ -186,7 +186,8 @@ impl Material {
             setting: "tls.certificate",
         };
         validity::check_server(certificate, &parsed.chain, now)?;
-        // An expired intermediate CA from `tls.ca` is only reported, so that this file can still withdraw other CAs.
+        // Don't fail on an expired intermediate CA from `tls.ca`, so that the file can still be updated to remove other CAs. The
+        // expiry is only reported.
         let sent = validity::complete_chain(&parsed.chain, &parsed.authorities);
         let not_after = validity::check_server(certificate, &sent, None)?;
         if let (Some(path), Some(now)) = (&config.ca, now) {
@@ -298,7 +299,7 @@ impl ParsedMaterial {
         )
         .map_err(|error| unusable(&config.certificate, &config.key, error))?;
         let mut server = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
-        // The default storage would resume sessions without their client certificate, like a ticket.
+        // Disable the session cache: like tickets, it would resume sessions without checking the client certificate.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         if verifier.is_some() {
             // A resumed session skips the client certificate, which may have been revoked since.
@@ -345,8 +346,8 @@ impl ParsedMaterial {
     }
 }
 
-/// Returns the chain and the key that this node shows to its peers. As in RabbitMQ, a certificate without a chain gets its
-/// intermediate CAs from `authorities`, and may have X.509 version 1.
+/// Returns the chain and key that this node presents to peers. As in RabbitMQ, a lone certificate is completed with intermediate
+/// CAs from `authorities`, and it may be X.509 version 1.
 ///
 /// # Errors
 /// The key is unusable, or does not belong to the first certificate.
@@ -437,7 +438,7 @@ fn revocation_lists(
     Ok(lists)
 }
 
-/// Reads a file, up to one byte beyond its size limit.
+/// Reads at most one byte more than the size limit, so that the caller can detect an oversized file.
 fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     std::fs::File::open(path)?
@@ -496,7 +497,7 @@ pub(super) fn unreadable_certificate(
     ConfiguredFile { path, setting }: ConfiguredFile<'_>,
     error: &rustls::Error,
 ) -> TlsError {
-    // The library's message speaks of a peer's certificate, which is wrong for the server's own.
+    // rustls's own message blames a peer's certificate, which would be misleading for the server's own.
     let reason = match error {
         rustls::Error::InvalidCertificate(reason) => format!("{reason:?}"),
         other => other.to_string(),

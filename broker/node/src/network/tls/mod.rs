@@ -1,8 +1,7 @@
-//! TLS for AMQP and HTTP: server certificates, client certificates and users' names in them.
+//! TLS for AMQP and HTTP: server certificates, client certificate verification, and certificate-based user names.
 //!
-//! The server supports TLS 1.2 and 1.3 with ephemeral keys and authenticated ciphers. It has no
-//! compression, no renegotiation, and no way to disable a check. `reload` applies changed files
-//! while the node runs.
+//! The server supports TLS 1.2 and 1.3 with ephemeral keys and authenticated ciphers. There is no compression, no renegotiation
+//! and no way to disable a check. `reload` picks up changed files without a restart.
 
 mod certificate_names;
 mod error;

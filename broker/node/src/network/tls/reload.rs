@@ -25,8 +25,7 @@ use crate::observability::problems::ProblemKind;
 use crate::throttling::log_sampling::LogSampler;
 use crate::throttling::source_network;
 
-/// The server configuration of one kind of port. New connections use the current one, and existing
-/// connections keep theirs.
+/// The TLS configuration for one kind of port. A reload only affects new connections.
 #[derive(Debug)]
 pub(crate) struct ReloadableTls {
     current: ArcSwap<ServerConfig>,
@@ -61,13 +60,12 @@ impl ReloadableTls {
         Ok(stream)
     }
 
-    /// Returns the part of a client certificate that is the user name. `None`: certificates cannot
-    /// log in.
+    /// Returns which certificate field holds the user name, or `None` if certificate login is disabled.
     pub(crate) fn login_from(&self) -> Option<CertificateLogin> {
         self.login_from
     }
 
-    /// Logs a failed TLS handshake, sampled by source address. `error`: `None` for a timeout.
+    /// Logs a failed TLS handshake, sampled by source address. `error` is `None` for a timeout.
     pub(crate) fn log_failure(&self, peer: IpAddr, error: Option<&io::Error>) {
         if !self
             .failed
@@ -88,7 +86,7 @@ impl ReloadableTls {
         }
     }
 
-    /// Logs the number of failed handshakes without a log line of their own.
+    /// Logs how many failed handshakes were suppressed by sampling.
     pub(crate) fn log_suppressed(&self) {
         for suppressed in self.failed.take_suppressed() {
             let source = suppressed.cause.map(tracing::field::display);
@@ -126,9 +124,9 @@ fn has_old_certificate(error: &io::Error) -> bool {
 
 /// Reloads the TLS files when their contents change.
 ///
-/// It reads them every [`TLS_POLL_INTERVAL`] and compares digests, because Kubernetes replaces a
-/// mounted Secret through a link that changes no modification time. If a file is invalid, the
-/// reloader keeps the old files and tries again after the next interval.
+/// Polls every [`TLS_POLL_INTERVAL`] and compares digests, because Kubernetes updates a mounted Secret by swapping a symlink,
+/// which makes modification times unreliable. If a file is invalid, the old configuration stays in use until a later poll
+/// succeeds.
 pub(crate) struct TlsReloader {
     config: Arc<TlsConfig>,
     amqps: Arc<ReloadableTls>,
@@ -139,17 +137,17 @@ pub(crate) struct TlsReloader {
     metrics: Metrics,
 }
 
-/// The files that were rejected last. The reloader logs each rejection once.
+/// The most recently rejected files, remembered so that each rejection is logged only once.
 #[derive(Debug, PartialEq, Eq)]
 struct RejectedFiles {
-    /// `None`: the files could not be read.
+    /// `None` if the files could not be read.
     digest: Option<[u8; 32]>,
     error: TlsError,
 }
 
 impl TlsReloader {
-    /// Loads the files at startup. Expired certificates only cause a warning, because there are no
-    /// better ones yet and clients without TLS can still connect.
+    /// Loads the files at startup. Expired certificates only cause a warning, because there is nothing to fall back to and
+    /// plaintext clients can still connect.
     ///
     /// # Errors
     /// A file cannot be read or has invalid contents.
@@ -199,7 +197,7 @@ impl TlsReloader {
     /// Reloads changed files and logs the counts of failed handshakes. Never returns.
     pub(crate) async fn watch(mut self) {
         let mut polls = interval(TLS_POLL_INTERVAL);
-        // `interval` ticks at once, but there are no counts to log yet.
+        // Skip the immediate first tick, since there is nothing to log yet.
         let mut summaries = interval_at(Instant::now() + LOG_SAMPLE_INTERVAL, LOG_SAMPLE_INTERVAL);
         polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -223,7 +221,7 @@ impl TlsReloader {
         self.report_expiry();
     }
 
-    /// Reports a problem while a file in use has expired.
+    /// Raises a health issue while a file in use is expired.
     fn report_expiry(&self) {
         let problems = &self.metrics.problems;
         let Expiry { not_after, setting } = self.expiry;
@@ -236,7 +234,7 @@ impl TlsReloader {
         problems.set(ProblemKind::TlsExpired, message);
     }
 
-    /// Clears an earlier rejection: the files are again those in use.
+    /// Clears an earlier rejection if the files have been reverted to the ones in use.
     fn accept_unchanged(&mut self) {
         if self
             .rejected

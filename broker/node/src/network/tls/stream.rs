@@ -1,7 +1,7 @@
-//! A TLS stream whose buffers are limited, so that the node can [charge](LimitedTls::memory_bytes) them in advance.
+//! A TLS stream with bounded buffers, so that the node can [account for](LimitedTls::memory_bytes) their memory up front.
 //!
-//! With the defaults of rustls, a peer can keep 64 KiB of an unfinished handshake message in memory, also after its login.
-//! It can leave another 64 KiB of output unread, and any number of answers to `KeyUpdate` (RFC 8446, section 4.6.3).
+//! With rustls's defaults, a peer can pin 64 KiB with an unfinished handshake message, even after logging in. By not reading, it
+//! can pin another 64 KiB of output, plus an unlimited number of `KeyUpdate` responses (RFC 8446, section 4.6.3).
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -20,30 +20,30 @@ const ENCRYPTED_RECORD_BYTES: usize = 5 + TLS_RECORD_BYTES + 2_048;
 
 /// A TLS stream after its handshake.
 pub(crate) struct LimitedTls<S> {
-    /// The box keeps the tasks of connections small.
+    /// Boxed to keep connection futures small.
     stream: Box<TlsStream<Transport<S>>>,
-    /// An error behind the plaintext of the last read. The next read returns it.
+    /// An error that followed the data returned by the last read. The next read reports it.
     read_error: Option<io::Error>,
 }
 
-/// The stream below TLS.
+/// The underlying stream, with a limit on how much may be read from it.
 struct Transport<S> {
     stream: S,
-    /// Bytes after which the handshake has to end, or rustls has to have more plaintext.
+    /// How many more bytes may be read before the handshake must finish or rustls must yield plaintext.
     allowed_bytes: usize,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> LimitedTls<S> {
-    /// Performs the handshake of a server.
+    /// Performs the server side of the handshake.
     ///
     /// # Errors
-    /// The handshake fails, or the peer sends more than [`HANDSHAKE_BYTES`] for it.
+    /// Fails if the handshake fails or the peer sends more than [`HANDSHAKE_BYTES`] during it.
     pub(crate) async fn accept(config: Arc<ServerConfig>, stream: S) -> io::Result<Self> {
         let handshake = TlsAcceptor::from(config).accept(Transport::new(stream));
         Ok(Self::new(handshake.await?.into()))
     }
 
-    /// Like [`Self::accept`], for a client of the server `name`.
+    /// Performs the client side of the handshake with the server `name`. See [`Self::accept`].
     pub(crate) async fn connect(
         config: Arc<ClientConfig>,
         name: ServerName<'static>,
@@ -62,7 +62,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> LimitedTls<S> {
         this
     }
 
-    /// Limits the output that waits for the stream below to `bytes`, which are at most [`TLS_RECORD_BYTES`].
+    /// Limits buffered output to `bytes`, which must not exceed [`TLS_RECORD_BYTES`].
     pub(crate) fn limit_output(&mut self, bytes: usize) {
         match &mut *self.stream {
             TlsStream::Client(stream) => stream.get_mut().1.set_buffer_limit(Some(bytes)),
@@ -70,7 +70,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> LimitedTls<S> {
         }
     }
 
-    /// Returns the approximate memory that the peer can fill after [`Self::limit_output`], including its certificates.
+    /// Estimates how much memory the peer can pin once [`Self::limit_output`] has been called, including its certificates.
     pub(crate) fn memory_bytes(&self) -> u64 {
         let chain = self.state().peer_certificates().unwrap_or_default();
         let certificates: usize = chain.iter().map(|certificate| certificate.len()).sum();
@@ -82,12 +82,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> LimitedTls<S> {
         self.stream.get_ref().1
     }
 
-    /// Returns the stream below TLS.
+    /// Returns the underlying stream.
     pub(crate) fn get_ref(&self) -> &S {
         &self.stream.get_ref().0.stream
     }
 
-    /// Like [`Self::get_ref`].
+    /// Returns the underlying stream mutably.
     pub(crate) fn get_mut(&mut self) -> &mut S {
         &mut self.stream.get_mut().0.stream
     }
@@ -96,7 +96,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> LimitedTls<S> {
         self.stream.get_mut().0.allowed_bytes = ENCRYPTED_RECORD_BYTES;
     }
 
-    /// Ready when rustls has no unsent output. Each attempt to write can add an answer to `KeyUpdate`, even to a full buffer.
+    /// Flushes pending output. Call this before writing, because every write attempt can queue a `KeyUpdate` response, even if
+    /// the buffer is full.
     fn poll_empty_output(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.state().wants_write() {
             return Pin::new(&mut self.stream).poll_flush(context);
@@ -114,7 +115,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for LimitedTls<S> {
         if let Some(error) = self.read_error.take() {
             return Poll::Ready(Err(error));
         }
-        // The `poll_read` of tokio-rustls can decrypt several records, each of which needs its own allowance.
+        // Avoid tokio-rustls's `poll_read`: it can decrypt several records at once, and each needs its own read allowance.
         let start = buffer.filled().len();
         while buffer.remaining() > 0 {
             let has_read = buffer.filled().len() > start;

@@ -1,8 +1,8 @@
-//! Selects the certificates of `tls.ca` at which the chain of a client may end.
+//! Decides which certificates in `tls.ca` may act as trust anchors for client certificates.
 //!
-//! rustls uses only the name, the key and the name constraints of a trust anchor. An expired CA, or a server's certificate in
-//! the same file, could therefore sign certificates for any user. This module selects the anchors at each handshake, and leaves
-//! the verification to rustls.
+//! rustls only looks at a trust anchor's name, key and name constraints. An expired CA, or a server certificate in the same file,
+//! could therefore sign certificates for any user. This module filters the anchors on each handshake and leaves the verification
+//! to rustls.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use super::error::TlsError;
 use super::material::{ConfiguredFile, unreadable_certificate};
 use super::validity::parse;
 
-/// A certificate of `tls.ca`.
+/// A certificate from `tls.ca`.
 #[derive(Debug)]
 pub(super) struct Authority {
     certificate: CertificateDer<'static>,
@@ -36,7 +36,7 @@ pub(super) struct Authority {
 }
 
 impl Authority {
-    /// Parses a certificate of `file`.
+    /// Parses a certificate. `file` is used for error messages.
     pub(super) fn new(
         file: ConfiguredFile<'_>,
         certificate: &CertificateDer<'static>,
@@ -69,27 +69,27 @@ fn may_sign(certificate: &X509Certificate<'_>) -> bool {
     };
     let is_ca = match constraints {
         Some(constraints) => constraints.value.ca,
-        // Roots of X.509 version 1 have no extensions.
+        // X.509 version 1 roots have no extensions.
         None => is_self_signed(certificate),
     };
     is_ca && usage.is_none_or(|usage| usage.value.key_cert_sign())
 }
 
-/// The settings and files that decide about client certificates.
+/// The settings and files used to verify client certificates.
 #[derive(Debug)]
 pub(super) struct Trust {
     pub(super) authorities: Vec<Authority>,
-    /// With lists, each CA in a client's chain needs a current one.
+    /// If there are any lists, every CA in a client's chain needs a current one.
     pub(super) revocation_lists: Vec<CertificateRevocationListDer<'static>>,
     /// The setting `tls.require_root_ca`.
     pub(super) requires_root: bool,
-    /// True if each client needs a certificate.
+    /// Whether clients must present a certificate.
     pub(super) is_mandatory: bool,
     pub(super) provider: Arc<CryptoProvider>,
 }
 
 impl Trust {
-    /// Refuses the certificates of clients that rustls accepts and RabbitMQ does not.
+    /// Rejects client certificates that rustls would accept but RabbitMQ would not.
     fn check_client(&self, client: &CertificateDer<'_>) -> Result<(), CertificateError> {
         let (_, client) =
             X509Certificate::from_der(client).map_err(|_| CertificateError::BadEncoding)?;
@@ -106,7 +106,7 @@ impl Trust {
         Ok(())
     }
 
-    /// Returns whether the chain of `client` may end at `authority`.
+    /// Returns whether `authority` may be the trust anchor for `client`.
     fn is_anchor(&self, authority: &Authority, client: &CertificateDer<'_>, now: UnixTime) -> bool {
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
         if !authority.validity.contains(&now) {
@@ -133,20 +133,20 @@ impl Trust {
     }
 }
 
-/// A verifier for some of the authorities.
+/// A verifier that trusts a subset of the authorities.
 #[derive(Debug)]
 struct Selection {
     indices: Vec<usize>,
     verifier: Arc<dyn ClientCertVerifier>,
 }
 
-/// Verifies a client certificate with the anchors that are valid at its handshake.
+/// Verifies client certificates against the anchors that are valid at the time of the handshake.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
     trust: Trust,
-    /// Has all authorities. It names them to clients, and verifies no chain.
+    /// A verifier with all authorities. Used for CA hints and handshake signatures, never to verify a chain.
     all: Arc<dyn ClientCertVerifier>,
-    /// The selection of the last handshake. A new one has to parse the revocation lists again.
+    /// Cached from the last handshake, because building a verifier reparses the revocation lists.
     last: ArcSwap<Selection>,
 }
 
@@ -205,7 +205,7 @@ impl ClientCertVerifier for ClientVerifier {
             if self.trust.is_anchor(authority, client, now) {
                 anchors.push(index);
             } else if authority.may_sign && !authority.is_self_signed {
-                // As in RabbitMQ, clients need not send the intermediate CAs that the file has.
+                // As in RabbitMQ, clients may omit intermediate CAs that are in `tls.ca`.
                 intermediates.push(authority.certificate.as_ref().into());
             }
         }
@@ -254,7 +254,7 @@ mod tests {
 
     const YEAR: i32 = 2030;
 
-    /// Returns the certificate of a CA, unless `change` makes it another one.
+    /// Issues a CA certificate, after applying `change` to its parameters.
     fn issue(
         name: &str,
         issuer: Option<&Certificate>,

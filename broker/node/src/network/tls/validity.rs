@@ -15,11 +15,11 @@ use super::material::{ConfiguredFile, unreadable_certificate};
 use super::trust::is_self_signed;
 use super::version_1;
 
-/// Returns the time at which the first certificate or one of its intermediate CAs expires, in seconds since 1970. `now`: the time at
-/// which all of them have to be valid; `None` skips that check.
+/// Returns the earliest expiry among the leaf certificate and its intermediate CAs, in seconds since 1970. If `now` is given,
+/// also validates the chain at that time.
 ///
 /// # Errors
-/// One of them is not valid at `now`, or none of the certificates behind the first one has signed it.
+/// Fails if a certificate is not valid at `now`, or the leaf is not signed by any of the certificates that follow it.
 pub(super) fn check_server(
     file: ConfiguredFile<'_>,
     chain: &[CertificateDer<'static>],
@@ -48,8 +48,7 @@ pub(super) fn check_server(
     Ok(not_after)
 }
 
-/// Returns an error if the certificates behind the first one do not sign it. Their order does not
-/// matter.
+/// Checks that `leaf` is signed by one of `issuers`, in any order. Passes if there are none.
 fn check_chain(
     file: ConfiguredFile<'_>,
     leaf: &CertificateDer<'static>,
@@ -96,7 +95,7 @@ pub(super) fn check_authorities(
     let mut valid = false;
     for authority in authorities {
         let authority = parse(file, authority)?;
-        // Certificates of X.509 version 1 have no CA flag. Self-signed ones are accepted.
+        // X.509 version 1 has no CA flag, so accept self-signed certificates too.
         if !authority.is_ca() && !is_self_signed(&authority) {
             continue;
         }
@@ -113,8 +112,8 @@ pub(super) fn check_authorities(
     }
 }
 
-/// Returns the certificates to send to peers. As in RabbitMQ, a certificate without a chain gets its intermediate
-/// CAs from `authorities`.
+/// Returns the certificates to send to peers. As in RabbitMQ, a lone certificate is completed with intermediate CAs from
+/// `authorities`.
 pub(super) fn complete_chain(
     chain: &[CertificateDer<'static>],
     authorities: &[CertificateDer<'static>],
@@ -125,7 +124,7 @@ pub(super) fn complete_chain(
     }
 }
 
-/// Returns `leaf` and its intermediate CAs among `authorities`. The root is missing, because clients use their own copy.
+/// Returns `leaf` followed by its intermediate CAs from `authorities`. Omits the root, because clients use their own copy.
 fn certification_path(
     leaf: &CertificateDer<'static>,
     authorities: &[CertificateDer<'static>],
@@ -141,7 +140,7 @@ fn certification_path(
     path
 }
 
-/// Returns the intermediate CA with the name of the issuer of `certificate`. Of several, it is the last one to expire.
+/// Finds the intermediate CA whose subject is the issuer of `certificate`, preferring the one that expires last.
 fn intermediate_of<'a>(
     certificate: &CertificateDer<'_>,
     authorities: &'a [CertificateDer<'static>],
@@ -166,11 +165,10 @@ pub(super) fn expiries(certificates: &[CertificateDer<'static>]) -> impl Iterato
         .map(|(_, parsed)| parsed.validity().not_after.timestamp())
 }
 
-/// Returns the time at which the first revocation list expires, in seconds since 1970. `now`: the
-/// time at which no list may have expired; `None` skips that check.
+/// Returns the earliest expiry among the revocation lists, in seconds since 1970.
 ///
 /// # Errors
-/// A list has expired or cannot be parsed.
+/// Fails if a list cannot be parsed, or if `now` is given and a list has expired by then.
 pub(super) fn check_lists(
     file: ConfiguredFile<'_>,
     lists: &[CertificateRevocationListDer<'static>],

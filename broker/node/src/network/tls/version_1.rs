@@ -1,12 +1,11 @@
-//! Certificates of X.509 version 1, which `openssl x509 -req` of OpenSSL 3.0 writes without `-extfile`.
+//! Support for X.509 version 1 certificates, which OpenSSL 3.0's `openssl x509 -req` produces without `-extfile`.
 //!
-//! The broker refuses them unless `tls.allow_x509_version_1` is set. Without that setting, no connection runs this code.
+//! The broker rejects them unless `tls.allow_x509_version_1` is set. Without that setting, no connection runs this code.
 //!
-//! rustls reads only version 3. A certificate of version 1 has the same fields as one of version 3
-//! without extensions, apart from the version itself (RFC 5280 §4.1). This module inserts that field
-//! before rustls reads the certificate, and removes it when rustls verifies the issuer's signature.
-//! All other checks remain those of rustls. Without extensions, a certificate cannot be an
-//! intermediate CA.
+//! rustls only parses version 3. Apart from the version field, a version 1 certificate is identical to a version 3 certificate
+//! without extensions (RFC 5280, section 4.1). This module inserts the field before rustls parses the certificate, and removes it
+//! again to verify the issuer's signature. rustls still performs all other checks. Having no extensions, such a certificate
+//! cannot be an intermediate CA.
 
 use std::sync::{Arc, LazyLock};
 
@@ -19,13 +18,13 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use x509_parser::asn1_rs::{Any, FromDer, Sequence, ToDer};
 
-/// The encoded field `version` of a certificate of version 3. Version 1 omits the field.
+/// The DER-encoded `version` field for version 3. Version 1 omits the field.
 const VERSION_3: &[u8] = &[0xa0, 3, 2, 1, 2];
 
 /// Number of signed fields in version 1, from `serialNumber` to `subjectPublicKeyInfo`.
 const FIELDS: usize = 6;
 
-/// The remedy for a refused certificate.
+/// The suggested fix when a version 1 certificate is rejected.
 pub(super) const RENEWAL: &str = "issue a version 3 certificate with `echo subjectAltName=DNS:localhost > names.ext; openssl x509 -x509toreq \
      -in old.crt -key old.key | openssl x509 -req -CA ca.crt -CAkey ca.key -days 365 -extfile names.ext -out new.crt`, \
      or set tls.allow_x509_version_1";
@@ -35,7 +34,7 @@ pub(super) fn is_version_1(certificate: &CertificateDer<'_>) -> bool {
     with_version(certificate).is_some()
 }
 
-/// Returns a certificate of version 1 as version 3, and any other one unchanged.
+/// Rewrites a version 1 certificate as version 3, and returns any other certificate unchanged.
 pub(super) fn upgrade<'a>(certificate: &'a CertificateDer<'_>) -> CertificateDer<'a> {
     with_version(certificate).map_or_else(|| certificate.as_ref().into(), CertificateDer::from)
 }
@@ -52,7 +51,7 @@ fn with_version(certificate: &[u8]) -> Option<Vec<u8>> {
     sequence(&[&signed, signature])
 }
 
-/// Reverses [`upgrade`] for the signed part of a certificate. `None`: it has extensions, or is no certificate.
+/// Reverses [`upgrade`] for the signed part of a certificate. Returns `None` if it has extensions or is not a certificate.
 fn without_version(signed: &[u8]) -> Option<Vec<u8>> {
     let (&[], signed) = Sequence::from_der(signed).ok()? else {
         return None;
@@ -83,12 +82,12 @@ pub(super) fn provider() -> CryptoProvider {
     static REFERENCES: LazyLock<Vec<&dyn SignatureVerificationAlgorithm>> =
         LazyLock::new(|| ALGORITHMS.iter().map(|algorithm| algorithm as _).collect());
     let mut provider = aws_lc_rs::default_provider();
-    // The signatures of handshakes use the field `mapping`, which stays as it is.
+    // Handshake signatures use the `mapping` field, which is left unchanged.
     provider.signature_verification_algorithms.all = &REFERENCES;
     provider
 }
 
-/// Verifies a signature of the message, or else of the message before its upgrade.
+/// Verifies a signature over the message as given or, failing that, over its original version 1 form.
 #[derive(Debug)]
 struct Algorithm(&'static dyn SignatureVerificationAlgorithm);
 
@@ -115,7 +114,7 @@ impl SignatureVerificationAlgorithm for Algorithm {
     }
 }
 
-/// Upgrades the certificate of a client for a verifier that has the [`provider`].
+/// Upgrades client certificates before passing them to the inner verifier, which must use [`provider`].
 #[derive(Debug)]
 pub(super) struct UpgradingVerifier(pub(super) Arc<dyn ClientCertVerifier>);
 
