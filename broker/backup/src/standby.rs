@@ -25,6 +25,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::get;
 use futures::TryStreamExt;
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::Notify;
 use tokio::task::block_in_place;
@@ -37,7 +38,6 @@ use warren_node::network::http::server;
 use warren_node::node_log::data_directory;
 use warren_node::observability::metrics::Metrics;
 use warren_node::observability::problems::ProblemKind;
-use warren_platform::sync::Mutex;
 use warren_platform::wall_clock::rfc3339;
 
 use crate::bucket::Bucket;

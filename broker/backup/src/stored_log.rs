@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use warren_platform::sync::Mutex;
 use warren_storage::segment::file_name;
 use warren_storage::{Disk, Files, Space, checkpoint, inspect, lost_segments};
 

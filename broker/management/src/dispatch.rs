@@ -8,6 +8,7 @@ use axum::http::header::{CONTENT_TYPE, ORIGIN};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Request, StatusCode};
 use axum::response::{IntoResponse, Response};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use warren_config::ManagementConfig;
@@ -17,7 +18,6 @@ use warren_node::observability::audit_log;
 use warren_node::throttling::permits::KeyedPermits;
 use warren_node::throttling::rate_limiter::{KeyedRateLimiter, Rate};
 use warren_platform::blocking;
-use warren_platform::sync::Mutex;
 
 use crate::caller::Caller;
 use crate::handles::ApiHandles;

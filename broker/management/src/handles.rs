@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use warren_backup::Backup;
 use warren_backup::parameters::Parameters;
 use warren_contract::queue_restore::Report;
@@ -25,7 +26,6 @@ use warren_node::overload::vhost_quotas::VhostQuotas;
 use warren_node::shard::drains::Drains;
 use warren_node::statistics::Statistics;
 use warren_node::throttling::permits::KeyedPermits;
-use warren_platform::sync::Mutex;
 use warren_transfer::shovel::Shovels;
 
 use crate::scaling_report::ScalingReport;

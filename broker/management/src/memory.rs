@@ -6,13 +6,13 @@
 use std::sync::Arc;
 
 use axum::http::StatusCode;
+use parking_lot::Mutex;
 use serde_json::Value as Json;
 use tokio::time::{Instant, sleep};
 use warren_json::size::rendered_bytes;
 use warren_node::alarms::Alarms;
 use warren_node::alarms::memory_shares::MemoryReservation;
 use warren_node::limits::MEMORY_INTERVAL;
-use warren_platform::sync::Mutex;
 
 use crate::limits::{
     REQUEST_MEMORY_SHARE, REQUEST_OWN_BYTES, REQUEST_QUEUE_TIMEOUT, RESPONSE_MEMORY_INTERVAL,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use warren_contract::scaling::ScaledConsumer;
-use warren_platform::sync::Mutex;
 
 /// The operator's latest report.
 #[derive(Debug, Default)]

@@ -16,10 +16,10 @@ use std::sync::Arc;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use warren_core::Secret;
 use warren_platform::random::random;
-use warren_platform::sync::Mutex;
 
 use crate::limits::{
     LOGIN_CODE_TIME, SESSION_IDLE_TIME, SESSION_REQUEST_IDS, SESSION_TIME, SESSIONS,

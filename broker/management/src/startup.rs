@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::Router;
+use parking_lot::Mutex;
 use warren_backup::Backup;
 use warren_backup::parameters::Parameters;
 use warren_config::{Config, ManagementConfig};
@@ -10,7 +11,6 @@ use warren_definitions::{Definitions, Importer};
 use warren_migration::{Migration, MigrationHandles};
 use warren_node::lifecycle::{Handles, Node};
 use warren_node::throttling::permits::KeyedPermits;
-use warren_platform::sync::Mutex;
 use warren_transfer::shovel::{ShovelHandles, Shovels};
 
 use crate::handles::ApiHandles;

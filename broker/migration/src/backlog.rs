@@ -9,9 +9,9 @@ use std::time::Duration;
 use anyhow::Result;
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use warren_contract::migration::{Phase, QueueState, QueueStatus};
-use warren_platform::sync::Mutex;
 use warren_transfer::amqp_client::ClientError;
 use warren_transfer::capacity::{Capacity, DropRule};
 

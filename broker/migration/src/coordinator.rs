@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 use tracing::info;
@@ -13,7 +14,6 @@ use warren_contract::migration::{
 use warren_node::mailbox::stopping::Stopping;
 use warren_node::observability::problems::ProblemKind;
 use warren_platform::random::random;
-use warren_platform::sync::Mutex;
 use warren_transfer::limits::SHOVEL_FAILURE_TIME;
 
 use crate::address::SourceAddress;

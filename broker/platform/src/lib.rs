@@ -13,7 +13,7 @@
 //! | `https_client`, `socket` | outgoing HTTP requests; stream I/O with buffers shared between connections |
 //! | `random` | random numbers for the state machines |
 //! | `logging` | filtered logging to standard error |
-//! | `blocking`, `sync`, `timer`, `wall_clock` | threads for blocking work; locks without poisoning; a timer for frequently changing deadlines; wall-clock time |
+//! | `blocking`, `timer`, `wall_clock` | threads for blocking work; a timer for frequently changing deadlines; wall-clock time |
 //! | `limits` | sizes and timeouts for these modules |
 
 pub mod blocking;
@@ -22,6 +22,5 @@ pub mod limits;
 pub mod logging;
 pub mod random;
 pub mod socket;
-pub mod sync;
 pub mod timer;
 pub mod wall_clock;

@@ -3,8 +3,8 @@
 use std::future::pending;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use warren_platform::sync::Mutex;
 use warren_sidecar_protocol::UsedMemory;
 use warren_sidecar_protocol::limits::DECLARATION_BYTES;
 

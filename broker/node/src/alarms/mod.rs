@@ -22,8 +22,8 @@ pub mod memory_shares;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
-use warren_platform::sync::Mutex;
 
 use crate::observability::metrics::Metrics;
 

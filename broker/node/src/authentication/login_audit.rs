@@ -4,15 +4,16 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use lru::LruCache;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
-use warren_platform::sync::Mutex;
 
 use super::LoginError;
 use crate::limits::{LOG_SAMPLE_INTERVAL, LOGGED_FAILURES, LOGGED_HTTP_USERS, LOGIN_LOG_INTERVAL};
 use crate::observability::audit_log;
 use crate::observability::metrics::LoginProtocol;
 use crate::throttling::log_sampling::LogSampler;
-use crate::throttling::lru_cache::LruCache;
+use crate::throttling::lru_cache;
 use crate::throttling::source_network;
 
 /// Decides which logins and denials get a line of their own in the audit log.
@@ -38,7 +39,7 @@ impl LoginAudit {
         Self {
             refused_logins: LogSampler::new(),
             denials: LogSampler::new(),
-            http_logins: Mutex::new(LruCache::new(LOGGED_HTTP_USERS)),
+            http_logins: Mutex::new(lru_cache(LOGGED_HTTP_USERS)),
             names: RandomState::new(),
         }
     }
@@ -61,7 +62,7 @@ impl LoginAudit {
             .get(&key)
             .is_some_and(|logged_at| now < *logged_at + LOGIN_LOG_INTERVAL);
         if !is_recent {
-            http_logins.insert(key, now);
+            http_logins.put(key, now);
         }
         !is_recent
     }

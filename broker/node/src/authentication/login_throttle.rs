@@ -10,14 +10,15 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use lru::LruCache;
+use parking_lot::Mutex;
 use tokio::time::Instant;
-use warren_platform::sync::Mutex;
 
 use crate::limits::{
     FAILURE_PAUSE_MAX, FAILURE_PAUSE_MIN, FAILURE_SOURCES, FAILURES_PER_MINUTE,
     FAILURES_PER_MINUTE_AND_SOURCE,
 };
-use crate::throttling::lru_cache::LruCache;
+use crate::throttling::lru_cache;
 use crate::throttling::source_network;
 
 /// Delays logins for users and source addresses with recent failures. Tracks up to [`FAILURE_SOURCES`] of them.
@@ -52,7 +53,7 @@ struct Failures {
 impl LoginThrottle {
     pub(crate) fn new() -> Self {
         Self {
-            failures: Mutex::new(LruCache::new(FAILURE_SOURCES)),
+            failures: Mutex::new(lru_cache(FAILURE_SOURCES)),
             names: RandomState::new(),
         }
     }
@@ -73,7 +74,7 @@ impl LoginThrottle {
         };
         let mut turn = now;
         for (key, free) in keys {
-            if let Some(failures) = all.get(key) {
+            if let Some(failures) = all.get_mut(key) {
                 turn = turn.max(failures.next_turn(*free, now));
             }
         }
@@ -81,7 +82,7 @@ impl LoginThrottle {
             return None;
         }
         for (key, free) in keys.iter().copied() {
-            if let Some(failures) = all.get(&key)
+            if let Some(failures) = all.get_mut(&key)
                 && failures.count(free, now) >= free
             {
                 failures.last_turn = turn;
@@ -94,16 +95,18 @@ impl LoginThrottle {
     pub(crate) fn record_failure(&self, user: &str, peer: IpAddr, now: Instant) {
         let mut all = self.failures.lock();
         for (key, free) in self.keys(user, peer) {
-            match all.get(&key) {
+            match all.get_mut(&key) {
                 Some(failures) => failures.add(free, now),
-                None => all.insert(
-                    key,
-                    Failures {
-                        count: 1.0,
-                        since: now,
-                        last_turn: now,
-                    },
-                ),
+                None => {
+                    all.put(
+                        key,
+                        Failures {
+                            count: 1.0,
+                            since: now,
+                            last_turn: now,
+                        },
+                    );
+                }
             }
         }
     }

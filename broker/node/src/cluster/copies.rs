@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
@@ -13,7 +14,6 @@ use tokio::time::{sleep, timeout};
 use tokio_util::io::SyncIoBridge;
 use tracing::{debug, info, warn};
 use warren_platform::blocking;
-use warren_platform::sync::Mutex;
 use warren_replication::{Member, NodeId, OfferedLog, OldRecords, RecordId, SharedMember};
 use warren_storage::{FileDisk, Retention, is_no_space, remove_log, set_aside_log};
 

@@ -4,11 +4,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 use warren_contract::survey::NodeState;
-use warren_platform::sync::Mutex;
 use warren_replication::{Member, MemberFile, OfferedLog, SharedMember};
 use warren_storage::{FileDisk, Options, owner_of_log, reader_of_segments};
 

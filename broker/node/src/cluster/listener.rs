@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 use warren_contract::survey::NodeState;
-use warren_platform::sync::Mutex;
 use warren_replication::{
     ConnectError, LogTerms, Member, NodeId, OfferedLog, ProcessId, RecordSender, SharedMember, Stop,
 };

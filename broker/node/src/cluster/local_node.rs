@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
-use warren_platform::sync::Mutex;
 use warren_replication::OfferedLog;
 use warren_storage::{FileDisk, LogHandle, Retention};
 

@@ -7,9 +7,9 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use parking_lot::Mutex;
 use tracing::warn;
 use warren_platform::random::random;
-use warren_platform::sync::Mutex;
 use warren_replication::{MemberFile, NodeId, SlotWrite, Slots};
 
 const FILE_NAME: &str = "members";

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use parking_lot::Mutex;
 use rustix::net::sockopt;
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -16,7 +17,6 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info, warn};
 use warren_config::ClusterConfig;
 use warren_contract::survey::NodeState;
-use warren_platform::sync::Mutex;
 use warren_replication::{
     Listed, LostLeader, MemberFile, Message, NodeId, ProcessId, SharedMember,
 };

@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{Notify, watch};
 use warren_config::ClusterConfig;
 use warren_contract::survey::Survey;
-use warren_platform::sync::Mutex;
 
 use super::LocalNode;
 use super::forwarding::Forwarder;

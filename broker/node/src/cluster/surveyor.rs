@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use warren_config::ClusterConfig;
 use warren_contract::survey::{Diagnosis, LastRecord, ListedNode, LogState, NodeState, Survey};
-use warren_platform::sync::Mutex;
 use warren_replication::{Member, MemberFile, RecordId, SharedMember, Stop};
 use warren_storage::{FileDisk, last_readable_record, owner_of_log};
 

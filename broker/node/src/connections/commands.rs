@@ -1,13 +1,13 @@
 //! Commands to connections. Connections handle them even while their clients do not read.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll};
 
 use futures::task::AtomicWaker;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use warren_core::session::SessionStatistics;
-use warren_platform::sync::Mutex;
 
 /// A command that a connection runs at once, even if its client does not read.
 #[derive(Debug)]

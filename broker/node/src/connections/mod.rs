@@ -6,8 +6,9 @@ pub(crate) mod output_memory;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::Instant;
 use tracing::warn;
@@ -15,7 +16,6 @@ use warren_core::queue::Event;
 use warren_core::session::{DirectReply, ReplyAddress};
 use warren_core::topology::OpenConnections;
 use warren_core::{ConnectionId, Exception, ShardId};
-use warren_platform::sync::{Mutex, RwLock};
 use warren_replication::NodeId;
 
 use crate::connections::info::ConnectionInfo;

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 #[cfg(doc)]
 use crate::limits::UNREAD_INTERVAL;
-use warren_platform::sync::Mutex;
+use parking_lot::Mutex;
 
 use crate::alarms::AlarmSet;
 use crate::alarms::memory::usable_memory;

@@ -6,12 +6,12 @@ use std::num::NonZeroU64;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Notify, watch};
 use warren_config::ClusterConfig;
 use warren_contract::node;
 use warren_platform::random::random;
-use warren_platform::sync::Mutex;
 use warren_platform::wall_clock::wall_clock_ms;
 use warren_replication::{
     Damage, Event, LogTerms, Member, MemberFile, Output, Progress, Proof, SharedMember, Start,

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::sleep;
@@ -13,7 +14,6 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 use warren_config::{ClusterConfig, Config, MemoryWatermark};
 use warren_contract::local_access::LocalAccess;
-use warren_platform::sync::Mutex;
 use warren_storage::OpenError;
 
 use super::banner;

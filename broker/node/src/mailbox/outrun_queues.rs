@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::Mutex;
 use warren_core::QueueId;
 use warren_core::queue::ShardInput;
-use warren_platform::sync::Mutex;
 
 /// The last [`outrun_queues`](warren_core::queue::Shard::outrun_queues) of a shard.
 #[derive(Debug, Default)]

@@ -15,11 +15,11 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use warren_contract::survey::{Diagnosis, Survey};
-use warren_platform::sync::Mutex;
 use warren_replication::{Member, SharedMember};
 
 use super::{TEXT, page_response};

@@ -25,10 +25,10 @@ use axum::http::{self, Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
+use parking_lot::Mutex;
 use tower::ServiceExt;
 use tracing::error;
 use warren_core::topology::Topology;
-use warren_platform::sync::Mutex;
 
 use crate::alarms::Alarms;
 use crate::authentication::{Authenticator, LoginError, MetricsAccess, MetricsToken};

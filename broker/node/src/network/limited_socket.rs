@@ -6,14 +6,14 @@
 use std::io::{self, IoSlice};
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use parking_lot::{Mutex, MutexGuard};
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tracing::debug;
-use warren_platform::sync::Mutex;
 
 use super::socket_memory::{Registration, SocketMemory};
 use crate::limits::{RECEIVE_BUFFER_CHECK_BYTES, SOCKET_UNSENT_BYTES};

@@ -6,8 +6,8 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
-use warren_platform::sync::Mutex;
 
 use super::evictable::{EvictableConnections, Place};
 use crate::limits::NODE_HANDSHAKES;

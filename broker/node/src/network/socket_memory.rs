@@ -15,10 +15,10 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use prometheus::IntGauge;
 use tokio::net::TcpStream;
 use tracing::warn;
-use warren_platform::sync::Mutex;
 
 use crate::alarms::memory::{resident_bytes, usable_memory};
 use crate::alarms::memory_limit::{SocketCounter, process_memory_limit};

@@ -5,8 +5,8 @@
 
 use std::net::IpAddr;
 
+use parking_lot::Mutex;
 use tokio::time::sleep;
-use warren_platform::sync::Mutex;
 
 use super::evictable::{EvictableConnections, Place};
 use crate::limits::{UNREAD_CHECKS, UNREAD_INTERVAL};

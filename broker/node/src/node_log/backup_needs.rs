@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
-use warren_platform::sync::Mutex;
 
 /// Which records checkpoints retain for the backup, subject to a size limit.
 #[derive(Debug, Clone, Copy)]

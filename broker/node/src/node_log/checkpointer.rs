@@ -15,12 +15,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, UnboundedSender};
 use tokio::time::sleep;
 use tracing::{debug, error, warn};
 use warren_core::command::PendingLinks;
 use warren_core::queue::{Snapshot, live_bytes};
-use warren_platform::sync::Mutex;
 use warren_platform::{blocking, logging};
 use warren_replication::{Member, SharedMember};
 use warren_storage::{CheckpointPlan, FileDisk, LogEnd, LogError, LogReader, Retained, Retention};

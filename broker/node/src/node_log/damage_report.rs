@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use tracing::error;
 use warren_core::QueueId;
 use warren_core::topology::Topology;
-use warren_platform::sync::Mutex;
 
 use crate::observability::metrics::Metrics;
 use crate::observability::problems::ProblemKind;

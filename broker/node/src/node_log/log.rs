@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::sleep;
@@ -17,7 +18,6 @@ use warren_core::limits::{ENTRY_BYTES, MESSAGE_BYTES_MAX};
 use warren_core::topology::ChangeError;
 use warren_core::{Location, Place, ShardId};
 use warren_platform::logging;
-use warren_platform::sync::Mutex;
 use warren_replication::{MEMBERS_SHARD, Members, RecordId, SharedMember};
 use warren_storage::{
     Batch, Completion, DamagedPart, Disk, FileDisk, Kind, Log, LogEnd, LogError, LogWriter,

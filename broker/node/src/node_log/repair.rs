@@ -5,13 +5,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use tracing::warn;
 use warren_core::command::Publish;
 use warren_core::{Location, Place};
 use warren_platform::blocking;
-use warren_platform::sync::Mutex;
 use warren_replication::{FoundRecords, OtherLogs, Repaired, repair_segment};
 use warren_storage::segment::file_name;
 use warren_storage::{

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tracing::warn;
 use warren_core::topology::{QueueRecord, Topology};
-use warren_platform::sync::Mutex;
 use warren_platform::wall_clock::unix_seconds;
 
 /// Time for which a drop causes a warning. The alerts about drops fire for as long.

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use tracing::warn;
 use warren_platform::limits::READ_BYTES;
-use warren_platform::sync::Mutex;
 
 use crate::alarms::Alarms;
 use crate::connections::info::ConnectionInfo;

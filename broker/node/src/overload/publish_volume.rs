@@ -8,11 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use lru::LruCache;
+use parking_lot::Mutex;
 use warren_core::session::Counts;
-use warren_platform::sync::Mutex;
 
 use crate::limits::{LIGHT_BYTES_PER_SECOND, PUBLISHING_USERS};
-use crate::throttling::lru_cache::LruCache;
+use crate::throttling::lru_cache;
 
 /// Memory of a message in each of its queues.
 const COPY_BYTES: u64 = 64;
@@ -40,7 +41,7 @@ pub(crate) struct PublishVolume {
 impl PublishVolumes {
     pub(crate) fn new() -> Self {
         Self {
-            by_user: Mutex::new(LruCache::new(PUBLISHING_USERS)),
+            by_user: Mutex::new(lru_cache(PUBLISHING_USERS)),
         }
     }
 
@@ -52,7 +53,7 @@ impl PublishVolumes {
             return Arc::clone(volume);
         }
         let volume = Arc::new(PublishVolume::new(now));
-        by_user.insert(user, Arc::clone(&volume));
+        by_user.put(user, Arc::clone(&volume));
         volume
     }
 }

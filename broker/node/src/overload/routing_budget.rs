@@ -9,11 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use lru::LruCache;
+use parking_lot::Mutex;
 use tokio::time::Instant;
-use warren_platform::sync::Mutex;
 
 use crate::limits::{COPY_TIME, EXPENSIVE_TURN, LARGE_FAN_OUT, ROUTING_DEBT, ROUTING_USERS};
-use crate::throttling::lru_cache::LruCache;
+use crate::throttling::lru_cache;
 
 /// The times until which users have used their share.
 #[derive(Debug)]
@@ -48,7 +49,7 @@ impl RoutingTurn {
 impl RoutingBudget {
     pub(crate) fn new() -> Self {
         Self {
-            used_until: Mutex::new(LruCache::new(ROUTING_USERS)),
+            used_until: Mutex::new(lru_cache(ROUTING_USERS)),
             debts_until: Mutex::default(),
             has_debts: AtomicBool::new(false),
         }
@@ -70,7 +71,7 @@ impl RoutingBudget {
         let begins = all.get(user).map_or(now, |until| now.max(*until));
         // Each turn counts twice, so that the user gets half of a core.
         let until = begins + 2 * time;
-        all.insert(Arc::clone(user), until);
+        all.put(Arc::clone(user), until);
         drop(all);
         if until > now + ROUTING_DEBT {
             let mut debts_until = self.debts_until.lock();

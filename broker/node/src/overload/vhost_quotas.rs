@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::TaskTracker;
@@ -17,7 +18,6 @@ use warren_core::QueueId;
 use warren_core::queue::QueueFilter;
 use warren_core::session::{Counts, VHOST_FULL};
 use warren_core::topology::{SubscriberCopies, Topology, VhostLimits};
-use warren_platform::sync::{Mutex, RwLock};
 
 use super::dropped_messages::DroppedMessages;
 use super::stored_bytes::{Access, StoredBytes, UNKNOWN};

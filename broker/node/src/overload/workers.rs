@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-use warren_platform::sync::Mutex;
+use parking_lot::Mutex;
 
 use crate::connections::info::ConnectionInfo;
 use crate::network::client_id::ClientId;

@@ -16,13 +16,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use prometheus::IntGauge;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::block_in_place;
 use tracing::{info, warn};
 use warren_core::Message;
 use warren_core::queue::{Page, PagedMessage, Pager, Shard};
-use warren_platform::sync::Mutex;
 
 use crate::alarms::Alarms;
 use crate::alarms::disk::DiskMonitor;

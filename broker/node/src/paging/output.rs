@@ -5,10 +5,10 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Buf;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::block_in_place;
 use tokio::time::timeout;
-use warren_platform::sync::Mutex;
 
 use super::Paging;
 use super::file::FilePage;

@@ -11,10 +11,10 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Weak};
 use std::{io, thread};
 
+use parking_lot::Mutex;
 use prometheus::IntGauge;
 use rustix::fs::{FallocateFlags, fallocate};
 use tracing::error;
-use warren_platform::sync::Mutex;
 
 /// Bytes of new pages after which the thread syncs.
 pub(super) const SYNC_BYTES: u64 = 4 << 20;

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::info;
 use warren_core::queue::DrainScope;
 use warren_core::topology::{QueueSelector, Topology};
 use warren_core::{ConnectionId, QueueId};
-use warren_platform::sync::Mutex;
 
 use crate::connections::Connections;
 use crate::limits::DRAINS;

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use warren_core::ShardId;
 use warren_core::command::{Entry, PendingLinks};
-use warren_platform::sync::Mutex;
 use warren_replication::RecordId;
 use warren_storage::{Kind, LogHandle, Record, RecordError, Tag};
 

@@ -2,11 +2,11 @@
 //! they end.
 
 use std::collections::HashMap;
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use warren_core::session::ExchangeCounts;
 use warren_core::topology::Topology;
-use warren_platform::sync::Mutex;
 
 /// Messages published to an exchange and message copies routed to queues, since the exchange was
 /// created or the process started.

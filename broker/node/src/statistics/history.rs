@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use warren_core::queue::QueueCounters;
-use warren_platform::sync::Mutex;
 use warren_platform::wall_clock::wall_clock_ms;
 
 use super::{Rates, Statistics};

@@ -5,9 +5,9 @@
 
 use std::collections::VecDeque;
 
+use parking_lot::Mutex;
 use warren_core::QueueId;
 use warren_core::queue::QueueSample;
-use warren_platform::sync::Mutex;
 
 use super::Rates;
 use crate::limits::{HISTORY_SAMPLES, QUEUE_HISTORY_SAMPLES};

@@ -1,13 +1,13 @@
 //! Statistics of sessions, which their connections report on request.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use warren_core::ConnectionId;
 use warren_core::session::{ConnectionState, SessionStatistics};
-use warren_platform::sync::Mutex;
 
 use crate::connections::{ConnectionCommand, Connections};
 use crate::limits::{DESCRIBE_TIMEOUT, DESCRIPTION_LIFETIME};

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
-use warren_platform::sync::Mutex;
 
 /// Tasks that watch shards. For a shard without watchers, a notification only reads a flag.
 #[derive(Debug)]

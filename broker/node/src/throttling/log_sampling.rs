@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 
-use warren_platform::sync::Mutex;
+use parking_lot::Mutex;
 
 use crate::limits::SAMPLED_CAUSES;
 

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use warren_platform::sync::Mutex;
 
 /// Permits for concurrent work. Each key, such as a user or a source address, gets only a share of
 /// them.

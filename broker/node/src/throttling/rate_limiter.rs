@@ -7,10 +7,10 @@
 use std::hash::Hash;
 use std::time::Duration;
 
+use crate::throttling::lru_cache;
+use lru::LruCache;
+use parking_lot::Mutex;
 use tokio::time::Instant;
-use warren_platform::sync::Mutex;
-
-use crate::throttling::lru_cache::LruCache;
 
 /// A number of events a second, with a burst that may happen at once.
 #[derive(Debug, Clone, Copy)]
@@ -44,17 +44,17 @@ impl Rate {
 ///
 /// It remembers a bounded number of keys. An evicted key gets its whole burst again.
 #[derive(Debug)]
-pub struct KeyedRateLimiter<K> {
+pub struct KeyedRateLimiter<K: Hash + Eq> {
     rate: Rate,
     used_until: LruCache<K, Instant>,
 }
 
 impl<K: Hash + Eq + Clone> KeyedRateLimiter<K> {
-    /// `keys`: see `LruCache::new`.
+    /// Creates a limiter that remembers up to `keys` keys.
     pub fn new(rate: Rate, keys: usize) -> Self {
         Self {
             rate,
-            used_until: LruCache::new(keys),
+            used_until: lru_cache(keys),
         }
     }
 
@@ -64,7 +64,7 @@ impl<K: Hash + Eq + Clone> KeyedRateLimiter<K> {
         let is_admitted = self.rate.next_event_at(used_until) <= now;
         if is_admitted {
             let used_until = self.rate.after_event(used_until, now);
-            self.used_until.insert(key, used_until);
+            self.used_until.put(key, used_until);
         }
         is_admitted
     }

@@ -2,14 +2,14 @@
 //! the broker.
 
 use std::io::{ErrorKind, Write};
-use std::sync::{Condvar, LazyLock, MutexGuard};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use prometheus::IntCounter;
 use tracing::warn;
 
 use crate::limits::LOG_QUEUE_BYTES;
-use crate::sync::Mutex;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// The process-wide queue of log lines.
 pub(super) static STDERR: LazyLock<LineQueue> = LazyLock::new(LineQueue::new);
@@ -62,10 +62,9 @@ impl LineQueue {
     /// The stream may be closed, or another process may have made it non-blocking.
     pub(super) fn write_to(&self, mut stream: impl Write) -> ! {
         loop {
-            let mut waiting = self
-                .changed
-                .wait_while(self.lock(), |waiting| waiting.lines.is_empty())
-                .unwrap_or_else(std::sync::PoisonError::into_inner);
+            let mut waiting = self.lock();
+            self.changed
+                .wait_while(&mut waiting, |waiting| waiting.lines.is_empty());
             waiting.is_writing = true;
             let lines = std::mem::take(&mut waiting.lines);
             let dropped = std::mem::take(&mut waiting.dropped);
@@ -88,12 +87,9 @@ impl LineQueue {
 
     /// Waits until all lines are written, up to `limit`.
     pub(super) fn flush(&self, limit: Duration) {
-        drop(
-            self.changed
-                .wait_timeout_while(self.lock(), limit, |waiting| {
-                    waiting.is_writing || !waiting.lines.is_empty()
-                }),
-        );
+        let is_busy = |waiting: &mut Waiting| waiting.is_writing || !waiting.lines.is_empty();
+        self.changed
+            .wait_while_for(&mut self.lock(), is_busy, limit);
     }
 
     fn lock(&self) -> MutexGuard<'_, Waiting> {

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use warren_node::alarms::MemoryLevel;
-use warren_platform::sync::Mutex;
 
 use crate::limits::{
     SHOVEL_MEMORY_CEILING_PERCENT, SHOVEL_MEMORY_SHARE, SHOVEL_OWN_BYTES, SHOVEL_SHARES,

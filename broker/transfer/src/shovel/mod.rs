@@ -31,6 +31,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use serde_json::{Map, Value as Json};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -47,7 +48,6 @@ use warren_node::connections::Connections;
 use warren_node::mailbox::metadata::MetadataHandle;
 use warren_node::mailbox::stopping::Stopping;
 use warren_node::observability::problems::{ProblemKind, Problems};
-use warren_platform::sync::Mutex;
 
 use crate::limits::SHOVEL_FAILURE_TIME;
 use memory::SharedMemory;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::time::Instant;
-use warren_platform::sync::Mutex;
 
 use super::memory::Shortage;
 use super::transfer::Transfer;

@@ -168,11 +168,11 @@ fn other_keys_may_help(error: &TokenError) -> bool {
 #[cfg(test)]
 mod tests {
     use futures::future::join_all;
+    use parking_lot::Mutex;
     use serde_json::{Value, json};
     use tokio::task::JoinSet;
     use tokio::time::sleep;
     use tokio_util::task::AbortOnDropHandle;
-    use warren_platform::sync::Mutex;
 
     use super::*;
     use crate::authentication::jwt::tests::{Signer, document};

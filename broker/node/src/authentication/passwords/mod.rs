@@ -6,6 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use lru::LruCache;
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep, sleep_until};
 use warren_config::{Config, DefaultCredentials, DefaultUserConfig, FirstUser};
@@ -14,7 +16,6 @@ use warren_core::session::Login;
 use warren_core::topology::{HashingAlgorithm, Identity, PasswordHash, Topology};
 use warren_platform::blocking;
 use warren_platform::random::random;
-use warren_platform::sync::Mutex;
 use warren_platform::wall_clock::wall_clock_ms;
 
 use super::LoginError;
@@ -28,7 +29,7 @@ use crate::limits::{
     HASH_BYTES, HASH_MEMORY_INTERVAL, HASH_MEMORY_TIMEOUT, HASHES_AT_ONCE, REFUSED_PASSWORDS,
     VERIFIED_PASSWORDS,
 };
-use crate::throttling::lru_cache::LruCache;
+use crate::throttling::lru_cache;
 use crate::throttling::permits::{KeyedPermit, KeyedPermits};
 use crate::throttling::source_network;
 
@@ -138,9 +139,9 @@ impl Passwords {
         }
         let checked = CheckedPasswords {
             key,
-            correct: LruCache::new(VERIFIED_PASSWORDS),
-            wrong: LruCache::new(REFUSED_PASSWORDS),
-            known: LruCache::new(REFUSED_PASSWORDS),
+            correct: lru_cache(VERIFIED_PASSWORDS),
+            wrong: lru_cache(REFUSED_PASSWORDS),
+            known: lru_cache(REFUSED_PASSWORDS),
         };
         Self {
             configured_user: ConfiguredUser::of(config),
@@ -176,7 +177,7 @@ impl Passwords {
         };
         self.check_origin(&login.user, is_node_user, peer)?;
         let source = (login.user.clone(), source_network(peer));
-        self.checked.lock().known.insert(source, ());
+        self.checked.lock().known.put(source, ());
         let name = Arc::from(login.user.as_str());
         let identity = if is_node_user {
             Identity::Node(name)
@@ -415,10 +416,10 @@ impl PasswordCheck {
             let now = Instant::now();
             self.throttle
                 .record_failure(&self.login.user, self.peer, now);
-            self.checked.lock().wrong.insert(self.digest, ());
+            self.checked.lock().wrong.put(self.digest, ());
             return CheckedPassword::Wrong;
         }
-        self.checked.lock().correct.insert(self.digest, ());
+        self.checked.lock().correct.put(self.digest, ());
         match self.expected.hash {
             Some(old) if comparison.is_hashed && old.algorithm != HashingAlgorithm::Argon2id => {
                 CheckedPassword::Correct(Some(RehashedPassword {

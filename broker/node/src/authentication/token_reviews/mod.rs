@@ -5,15 +5,16 @@
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use lru::LruCache;
+use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use warren_core::Secret;
 use warren_platform::random::random;
-use warren_platform::sync::Mutex;
 
 use super::jwt::UnverifiedToken;
 use super::token_review_client::{ReviewError, TokenReviewClient};
@@ -25,7 +26,7 @@ use crate::limits::{
     REVIEWS_OF_SOURCE_AT_ONCE,
 };
 use crate::observability::problems::{ProblemKind, Problems};
-use crate::throttling::lru_cache::LruCache;
+use crate::throttling::lru_cache;
 use crate::throttling::permits::{KeyedPermit, KeyedPermits};
 use crate::throttling::source_network;
 
@@ -72,7 +73,7 @@ impl TokenReviews {
     pub(super) fn new(client: TokenReviewClient, problems: Problems) -> Self {
         Self {
             client,
-            cache: Mutex::new(LruCache::new(REVIEWS)),
+            cache: Mutex::new(lru_cache(REVIEWS)),
             permits: KeyedPermits::new(REVIEWS_AT_ONCE, REVIEWS_OF_SOURCE_AT_ONCE),
             repeated: Semaphore::new(REPEATED_REVIEWS_AT_ONCE),
             throttle: LoginThrottle::new(),
@@ -158,7 +159,7 @@ impl TokenReviews {
         }
         let (sender, receiver) = watch::channel(None);
         let review = CachedReview(receiver);
-        cache.insert(key, review.clone());
+        cache.put(key, review.clone());
         drop(cache);
         let reviews = Arc::clone(self);
         let token = Secret::from(encoded);

@@ -244,7 +244,7 @@ async fn rejected_token_is_revoked_and_an_outage_revokes_none() {
             valid_until: Instant::now() + Duration::from_secs(7_200),
         };
         let answer = CachedReview(watch::channel(Some(review)).1);
-        server.reviews.cache().insert(digest(b"token"), answer);
+        server.reviews.cache().put(digest(b"token"), answer);
     };
     for outcome in [
         Ok(Arc::from(BILLING)),

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::FutureExt;
 use hyper::body::{Body, Frame, SizeHint};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
-use warren_platform::sync::Mutex;
 
 use crate::limits::{HTTP_READ_TIME, HTTP_SHORT_RESPONSE_BYTES, HTTP_SLOT_TIME};
 
