@@ -11,7 +11,7 @@ export PROPTEST_RNG_SEED := $(WARREN_SEED)
 endif
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test lint test-system test-long limits fuzz mistakes night spec audit soak conformance management bench \
+.PHONY: help demo test lint test-system test-long limits fuzz mistakes night spec audit soak conformance management bench instructions \
 	docs crds kubernetes clean-kubernetes image image-alpine release
 
 help: ## List the recipes
@@ -70,6 +70,10 @@ management: ## Run RabbitMQ tools against the management API (root); PUBLISH=1 w
 
 bench: ## Compare with RabbitMQ, NATS and an installed LavinMQ; QUICK=1 takes ten minutes, PUBLISH=1 writes docs/benchmarks.md
 	@$(RUN) bench --profile $(if $(PUBLISH),dist,release) -- run $(if $(QUICK),--quick) $(if $(PUBLISH),--publish) $(BENCH)
+
+instructions: ## Count the broker's instructions per message with Callgrind; BASELINE=PATH compares with another binary
+	cargo build --release -p warren-broker --bin warren
+	@$(RUN) instructions -- $(BASELINE) target/$$(rustc --print host-tuple)/release/warren
 
 # Git ignores target/site, and lychee would do the same.
 docs: ## Build the documentation site in target/site, and check all links

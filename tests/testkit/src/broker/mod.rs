@@ -48,6 +48,8 @@ pub struct Settings<'a> {
     /// Makes writes beyond [`Broker::limit_file_size`] fail with an error instead of a fatal
     /// signal.
     pub takes_file_limit: bool,
+    /// A program and its first arguments, to run instead of this checkout's broker.
+    pub program: &'a [&'a OsStr],
     /// Memory limit.
     pub memory: Option<&'a MemoryGroup>,
     /// Addresses for AMQP, metrics and the management API. `None` selects free ports.
@@ -541,7 +543,11 @@ impl Drop for Broker {
 }
 
 fn serve(directory: &DataDirectory, settings: Settings<'_>) -> Result<Command> {
-    let mut command = if settings.takes_file_limit {
+    let mut command = if let [program, arguments @ ..] = settings.program {
+        let mut command = Command::new(program);
+        command.args(arguments);
+        command
+    } else if settings.takes_file_limit {
         let mut shell = Command::new("sh");
         // The program that replaces the shell inherits its ignored signals.
         shell
