@@ -204,7 +204,7 @@ groups:
         annotations:
           summary: "After a restart of broker {{ $labels.instance }}, its clients would need over a minute to reconnect. Use fewer connections, or raise accept.per_second."
       - alert: ConnectionsNearLimit
-        expr: warren_connection_memory_bytes / warren_connection_memory_limit_bytes > 0.8
+        expr: warren_memory_budget_used_bytes{class="connections"} / ignoring (class) warren_memory_budget_limit_bytes{class="connections"} > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:

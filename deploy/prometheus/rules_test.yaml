@@ -284,10 +284,10 @@ tests:
       - {series: 'rabbitmq_connections{instance="b"}', values: "33000x30"}
       - {series: 'warren_accept_connections_per_second{instance="a"}', values: "500x30"}
       - {series: 'warren_accept_connections_per_second{instance="b"}', values: "1000x30"}
-      - {series: 'warren_connection_memory_bytes{instance="a"}', values: "60000000x30"}
-      - {series: 'warren_connection_memory_bytes{instance="b"}', values: "60000000x30"}
-      - {series: 'warren_connection_memory_limit_bytes{instance="a"}', values: "64000000x30"}
-      - {series: 'warren_connection_memory_limit_bytes{instance="b"}', values: "128000000x30"}
+      - {series: 'warren_memory_budget_used_bytes{class="connections", instance="a"}', values: "60000000x30"}
+      - {series: 'warren_memory_budget_used_bytes{class="connections", instance="b"}', values: "60000000x30"}
+      - {series: 'warren_memory_budget_limit_bytes{class="connections", instance="a"}', values: "64000000x30"}
+      - {series: 'warren_memory_budget_limit_bytes{class="connections", instance="b"}', values: "128000000x30"}
       - {series: 'warren_global_parameters{instance="a"}', values: "900x30"}
       - {series: 'warren_global_parameters{instance="b"}', values: "800x30"}
       - {series: 'warren_global_parameters_max{instance="a"}', values: "1024x30"}

@@ -2,6 +2,7 @@
 
 mod audit;
 mod backlogs;
+mod backpressure;
 mod cli;
 mod cli_files;
 mod cli_lists;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use tokio::time::timeout;
+use warren_budget::Class;
 use warren_config::LimitsConfig;
 use warren_core::command::Message;
 use warren_core::queue::StoredMessage;
@@ -212,7 +213,7 @@ impl LogReplay for PartialReplay<'_> {
 /// Checks that the node can allocate `bytes` on top of the download buffers.
 fn check_memory(alarms: &Alarms, bytes: u64) -> anyhow::Result<()> {
     let needed = bytes.saturating_add(DOWNLOAD_BYTES);
-    let room = alarms.memory().room();
+    let room = alarms.budget.usage(Class::Tasks).free;
     ensure!(
         needed <= room,
         "the restore needs {needed} bytes of memory, but the broker has only {room} left. Increase its memory limit"

@@ -60,8 +60,8 @@ pub trait BodyReader {
 /// Why a message is leaving its queue. Each purpose has a separate memory budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemoryPurpose {
-    /// For a consumer of this queue, or `basic.get`.
-    Delivery(QueueId),
+    /// For a consumer, or `basic.get`.
+    Delivery,
     /// For the dead-letter router.
     DeadLetter,
 }

@@ -243,14 +243,13 @@ impl Dispatcher {
         size: ResponseSize,
         memory: &RequestMemory,
     ) -> Result<(), ApiError> {
-        let alarms = &self.handles.alarms;
         let topology = self.handles.topology.load().memory_bytes();
         // An object's JSON is larger than the object itself.
         let bytes = match size {
             ResponseSize::Fixed | ResponseSize::Object | ResponseSize::List => return Ok(()),
             ResponseSize::Queues => topology,
             ResponseSize::Topology => 2 * topology,
-            ResponseSize::Clients => 4 * alarms.client_bytes(),
+            ResponseSize::Clients => 4 * self.handles.connections.object_bytes(),
         };
         let before = memory.charged();
         memory.charge(bytes).await?;

@@ -9,9 +9,9 @@ use axum::http::StatusCode;
 use parking_lot::Mutex;
 use serde_json::Value as Json;
 use tokio::time::{Instant, sleep};
+use warren_budget::{Charge, Class};
 use warren_json::size::rendered_bytes;
 use warren_node::alarms::Alarms;
-use warren_node::alarms::memory_shares::MemoryReservation;
 use warren_node::limits::MEMORY_INTERVAL;
 
 use crate::limits::{
@@ -34,7 +34,7 @@ struct Account {
     charged: u64,
     /// Bytes that may be charged without another reservation.
     covered: u64,
-    reservations: Vec<MemoryReservation>,
+    reservations: Vec<Charge>,
 }
 
 impl RequestMemory {
@@ -76,7 +76,8 @@ impl RequestMemory {
             let missing = (charged - account.covered).next_multiple_of(STEP_BYTES);
             let reservation = self
                 .alarms
-                .try_reserve_response(missing)
+                .budget
+                .try_charge(Class::Tasks, missing)
                 .ok_or_else(|| no_memory(charged))?;
             account.reservations.push(reservation);
             account.covered += missing;
@@ -107,8 +108,7 @@ impl RequestMemory {
     pub(crate) fn check_share(&self, bytes: u64) -> Result<(), ApiError> {
         let share = self.alarms.memory().limit / REQUEST_MEMORY_SHARE;
         let charged = self.charged() + bytes;
-        // The limit is 0 before the first measurement.
-        if share > 0 && charged > share {
+        if charged > share {
             return Err(no_memory(charged));
         }
         Ok(())

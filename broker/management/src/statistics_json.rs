@@ -6,6 +6,7 @@ use warren_contract::node;
 use warren_core::queue::{Contents, QueueCounters, QueueSample};
 use warren_core::session::{ChannelCounters, SessionStatistics};
 use warren_json::tables::{of_table, of_value};
+use warren_node::amqp_server::HoldReason;
 use warren_node::connections::info::{ConnectionInfo, MeterReading};
 use warren_node::statistics::exchange::ExchangeCounters;
 use warren_node::statistics::{
@@ -231,6 +232,8 @@ pub(crate) fn connection(report: &ConnectionReport, rates: &Rates) -> Fields {
         .as_ref()
         .map_or("starting", |session| session.state.name());
     out.insert("state".to_owned(), state.into());
+    let hold_reason = facts.hold_reason().map(HoldReason::name);
+    out.insert("hold_reason".to_owned(), hold_reason.into());
     if let Some(session) = session {
         let properties = of_table(&session.client_properties);
         let fields = [

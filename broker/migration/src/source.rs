@@ -15,10 +15,10 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value as Json;
+use warren_budget::{Budget, Charge, Class};
 use warren_core::topology::QueueRecord;
 use warren_definitions::limits::DEFINITIONS_BYTES;
-use warren_node::alarms::memory_shares::MemoryReservation;
-use warren_node::alarms::{Alarms, MemoryLevel};
+use warren_node::alarms::Alarms;
 use warren_platform::https_client::{HttpsClient, HttpsError, PlainHttp};
 use warren_transfer::amqp_client::PRODUCT;
 
@@ -316,8 +316,8 @@ impl Source {
     }
 
     /// Reserves memory for a response.
-    pub(crate) fn reserve(&self, bytes: u64) -> Result<MemoryReservation> {
-        self.alarms.try_reserve_response(bytes).with_context(|| {
+    pub(crate) fn reserve(&self, bytes: u64) -> Result<Charge> {
+        self.alarms.budget.try_charge(Class::Tasks, bytes).with_context(|| {
             format!(
                 "this broker cannot spare {bytes} bytes of memory for the source's response. Consume messages, or raise the memory limit"
             )
@@ -334,7 +334,7 @@ impl Source {
     }
 
     pub(crate) async fn get(&self, path: &str) -> Result<Bytes> {
-        let limit = response_limit(self.alarms.memory());
+        let limit = response_limit(&self.alarms.budget);
         let _memory = self.reserve(limit * RESPONSE_COPIES)?;
         self.request(Method::GET, path, Bytes::new(), limit).await
     }
@@ -450,10 +450,10 @@ pub(crate) fn path(list: &str, names: &[&str]) -> String {
 }
 
 /// Returns the maximum length of a response in bytes. Half of the free memory stays for other work.
-fn response_limit(level: MemoryLevel) -> u64 {
+fn response_limit(budget: &Budget) -> u64 {
     DEFINITIONS_BYTES
-        .min(level.limit / MIGRATION_RESPONSE_SHARE)
-        .min(level.room() / 2 / RESPONSE_COPIES)
+        .min(budget.level().limit / MIGRATION_RESPONSE_SHARE)
+        .min(budget.usage(Class::Tasks).free / 2 / RESPONSE_COPIES)
 }
 
 pub(crate) fn parse<T: DeserializeOwned>(path: &str, body: &[u8]) -> Result<T> {
@@ -481,19 +481,17 @@ mod tests {
     #[test]
     fn response_is_limited_by_the_memory_of_the_broker() {
         let mebibytes = |used: u64, limit: u64| {
-            let level = MemoryLevel {
+            let budget = Budget::default();
+            budget.set_level(warren_budget::MemoryLevel {
                 resident: used << 20,
-                used: used << 20,
                 in_use: used << 20,
-                backlog_reserve: 0,
-                watermark: 0,
-                limit: limit << 20,
-            };
-            response_limit(level) >> 20
+                ..warren_budget::MemoryLevel::empty(limit << 20)
+            });
+            response_limit(&budget) >> 20
         };
         assert_eq!(mebibytes(20, 8_192), 64);
         assert_eq!(mebibytes(20, 256), 16);
-        assert_eq!(mebibytes(200, 256), 2);
+        assert_eq!(mebibytes(193, 256), 2);
     }
 
     #[test]

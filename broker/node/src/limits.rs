@@ -21,7 +21,7 @@ pub(crate) const ALARM_READ_BYTES: usize = 8 << 10;
 /// Bytes that a user may publish per second during a memory alarm. Users with more are blocked.
 pub(crate) const LIGHT_BYTES_PER_SECOND: u64 = 128 << 10;
 
-/// Capacity of the cache of users' publishes. The cache keeps up to twice as many. An evicted user
+/// Capacity of the cache of users' publishes. An evicted user
 /// starts without publishes.
 pub(crate) const PUBLISHING_USERS: usize = 1_000;
 
@@ -371,8 +371,7 @@ pub(crate) const ACCEPT_BURST: u32 = 2_000;
 /// that one source cannot use all of them.
 pub(crate) const ACCEPT_BURST_OF_SOURCE: u32 = 1_000;
 
-/// Capacity of a port's cache of source addresses. The cache keeps up to twice as many and evicts
-/// the least recent ones.
+/// Capacity of a port's cache of source addresses.
 pub(crate) const ACCEPT_SOURCES: usize = 4_096;
 
 /// Passwords that are hashed at once. Each needs [`HASH_BYTES`]. Further logins wait.
@@ -388,29 +387,13 @@ pub(crate) const HASH_MEMORY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval at which a login checks for free memory.
 pub(crate) const HASH_MEMORY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Capacity of the cache of correct passwords. The cache keeps up to twice as many. A login with
+/// Capacity of the cache of correct passwords. A login with
 /// another password needs a hash.
 pub(crate) const VERIFIED_PASSWORDS: usize = 1_024;
 
-/// Capacity of the cache of wrong passwords. The cache keeps up to twice as many. A client that
+/// Capacity of the cache of wrong passwords. A client that
 /// repeats one of them is refused without a hash.
 pub(crate) const REFUSED_PASSWORDS: usize = 4_096;
-
-/// Time of a turn from which its routes count against the user's share. Routes of an ordinary exchange need
-/// less time for [`warren_core::limits::ROUTING_COST_OF_TURN`].
-pub(crate) const EXPENSIVE_TURN: Duration = Duration::from_micros(250);
-
-/// Copies of messages in a turn from which other messages have to wait for their queues.
-pub(crate) const LARGE_FAN_OUT: u64 = 10_000;
-
-/// Time that a queue needs for a copy, if there are [`LARGE_FAN_OUT`].
-pub(crate) const COPY_TIME: Duration = Duration::from_micros(1);
-
-/// Time by which a user may exceed the share of expensive routes. Beyond it, all publishers of the user are blocked.
-pub(crate) const ROUTING_DEBT: Duration = Duration::from_secs(1);
-
-/// Capacity of the cache of users with expensive routes. The cache keeps up to twice as many.
-pub(crate) const ROUTING_USERS: usize = 1_000;
 
 /// HTTP connections of a port. Another one replaces the connection that has waited longest for a
 /// request. If none waits, it replaces the one with the slowest response, after
@@ -482,8 +465,7 @@ pub(crate) const FAILURES_PER_MINUTE_AND_SOURCE: u32 = 50;
 pub(crate) const FAILURE_PAUSE_MIN: Duration = Duration::from_millis(500);
 pub(crate) const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// Capacity of the cache of users and source addresses with failures. The cache keeps up to twice
-/// as many and evicts the least recent ones.
+/// Capacity of the cache of users and source addresses with failures.
 pub(crate) const FAILURE_SOURCES: usize = 10_000;
 
 /// Bytes in the pipe to or from an internal AMQP client.
@@ -499,8 +481,7 @@ pub(crate) const QUOTA_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest time between two of these measurements. Publishers can exceed the limit by the bytes that they send in it.
 pub(crate) const QUOTA_PAUSE: Duration = Duration::from_millis(10);
 
-/// Capacity of the cache of the API server's reviews of ServiceAccount tokens. The cache keeps up
-/// to twice as many. Tokens of evicted reviews are reviewed again.
+/// Capacity of the cache of the API server's reviews of ServiceAccount tokens. Tokens of evicted reviews are reviewed again.
 pub(crate) const REVIEWS: usize = 4_096;
 
 /// Token reviews at once. Further logins wait up to [`REVIEW_QUEUE_TIMEOUT`].

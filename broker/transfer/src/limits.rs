@@ -16,12 +16,6 @@ pub(crate) const SHOVEL_MEMORY_SHARE: u64 = 32;
 /// stalls at a bigger message.
 pub(crate) const SHOVEL_MESSAGE_SHARE: u64 = 4;
 
-/// Shovels may fill the node up to this percentage of the memory limit, safely below the hard stop at 85%.
-pub(crate) const SHOVEL_MEMORY_CEILING_PERCENT: u64 = 80;
-
-/// Node-wide budget for shovels, as a multiple of the per-vhost budget. Beyond it, large messages wait at the source.
-pub(crate) const SHOVEL_SHARES: u64 = 4;
-
 /// Buffered output, in bytes, at which a publisher stops encoding. Larger bodies are encoded in chunks of this size.
 pub const WRITE_BYTES: usize = 64 << 10;
 

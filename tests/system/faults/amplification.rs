@@ -104,17 +104,17 @@ fn tls_buffers_of_a_connection_count_at_its_login() -> Result<()> {
 
     let mut clients: Vec<_> = (0..900).map_while(|_| log_in().ok()).collect();
     ensure!(
-        (500..600).contains(&clients.len()),
+        (600..700).contains(&clients.len()),
         "{} clients",
         clients.len()
     );
-    let share = broker.metric("warren_connection_memory_limit_bytes")?;
-    let used = broker.metric("warren_connection_memory_bytes")? / share;
+    let share = broker.metric("warren_memory_budget_limit_bytes{class=\"connections\"}")?;
+    let used = broker.metric("warren_memory_budget_used_bytes{class=\"connections\"}")? / share;
     ensure!((0.95..1.05).contains(&used), "{used} of the share");
-    clients.truncate(490);
+    clients.truncate(590);
     wait_until("closed connections have freed their share", || {
         clients.extend(log_in().ok());
-        Ok(clients.len() == 550)
+        Ok(clients.len() == 630)
     })
 }
 
@@ -180,7 +180,7 @@ fn connections_that_wait_for_a_shard_keep_no_uncounted_buffers() -> Result<()> {
         consume_stream(client, 1)?;
     }
     wait_until("the output of all clients is on disk", || {
-        let in_memory = broker.metric("warren_unread_output_memory_bytes")?;
+        let in_memory = broker.metric("warren_memory_budget_used_bytes{class=\"output\"}")?;
         Ok(broker.metric("warren_paged_bytes")? > 0.0 && in_memory < MIB as f64)
     })?;
     ensure!(!broker.has_logged("other clients need the memory"));

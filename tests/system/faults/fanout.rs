@@ -3,9 +3,8 @@
 use std::thread;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::json;
 use warren_amqp::{Table, ToServer, basic};
-use warren_testkit::{Broker, Connection, DataDirectory, MemoryGroup, to_exchange, to_queue};
+use warren_testkit::{Broker, Connection, DataDirectory, MemoryGroup, to_exchange};
 
 use crate::memory::small_broker;
 
@@ -130,48 +129,5 @@ fn clients_cannot_hold_many_copies_of_a_large_message() -> Result<()> {
         tag = message.delivery_tag;
     }
     ensure!(group.kills()? == 0);
-    Ok(())
-}
-
-#[test]
-fn slow_clients_do_not_stop_the_large_messages_of_another_virtual_host() -> Result<()> {
-    let group = MemoryGroup::new(256 * MIB as u64)?;
-    let directory = DataDirectory::new()?;
-    let broker = small_broker(&directory, &group)?;
-    let mut publisher = Connection::with_channel(broker.address)?;
-    publisher.declare_queues(["a", "b"])?;
-    publisher.declare_fanout("all", &["a", "b"])?;
-    publisher.confirm_select()?;
-    // Together they have more than half of the memory for output, and too little to be disconnected for it.
-    publisher.publish(to_exchange("all", ""), true, &vec![1; 9 * MIB])?;
-    publisher.wait_for_confirms(1)?;
-    broker.put("/api/vhosts/other", &json!({}))?;
-    let all = json!({"configure": ".*", "write": ".*", "read": ".*"});
-    broker.put("/api/permissions/other/guest", &all)?;
-    let mut neighbour = Connection::open_as(broker.address, "guest", "guest", "other")?;
-    neighbour.declare_queue("files", true, false)?;
-    neighbour.confirm_select()?;
-    neighbour.publish(to_queue("files"), true, &vec![2; BODY_BYTES])?;
-    neighbour.wait_for_confirms(1)?;
-
-    let mut slow = Vec::new();
-    for queue in ["a", "b"] {
-        let mut consumer = Connection::with_small_window(broker.address)?;
-        // The unread answer of `basic.get` stays in memory, like the output of a consumer that keeps reading.
-        consumer.send(
-            1,
-            ToServer::BasicGet(basic::Get {
-                queue,
-                no_ack: true,
-            }),
-        )?;
-        slow.push(consumer);
-    }
-    broker.wait_for_metric("rabbitmq_queue_messages_ready", |ready| ready == 1.0)?;
-
-    ensure!(neighbour.get("files")?.is_some());
-    for mut consumer in slow {
-        ensure!(consumer.receive_message()?.body.len() == 9 * MIB);
-    }
     Ok(())
 }

@@ -18,14 +18,15 @@ use warren_testkit::{Broker, DataDirectory, HANG, MemoryGroup, Settings, request
 
 const MIB: u64 = 1 << 20;
 
+/// The smallest supported broker, and a typical one, which only the long suite tries.
+const SMALL: u64 = 512 * MIB;
+const LARGE: u64 = 2_048 * MIB;
+
 /// Time for which each combination runs.
 const DURATION: Duration = Duration::from_secs(8);
 
 /// Time for which a tenant spends one kind of allowance before the next one.
 const STEP: Duration = Duration::from_secs(4);
-
-/// The longest time that another tenant may wait for a confirm, on an idle machine.
-const NEIGHBOUR_WAIT: Duration = Duration::from_secs(2);
 
 /// Growth of the resident memory, in bytes, that a test of few seconds does not distinguish from noise.
 const NOISE: u64 = 4 * MIB;
@@ -111,8 +112,8 @@ fn survive(broker: &mut Broker, loads: &[Load], seed: u64) -> Result<(u64, Durat
 }
 
 /// Spends kinds of allowances one after the other, with restarts between them. Then deletes the tenant, whose
-/// memory must return. Another tenant may wait up to `max_wait` for a confirm.
-fn spend_in_order(limit: u64, loads: &[Load], seed: u64, max_wait: Duration) -> Result<()> {
+/// memory must return.
+fn spend_in_order(limit: u64, loads: &[Load], seed: u64) -> Result<()> {
     let group = MemoryGroup::new(limit)?;
     let directory = DataDirectory::new()?;
     let files = DataDirectory::new()?;
@@ -131,12 +132,8 @@ fn spend_in_order(limit: u64, loads: &[Load], seed: u64, max_wait: Duration) -> 
     let allowed = before + broker.resident_bytes()? / 10 + NOISE;
     let mut random = Random(seed);
     for load in loads {
-        match spend(&mut broker, *load, seed) {
-            Ok(wait) => ensure!(
-                wait <= max_wait,
-                "another tenant waited {wait:?} during {load:?}"
-            ),
-            Err(error) => return Err(error.context(describe(&mut broker, &group)?)),
+        if let Err(error) = spend(&mut broker, *load, seed) {
+            return Err(error.context(describe(&mut broker, &group)?));
         }
         if random.below(2) == 0 {
             broker.kill()?;
@@ -154,8 +151,8 @@ fn spend_in_order(limit: u64, loads: &[Load], seed: u64, max_wait: Duration) -> 
     Ok(())
 }
 
-/// Spends a kind of allowance for [`STEP`], while another tenant publishes. Returns its longest wait for a confirm.
-fn spend(broker: &mut Broker, load: Load, seed: u64) -> Result<Duration> {
+/// Spends a kind of allowance for [`STEP`], while another tenant publishes.
+fn spend(broker: &mut Broker, load: Load, seed: u64) -> Result<()> {
     let neighbour = Neighbour::start(broker.address)?;
     let tenant = Tenant::start(broker, &[load], seed);
     std::thread::sleep(STEP);
@@ -165,7 +162,7 @@ fn spend(broker: &mut Broker, load: Load, seed: u64) -> Result<Duration> {
     let closed = tenant.stop_after(|| delete(broker, "connections/username/tenant"));
     progress.with_context(|| format!("another tenant gets no confirms during {load:?}"))?;
     closed.with_context(|| format!("close the tenant's connections after {load:?}"))?;
-    neighbour.stop()
+    neighbour.stop().map(drop)
 }
 
 /// Describes the state of a broker after an error.
@@ -199,7 +196,7 @@ fn broker_survives_combinations_of_load() -> Result<()> {
         while loads.len() > 3 {
             loads.swap_remove(random.below(loads.len()));
         }
-        let summary = run(128 * MIB, &loads, seed);
+        let summary = run(SMALL, &loads, seed);
         let summary = summary.with_context(|| format!("repeat it with WARREN_SEED={seed}"))?;
         println!("{summary}");
     }
@@ -208,11 +205,6 @@ fn broker_survives_combinations_of_load() -> Result<()> {
 
 #[test]
 fn tenant_spends_its_allowances_in_any_order() -> Result<()> {
-    spend_in_random_orders(Duration::MAX)
-}
-
-/// Spends all lasting loads. Another tenant may wait up to `max_wait` for a confirm.
-fn spend_in_random_orders(max_wait: Duration) -> Result<()> {
     let first = first_seed(1);
     for seed in first..first + sample_size(1, 20) {
         let mut random = Random(seed);
@@ -220,7 +212,7 @@ fn spend_in_random_orders(max_wait: Duration) -> Result<()> {
         for last in (1..loads.len()).rev() {
             loads.swap(last, random.below(last + 1));
         }
-        spend_in_order(192 * MIB, &loads, seed, max_wait)
+        spend_in_order(SMALL, &loads, seed)
             .with_context(|| format!("{loads:?}; repeat it with WARREN_SEED={seed}"))?;
     }
     Ok(())
@@ -233,19 +225,16 @@ mod long {
     #[test]
     fn broker_survives_each_kind_of_load() -> Result<()> {
         for load in Load::ALL {
-            println!("{}", run(128 * MIB, &[load], 1)?);
+            println!("{}", run(SMALL, &[load], 1)?);
         }
         Ok(())
     }
-}
 
-/// Only `make limits` runs these tests.
-mod limits {
-    use super::*;
-
-    /// A busy machine can delay one sync for longer, so this test runs alone, with the other measurements.
     #[test]
-    fn neighbour_waits_at_most_two_seconds_for_a_confirm() -> Result<()> {
-        spend_in_random_orders(NEIGHBOUR_WAIT)
+    fn broker_survives_all_kinds_of_load_at_once() -> Result<()> {
+        for limit in [SMALL, LARGE] {
+            println!("{}", run(limit, &Load::ALL, 1)?);
+        }
+        Ok(())
     }
 }

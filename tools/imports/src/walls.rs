@@ -21,6 +21,11 @@ pub(crate) const WALLS: &[Wall] = &[
         reason: "the codec is the same for broker, sidecar and tests",
     },
     Wall {
+        package: "warren-budget",
+        allowed: &[],
+        reason: "the memory budget does no IO",
+    },
+    Wall {
         package: "warren-contract",
         allowed: &[],
         reason: "the broker, the CLI and the operator all import these types",
@@ -59,6 +64,7 @@ pub(crate) const WALLS: &[Wall] = &[
         package: "warren-node",
         allowed: &[
             "warren-amqp",
+            "warren-budget",
             "warren-config",
             "warren-consensus",
             "warren-contract",
@@ -73,6 +79,7 @@ pub(crate) const WALLS: &[Wall] = &[
         package: "warren-backup",
         allowed: &[
             "warren-amqp",
+            "warren-budget",
             "warren-config",
             "warren-consensus",
             "warren-contract",
@@ -94,6 +101,7 @@ pub(crate) const WALLS: &[Wall] = &[
         allowed: &[
             "warren-amqp",
             "warren-backup",
+            "warren-budget",
             "warren-config",
             "warren-consensus",
             "warren-contract",
@@ -111,6 +119,7 @@ pub(crate) const WALLS: &[Wall] = &[
         allowed: &[
             "warren-amqp",
             "warren-backup",
+            "warren-budget",
             "warren-config",
             "warren-consensus",
             "warren-contract",
@@ -129,6 +138,7 @@ pub(crate) const WALLS: &[Wall] = &[
         allowed: &[
             "warren-amqp",
             "warren-backup",
+            "warren-budget",
             "warren-config",
             "warren-consensus",
             "warren-contract",
@@ -148,6 +158,7 @@ pub(crate) const WALLS: &[Wall] = &[
         allowed: &[
             "warren-amqp",
             "warren-backup",
+            "warren-budget",
             "warren-config",
             "warren-consensus",
             "warren-contract",
@@ -183,6 +194,7 @@ pub(crate) const WALLS: &[Wall] = &[
         allowed: &[
             "warren-amqp",
             "warren-backup",
+            "warren-budget",
             "warren-cli",
             "warren-config",
             "warren-consensus",
@@ -251,6 +263,7 @@ pub(crate) const WALLS: &[Wall] = &[
         package: "warren-runner",
         allowed: &[
             "warren-amqp",
+            "warren-budget",
             "warren-host",
             "warren-images",
             "warren-testkit",
@@ -276,6 +289,7 @@ pub(crate) const WALLS: &[Wall] = &[
         package: "warren-compatibility-tests",
         allowed: &[
             "warren-amqp",
+            "warren-budget",
             "warren-host",
             "warren-images",
             "warren-testkit",
@@ -286,6 +300,7 @@ pub(crate) const WALLS: &[Wall] = &[
         package: "warren-tools",
         allowed: &[
             "warren-amqp",
+            "warren-budget",
             "warren-host",
             "warren-images",
             "warren-testkit",

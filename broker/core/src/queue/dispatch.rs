@@ -85,16 +85,11 @@ impl<'a> MessageSource<'a> {
         u64::from(bytes) <= DELIVERY_CREDIT_MIN_BYTES || self.reserve_any(bytes, purpose)
     }
 
-    /// Like [`Self::reserve`], for a consumer of `queue`. Each consumer has the smallest delivery credit in any case, so
+    /// Like [`Self::reserve`], for a consumer. Each consumer has the smallest delivery credit in any case, so
     /// small messages need a reservation, too, when the shard has used its part of the `room`.
     #[inline]
-    pub(super) fn reserve_delivery(
-        &mut self,
-        bytes: u32,
-        queue: QueueId,
-        room: DeliveryRoom,
-    ) -> bool {
-        let purpose = MemoryPurpose::Delivery(queue);
+    pub(super) fn reserve_delivery(&mut self, bytes: u32, room: DeliveryRoom) -> bool {
+        let purpose = MemoryPurpose::Delivery;
         if room.needs_reservation() {
             return self.reserve_any(bytes, purpose);
         }
@@ -103,7 +98,7 @@ impl<'a> MessageSource<'a> {
 
     fn reserve_any(&mut self, bytes: u32, purpose: MemoryPurpose) -> bool {
         let is_granted = self.bodies.reserve(bytes, purpose);
-        self.awaits_memory |= !is_granted && matches!(purpose, MemoryPurpose::Delivery(_));
+        self.awaits_memory |= !is_granted && purpose == MemoryPurpose::Delivery;
         is_granted
     }
 
@@ -293,8 +288,7 @@ impl RoundRobinRecipient<'_, '_> {
             }
             self.sequence = Some(sequence);
         }
-        self.source
-            .reserve_delivery(bytes, self.queue, self.consumers.room())
+        self.source.reserve_delivery(bytes, self.consumers.room())
     }
 
     /// Counts a delivery, and sends it to the session of the current consumer.
@@ -353,10 +347,7 @@ pub(super) struct GetRecipient<'a, 's> {
 impl Recipient for GetRecipient<'_, '_> {
     fn next(&mut self, bytes: u32, logged: Option<(Location, u64)>) -> Option<AckMode> {
         let ack_mode = self.ack_mode.take()?;
-        if !self
-            .source
-            .reserve(bytes, MemoryPurpose::Delivery(self.queue))
-        {
+        if !self.source.reserve(bytes, MemoryPurpose::Delivery) {
             return None;
         }
         if logged.is_some_and(|(location, _)| !self.source.prepare(location)) {

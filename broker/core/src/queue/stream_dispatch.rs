@@ -73,8 +73,7 @@ impl Queue {
             let source = &mut context.source;
             source.reads.is_cold = stream.readers.is_cold(number);
             let accepts = |at: Location| {
-                source.reserve_delivery(at.len, self.id, self.consumers.room())
-                    && source.prepare_now(at)
+                source.reserve_delivery(at.len, self.consumers.room()) && source.prepare_now(at)
             };
             let read = stream.readers.read(number, &stream.messages, accepts);
             stream.readers.read_ahead(number, &stream.messages, source);

@@ -58,7 +58,7 @@ pub trait ConnectionCounter {
     ///
     /// # Errors
     /// Returns the error for the client if consumers and channels use too much memory.
-    fn check_consumer(&self) -> Result<(), Exception> {
+    fn check_consumer(&mut self) -> Result<(), Exception> {
         Ok(())
     }
 

@@ -196,6 +196,11 @@ impl Topology {
         self.logs_all_messages || mode == Some(PERSISTENT)
     }
 
+    /// Changes the limits for future requests. Existing objects are kept.
+    pub fn set_limits(&mut self, limits: TopologyLimits) {
+        self.limits = limits;
+    }
+
     /// Creates the topology of a fresh node: just the virtual host `/` and its predeclared
     /// exchanges. New queues are spread over shards 1 to `shards`.
     pub fn new(shards: core::num::NonZeroU16, limits: TopologyLimits) -> Self {

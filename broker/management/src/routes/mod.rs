@@ -53,6 +53,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Route> {
         nodes::ROUTES,
         overview::ROUTES,
         warren::history::ROUTES,
+        warren::memory::ROUTES,
         connections::ROUTES,
         warren::statistics::ROUTES,
         warren::drains::ROUTES,

@@ -2,6 +2,7 @@
 
 use axum::http::StatusCode;
 use serde_json::{Value as Json, json};
+use warren_budget::Class;
 use warren_contract::node::{self, RABBITMQ_VERSION};
 use warren_core::queue::QueueFilter;
 use warren_core::topology::ExchangeKind;
@@ -298,8 +299,9 @@ async fn memory_by_category(request: &ApiRequest) -> Fields {
     let quorum = memory_of_type(&queues, "quorum");
     let stream = memory_of_type(&queues, "stream");
     let topology = request.topology.memory_bytes();
-    let input = request.handles.amqp.input_memory.used();
-    let output = request.handles.connections.output_memory.used();
+    let node = request.handles.alarms.budget.node();
+    let input = node.charged(Class::IncompleteInput);
+    let output = node.charged(Class::Output);
     let level = request.handles.alarms.memory();
     let used = level.resident;
     let unused = used.saturating_sub(level.in_use);

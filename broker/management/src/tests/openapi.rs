@@ -73,6 +73,7 @@ fn operation(route: &Route) -> Operation {
         (Get, "members") => returns::<Vec<members::Member>>(),
         (Put, "members-limit") => no_content().takes::<members::MembersLimit>(),
         (Delete, "members/{node}") => no_content(),
+        (Get, "memory") => returns::<warren_contract::memory::MemoryReport>(),
         (Get, "node") => returns::<node::ContactedNode>(),
         (Get, "problems") => returns::<Vec<problems::Problem>>(),
         (Put, "problems/join-refused") => no_content(),

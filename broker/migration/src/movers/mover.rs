@@ -8,11 +8,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use tokio::time::{Instant, sleep};
 use warren_amqp::{Header, ToServer, Value, queue};
+use warren_budget::{Charge, Class};
 use warren_core::limits::NAME_BYTES;
 use warren_core::queue::Amount;
-use warren_node::alarms::memory_shares::MemoryReservation;
 use warren_node::limits::INPUT_MEMORY_PAUSE;
-use warren_node::overload::input_memory::InputMemory;
 use warren_transfer::amqp_client::{CHANNEL, ClientError};
 use warren_transfer::capacity::Capacity;
 use warren_transfer::message::Message;
@@ -133,7 +132,7 @@ struct Output<'a> {
     batch: Vec<Message>,
     batch_bytes: usize,
     /// The memory for a large message at the end of the batch.
-    memory: Option<MemoryReservation>,
+    memory: Option<Charge>,
     /// The delivery tag up to which the origin may forget the messages.
     confirmed: Option<u64>,
     /// Size of the largest body in the last round, in bytes.
@@ -369,17 +368,19 @@ impl<'a> Output<'a> {
     /// Returns the size of the largest body that this broker can receive, in bytes, and the setting that limits it.
     fn largest_body(&self) -> (u64, &'static str) {
         let configured = self.here.amqp.message_limits.body_bytes;
-        // The memory limit is 0 before the first measurement.
-        match InputMemory::limit(self.here.alarms.memory().limit) {
-            in_memory @ 1.. if in_memory < configured => (in_memory, "memory limit"),
-            _ => (configured, "max_message_bytes"),
+        let budget = &self.here.alarms.budget;
+        let in_memory = budget.usage(Class::IncompleteInput).ceiling;
+        if in_memory < configured {
+            (in_memory, "memory limit")
+        } else {
+            (configured, "max_message_bytes")
         }
     }
 
-    async fn reserve(&mut self, bytes: u64) -> Result<MemoryReservation> {
+    async fn reserve(&mut self, bytes: u64) -> Result<Charge> {
         let until = Instant::now() + MIGRATION_TIMEOUT;
         while Instant::now() < until {
-            if let Some(memory) = self.here.alarms.try_reserve_response(bytes) {
+            if let Some(memory) = self.here.alarms.budget.try_charge(Class::Tasks, bytes) {
                 return Ok(memory);
             }
             sleep(INPUT_MEMORY_PAUSE).await;

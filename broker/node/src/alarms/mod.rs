@@ -17,13 +17,14 @@ mod allocator;
 pub(crate) mod disk;
 pub(crate) mod memory;
 pub mod memory_limit;
-pub mod memory_shares;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use warren_budget::{Budget, MemoryLevel};
 
 use crate::observability::metrics::Metrics;
 
@@ -74,6 +75,8 @@ impl AlarmSet {
 #[derive(Debug)]
 pub struct Alarms {
     set: watch::Sender<AlarmSet>,
+    /// Decides what fits into memory, and holds the last measurement.
+    pub budget: Arc<Budget>,
     levels: Levels,
     metrics: Metrics,
     began: Instant,
@@ -82,56 +85,13 @@ pub struct Alarms {
 /// The last measurements, in bytes.
 #[derive(Debug, Default)]
 struct Levels {
-    memory_resident: AtomicU64,
-    memory_used: AtomicU64,
-    memory_in_use: AtomicU64,
+    /// The sum over all shards. The next measurement picks it up.
     backlog_reserve: AtomicU64,
-    memory_watermark: AtomicU64,
-    memory_limit: AtomicU64,
-    memory_reserved: AtomicU64,
-    /// `memory_in_use` and the buffers of sockets, without incomplete input.
-    memory_without_input: AtomicU64,
-    /// Tables that sessions keep for their clients.
-    client_tables: AtomicU64,
-    /// Memory that clients can fill in the buffers of TLS after their logins.
-    tls_buffers: AtomicU64,
     /// Milliseconds from the node's start to the last measurement.
     measured_ms: AtomicU64,
     disk_free: AtomicU64,
     disk_reserve: AtomicU64,
     full_follower: Mutex<Option<String>>,
-}
-
-/// Memory use of the process in bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MemoryLevel {
-    /// The resident set.
-    pub resident: u64,
-    /// The resident set, and the buffers of sockets if they count towards the limit.
-    pub used: u64,
-    /// The part of the resident set that is in use, and not only kept by the allocator.
-    pub in_use: u64,
-    /// The bytes by which consumers can increase the memory of messages in queues.
-    pub backlog_reserve: u64,
-    /// Publishers are blocked at this value.
-    pub watermark: u64,
-    /// The memory limit: see [`memory_limit`].
-    pub limit: u64,
-}
-
-impl MemoryLevel {
-    /// Returns the bytes that are in use or reserved. They decide whether the node accepts more.
-    ///
-    /// The hard stop uses only [`Self::in_use`], because it also holds up consumers, and a policy can raise the reserve at once.
-    pub(crate) fn committed(&self) -> u64 {
-        self.in_use + self.backlog_reserve
-    }
-
-    /// Returns the part of [`Self::used`] that is in the buffers of sockets.
-    fn sockets(&self) -> u64 {
-        // The two numbers can be from different measurements.
-        self.used.saturating_sub(self.resident)
-    }
 }
 
 /// Disk space of the volume in bytes.
@@ -148,6 +108,7 @@ impl Alarms {
     pub(crate) fn new(metrics: Metrics) -> Self {
         Self {
             set: watch::Sender::new(AlarmSet::default()),
+            budget: Arc::default(),
             levels: Levels::default(),
             metrics,
             began: Instant::now(),
@@ -166,23 +127,7 @@ impl Alarms {
 
     /// Returns the last measurement of memory.
     pub fn memory(&self) -> MemoryLevel {
-        let Levels {
-            memory_used,
-            memory_in_use,
-            memory_watermark,
-            memory_limit,
-            ..
-        } = &self.levels;
-        let [used, in_use, watermark, limit] =
-            [memory_used, memory_in_use, memory_watermark, memory_limit].map(load);
-        MemoryLevel {
-            resident: load(&self.levels.memory_resident),
-            used,
-            in_use,
-            backlog_reserve: load(&self.levels.backlog_reserve),
-            watermark,
-            limit,
-        }
+        self.budget.level()
     }
 
     /// Returns the time since the last measurement of memory.
@@ -208,7 +153,7 @@ impl Alarms {
         let level = self.memory();
         self.set.send_if_modified(|set| {
             let before = *set;
-            set.is_committed = memory::is_committed(level);
+            set.is_committed = level.committed() >= level.hard_stop();
             set.memory = since(set.memory, low);
             set.hard_stop = hard_stop;
             *set != before

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use tracing::{Instrument, debug, error_span};
+use warren_budget::Class;
 use warren_core::ConnectionId;
 use warren_core::limits::HANDSHAKE_MILLIS;
 use warren_platform::wall_clock::wall_clock_ms;
@@ -128,7 +129,8 @@ impl HandshakeGuard {
     ) -> (Self, HandshakeStream) {
         let handshakes = &server.handshakes;
         let handshake = handshakes.begin(connection, peer, &server.metrics).await;
-        handshakes.limit_memory(server.alarms.memory().room(), &server.metrics);
+        let free = server.alarms.budget.usage(Class::Tasks).free;
+        handshakes.limit_memory(free, &server.metrics);
         let stream = HandshakeStream::new(stream, Arc::clone(&handshake));
         let place = Some((connection, handshake));
         (

@@ -31,14 +31,14 @@ use crate::mailbox::stopping::Stopping;
 use crate::network::handshakes::Handshakes;
 use crate::observability::metrics::Metrics;
 use crate::observability::traces::Traces;
-use crate::overload::input_memory::InputMemory;
+use crate::overload::input_memory::InputEviction;
 use crate::overload::publish_volume::PublishVolumes;
-use crate::overload::routing_budget::RoutingBudget;
 use crate::overload::vhost_quotas::VhostQuotas;
 use crate::paging::Paging;
 use crate::shard::drains::Drains;
 use crate::statistics::Statistics;
 
+pub use connection::HoldReason;
 pub use internal_connection::{connect_inside, connect_mover};
 pub use listener::Admission;
 pub(crate) use listener::listen;
@@ -83,10 +83,7 @@ pub struct AmqpServer {
     pub(crate) publish_volumes: PublishVolumes,
     /// The limits of stored and published bytes of virtual hosts.
     pub(crate) quotas: Arc<VhostQuotas>,
-    /// The CPU time of expensive routes.
-    pub(crate) routing_budget: RoutingBudget,
-    /// Partly received messages and open transactions of all connections.
-    pub input_memory: InputMemory,
+    pub(crate) input_eviction: InputEviction,
     /// Keeps the output of busy consumers on disk.
     pub(crate) paging: Arc<Paging>,
 

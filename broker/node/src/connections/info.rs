@@ -1,10 +1,11 @@
 //! Information about connections that is readable without a request to their tasks.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use tracing::info;
+use warren_budget::{Account, Candidate, Class};
 use warren_config::CertificateLogin;
 use warren_core::ConnectionId;
 use warren_replication::NodeId;
@@ -45,6 +46,9 @@ pub struct ConnectionInfo {
 pub(crate) struct OpenedVhost {
     pub(crate) user: Arc<str>,
     pub(crate) vhost: Arc<str>,
+    pub(crate) memory: Arc<Account>,
+    /// The part of the account that is set aside for TLS buffers.
+    pub(crate) tls_bytes: u64,
 }
 
 /// The result of a TLS handshake.
@@ -69,16 +73,14 @@ pub(crate) struct Meter {
     sent_bytes: AtomicU64,
     sent_count: AtomicU64,
     unsent_bytes: AtomicU64,
-    /// Bytes of partly received messages and open transactions.
-    input_bytes: AtomicU64,
-    /// Bytes of output that the client has not read, on its way and unsent.
-    output_bytes: AtomicU64,
-    /// The part of them that waits for the prefetch limit of a channel.
-    deferred_bytes: AtomicU64,
+    /// Whether deliveries are waiting for the prefetch limit of a channel.
+    has_deferred: AtomicBool,
     /// Checks for unread output since the client has last read.
     unread_checks: AtomicU32,
     /// The connection was told to close, because it uses too much memory.
     is_closing: AtomicBool,
+    /// Why the node isn't reading from the client, as encoded by the read gate.
+    pub(crate) hold_reason: AtomicU8,
 }
 
 /// The values of a `Meter` at one time.
@@ -129,6 +131,43 @@ impl ConnectionInfo {
         self.opened.get().map_or("", |opened| &opened.vhost)
     }
 
+    /// Returns the connection's account in the memory budget, once it has opened a virtual host.
+    pub fn memory(&self) -> Option<&Arc<Account>> {
+        Some(&self.opened.get()?.memory)
+    }
+
+    pub(crate) fn charged(&self, class: Class) -> u64 {
+        self.memory().map_or(0, |account| account.charged(class))
+    }
+
+    /// Offers the connection for eviction, grouped with the others of its user and virtual host.
+    pub(crate) fn candidate(&self, weight: u64) -> Candidate<(&str, &str), &Self> {
+        Candidate {
+            group: (self.vhost(), self.user()),
+            weight,
+            item: self,
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn for_test(
+        id: u64,
+        user: &str,
+        budget: &warren_budget::Budget,
+    ) -> (Arc<Self>, Arc<Account>) {
+        let address = SocketAddr::from(([127, 0, 0, 1], 1));
+        let info = Self::new(ConnectionId(id), address, address, 0);
+        let memory = budget.node().child();
+        let opened = OpenedVhost {
+            user: user.into(),
+            vhost: "/".into(),
+            memory: Arc::clone(&memory),
+            tls_bytes: 0,
+        };
+        info.opened.set(opened).expect("opened once");
+        (Arc::new(info), memory)
+    }
+
     /// Returns the client's pod, or its address if the pod is unknown.
     pub(crate) fn client(&self) -> ClientId {
         match self.pod.get() {
@@ -161,13 +200,12 @@ impl ConnectionInfo {
 }
 
 impl Meter {
-    /// Returns the bytes of output that wait for the prefetch limit of a channel.
-    pub(crate) fn deferred(&self) -> u64 {
-        self.deferred_bytes.load(Ordering::Relaxed)
+    pub(crate) fn has_deferred(&self) -> bool {
+        self.has_deferred.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_deferred(&self, bytes: u64) {
-        self.deferred_bytes.store(bytes, Ordering::Relaxed);
+    pub(crate) fn set_deferred(&self, has_deferred: bool) {
+        self.has_deferred.store(has_deferred, Ordering::Relaxed);
     }
 
     pub(crate) fn received(&self, bytes: usize) {
@@ -181,16 +219,8 @@ impl Meter {
         self.unread_checks.store(0, Ordering::Relaxed);
     }
 
-    /// Returns the bytes of output that the client has not read. `OutputMemory` updates them.
-    pub(crate) fn output(&self) -> &AtomicU64 {
-        &self.output_bytes
-    }
-
     /// Checks for unread output. Returns the number of earlier checks since the client has last read.
     pub(crate) fn check_unread(&self) -> u32 {
-        if load(&self.output_bytes) == 0 {
-            return 0;
-        }
         self.unread_checks.fetch_add(1, Ordering::Relaxed)
     }
 
@@ -210,19 +240,6 @@ impl Meter {
 
     pub(crate) fn is_closing(&self) -> bool {
         self.is_closing.load(Ordering::Relaxed)
-    }
-
-    /// Returns the bytes of incomplete input.
-    pub(crate) fn input(&self) -> u64 {
-        load(&self.input_bytes)
-    }
-
-    /// Sets the bytes of incomplete input and returns the value before.
-    pub(crate) fn replace_input(&self, bytes: u64) -> u64 {
-        if self.input() == bytes {
-            return bytes;
-        }
-        self.input_bytes.swap(bytes, Ordering::Relaxed)
     }
 
     pub(crate) fn read(&self) -> MeterReading {

@@ -12,6 +12,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::Instant;
 use tracing::warn;
+use warren_budget::{Budget, Charge, Class};
 use warren_core::queue::Event;
 use warren_core::session::{DirectReply, ReplyAddress};
 use warren_core::topology::OpenConnections;
@@ -35,11 +36,11 @@ pub(crate) enum ConnectionMessage {
     Events {
         shard: ShardId,
         events: Vec<Event>,
-        /// Size of the deliveries in [`Connections::output_memory`].
-        bytes: u64,
+        /// The memory of the deliveries. It is boxed because each connection preallocates 32 messages.
+        charge: Option<Box<Charge>>,
     },
     /// A direct reply from any connection.
-    Reply(Box<DirectReply>),
+    Reply(Box<DirectReply>, Option<Charge>),
 }
 
 /// The open connections. Shards and other connections reach them here.
@@ -54,7 +55,7 @@ pub struct Connections {
     reply_addresses: RwLock<HashMap<ConnectionId, Vec<ReplyAddress>>>,
     opened: Mutex<OpenCounts>,
     /// Limits the output that clients have not read.
-    pub output_memory: OutputMemory,
+    pub(crate) output_memory: OutputMemory,
     /// The number of bytes that one user may send in a second.
     user_bytes_per_second: Option<u64>,
 }
@@ -93,6 +94,16 @@ struct ConnectionEntry {
     facts: Option<Arc<ConnectionInfo>>,
 }
 
+impl ConnectionEntry {
+    fn charge_output(&self, bytes: u64) -> Option<Charge> {
+        if bytes == 0 {
+            return None;
+        }
+        let account = self.facts.as_ref()?.memory()?;
+        Some(account.charge(Class::Output, bytes))
+    }
+}
+
 /// The receiving ends of a connection.
 #[derive(Debug)]
 pub(crate) struct ConnectionInbox {
@@ -128,7 +139,7 @@ fn fits_output(bytes: usize, room: u64) -> bool {
 }
 
 /// Returns the approximate memory that a reply needs, in bytes.
-pub(crate) fn reply_size(reply: &DirectReply) -> usize {
+fn reply_size(reply: &DirectReply) -> usize {
     size_of::<DirectReply>() + reply.message.size()
 }
 
@@ -146,8 +157,9 @@ fn delivery_size(events: &[Event]) -> u64 {
 
 impl Connections {
     /// Creates the registry. `user_bytes_per_second` limits the bytes that each user may send.
-    pub(crate) fn with_rate(user_bytes_per_second: Option<u64>) -> Self {
+    pub(crate) fn new(budget: Arc<Budget>, user_bytes_per_second: Option<u64>) -> Self {
         Self {
+            output_memory: OutputMemory(budget),
             user_bytes_per_second,
             ..Self::default()
         }
@@ -187,10 +199,7 @@ impl Connections {
     }
 
     pub(crate) fn remove(&self, connection: ConnectionId) {
-        let entry = self.live.write().remove(&connection);
-        if let Some(facts) = entry.and_then(|entry| entry.facts) {
-            self.output_memory.release(&facts.meter);
-        }
+        self.live.write().remove(&connection);
         if self.reply_addresses.read().contains_key(&connection) {
             self.reply_addresses.write().remove(&connection);
         }
@@ -200,15 +209,11 @@ impl Connections {
     /// requeues the messages in these events.
     pub(crate) fn send_events(&self, shard: ShardId, connection: ConnectionId, events: Vec<Event>) {
         if let Some(entry) = self.live.read().get(&connection) {
-            let facts = entry.facts.as_ref();
-            let bytes = facts.map_or(0, |_| delivery_size(&events));
-            if let Some(facts) = facts {
-                self.output_memory.add(&facts.meter, bytes);
-            }
+            let charge = entry.charge_output(delivery_size(&events)).map(Box::new);
             let events = ConnectionMessage::Events {
                 shard,
                 events,
-                bytes,
+                charge,
             };
             let _ = entry.messages.send(events);
         }
@@ -243,6 +248,19 @@ impl Connections {
         live.values()
             .filter_map(|entry| entry.facts.clone())
             .collect()
+    }
+
+    /// Returns the approximate memory of all connections, channels and consumers, without TLS buffers.
+    /// Lists of these objects need a multiple of it.
+    pub fn object_bytes(&self) -> u64 {
+        let live = self.live.read();
+        live.values()
+            .filter_map(|entry| entry.facts.as_ref()?.opened.get())
+            .map(|opened| {
+                let charged = opened.memory.charged(Class::Connections);
+                charged.saturating_sub(opened.tls_bytes)
+            })
+            .sum()
     }
 
     /// Ends the connections that other nodes than `followers` forward.
@@ -295,12 +313,9 @@ impl Connections {
         let room = self.output_memory.room();
         let limit = room.max(UNSENT_BYTES_MIN as u64);
         if fits_output(bytes, room) && entry.waiting.add(bytes, limit as usize) {
-            if let Some(facts) = &entry.facts {
-                self.output_memory.add(&facts.meter, bytes as u64);
-            }
-            let _ = entry
-                .messages
-                .send(ConnectionMessage::Reply(Box::new(reply)));
+            let charge = entry.charge_output(bytes as u64);
+            let reply = ConnectionMessage::Reply(Box::new(reply), charge);
+            let _ = entry.messages.send(reply);
         } else if !entry.has_lost_reply.swap(true, Ordering::Relaxed) {
             warn!(
                 connection = entry.facts.as_ref().map(|facts| facts.name()),
@@ -403,11 +418,6 @@ impl OpenConnection {
                 .set_channels(&self.user, self.channels, channels);
             self.channels = channels;
         }
-    }
-
-    /// Returns the number of channels in all connections of this connection's user.
-    pub(crate) fn user_channels(&self) -> usize {
-        count_of(&self.connections.counts().channels_by_user, &self.user)
     }
 }
 

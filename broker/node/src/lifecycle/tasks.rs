@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::task::TaskTracker;
 use tracing::error;
 use warren_amqp::RabbitMqVersion;
-use warren_config::{Config, PasswordMechanism, RabbitMqCompatibility};
+use warren_config::{Config, LimitsConfig, PasswordMechanism, RabbitMqCompatibility};
 use warren_core::ShardId;
 use warren_core::limits::MessageLimits;
 use warren_core::session::PasswordMechanisms;
@@ -38,6 +38,7 @@ use crate::mailbox::stopping::Stopping;
 use crate::metadata::{DeferredRequests, MetadataTask, PendingDeletions};
 use crate::network::handshakes::Handshakes;
 use crate::network::port::ListeningPort;
+use crate::network::socket_memory::SOCKET_MEMORY;
 use crate::node_log::backup_needs::BackupNeeds;
 use crate::node_log::checkpointer::Checkpointer;
 use crate::node_log::compaction_schedule::CompactionSchedule;
@@ -49,9 +50,8 @@ use crate::node_log::recovery::RecoveredState;
 use crate::node_log::stalled_disk::report_stalled_disk;
 use crate::observability::metrics::Metrics;
 use crate::observability::traces::Traces;
-use crate::overload::input_memory::InputMemory;
+use crate::overload::input_memory::InputEviction;
 use crate::overload::publish_volume::PublishVolumes;
-use crate::overload::routing_budget::RoutingBudget;
 use crate::paging::Paging;
 use crate::shard::dead_letters::{DeadLetterHandles, DeadLetterTask};
 use crate::shard::drains::Drains;
@@ -88,7 +88,11 @@ pub(super) fn start_tasks(
 ) -> anyhow::Result<(Handles, LogWriter)> {
     let last = opened.last.clone();
     let metrics = resources.metrics.clone();
-    let memory = MemoryMonitor::new(resources.alarms.clone(), config.memory.high_watermark)?;
+    let memory = MemoryMonitor::new(
+        resources.alarms.clone(),
+        config.memory.high_watermark,
+        &SOCKET_MEMORY.used,
+    )?;
     let (senders, signals): (Vec<_>, Vec<_>) = (0..=SHARDS.get())
         .map(|_| mpsc::unbounded_channel())
         .unzip();
@@ -140,6 +144,7 @@ pub(super) fn start_tasks(
             entries,
             signals,
             checkpoint,
+            &config.limits,
             &handles,
         );
     }
@@ -161,7 +166,7 @@ pub(super) fn start_tasks(
     Ok((handles, writer))
 }
 
-/// Starts the task that measures memory, and that drives `paging`.
+/// Starts the task that measures memory, and that moves messages and unread output to disk.
 fn start_memory_monitor(
     monitor: MemoryMonitor,
     paging: Arc<Paging>,
@@ -170,26 +175,19 @@ fn start_memory_monitor(
 ) {
     // The first channel belongs to the metadata.
     let shards = log.signals[1..].to_vec();
-    let measured = move || paging.after_measurement(&shards);
-    spawn_vital("memory", monitor.run(output_limiter(handles), measured));
-}
-
-/// Returns a function that adapts the limit of output to a memory limit, and frees the output of clients that do not read.
-fn output_limiter(handles: &Handles) -> impl FnMut(u64) + use<> {
     let connections = Arc::clone(&handles.connections);
     let alarms = Arc::clone(&handles.alarms);
-    let gauge = handles.metrics.output_memory.clone();
-    let mut last_check = Instant::now();
-    move |memory_limit| {
-        let output_memory = &connections.output_memory;
-        output_memory.update_limit(memory_limit, alarms.memory().used);
-        gauge.set(output_memory.used() as i64);
-        if last_check.elapsed() >= UNREAD_INTERVAL {
-            last_check = Instant::now();
-            output_memory.make_room(&connections);
-            output_memory.free_unread(&connections, alarms.current(), memory_limit);
+    let mut last_reclaim = Instant::now();
+    let measured = move || {
+        paging.after_measurement(&shards);
+        if last_reclaim.elapsed() >= UNREAD_INTERVAL {
+            last_reclaim = Instant::now();
+            connections
+                .output_memory
+                .reclaim(&connections, alarms.current());
         }
-    }
+    };
+    spawn_vital("memory", monitor.run(measured));
 }
 
 /// Connects a shard with the log. `last`: the last record of each shard.
@@ -222,7 +220,10 @@ fn create_handles(
         metrics.clone(),
         Arc::clone(&alarms),
     ));
-    let connections = Arc::new(Connections::with_rate(config.limits.user_bytes_per_second));
+    let connections = Arc::new(Connections::new(
+        Arc::clone(&alarms.budget),
+        config.limits.user_bytes_per_second,
+    ));
     let statistics = Arc::new(Statistics::new(
         Arc::clone(&topology),
         Arc::clone(&connections),
@@ -264,8 +265,7 @@ fn create_handles(
         alarms: Arc::clone(&alarms),
         publish_volumes: PublishVolumes::new(),
         quotas: Arc::clone(&quotas),
-        routing_budget: RoutingBudget::new(),
-        input_memory: InputMemory::default(),
+        input_eviction: InputEviction::default(),
         paging: Arc::clone(paging),
         metrics: metrics.clone(),
         statistics: Arc::clone(&statistics),
@@ -310,7 +310,6 @@ fn shard_handles(node: &Handles, config: &Config) -> ShardHandles {
         metadata: node.metadata.clone(),
         connections: Arc::clone(&node.connections),
         alarms: Arc::clone(&node.alarms),
-        large_messages: Arc::default(),
         clock: node.clock.clone(),
         downtime: node.downtime.clone(),
         statistics: Arc::clone(&node.statistics),
@@ -411,6 +410,7 @@ fn spawn_metadata(
     entries: Entries,
     signals: mpsc::UnboundedReceiver<ShardSignal>,
     checkpoint: CheckpointTrigger,
+    limits: &LimitsConfig,
     handles: &Handles,
 ) {
     let committed = working.clone();
@@ -430,6 +430,7 @@ fn spawn_metadata(
         reconfigurations: VecDeque::new(),
         pending_deletions: PendingDeletions::default(),
         alarms: Arc::clone(&handles.alarms),
+        limits: limits.clone(),
         checkpoint,
         metrics: handles.metrics.clone(),
         shovel_changes: handles.shovel_changes.clone(),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use warren_budget::Charge;
 use warren_core::command::Moves;
 use warren_core::queue::{
     Delivery, DrainScope, PeekRange, QueueFilter, QueueSample, QueueStatistics, Shard,
@@ -14,8 +15,6 @@ use warren_core::queue::{
 use warren_core::{ConnectionId, Location, QueueId, ShardId};
 use warren_replication::RecordId;
 use warren_storage::AppendedRecord;
-
-use crate::alarms::memory_shares::MemoryReservation;
 
 /// A message to a shard that bypasses its inbox, which may be closed. It is either a result of the
 /// log or a request that must not wait.
@@ -100,7 +99,7 @@ pub(crate) struct Compaction {
     /// Receives `at` at the end.
     applied: UnboundedSender<Location>,
     _in_flight: OwnedSemaphorePermit,
-    _memory: MemoryReservation,
+    _memory: Charge,
 }
 
 impl Compaction {
@@ -109,7 +108,7 @@ impl Compaction {
         moves: Moves,
         applied: UnboundedSender<Location>,
         in_flight: OwnedSemaphorePermit,
-        memory: MemoryReservation,
+        memory: Charge,
     ) -> Self {
         Self {
             moves,

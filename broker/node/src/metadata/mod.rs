@@ -15,6 +15,8 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{Span, info};
 use warren_amqp::ReplyCode;
+use warren_budget::SMALL_OWNER_BYTES;
+use warren_config::LimitsConfig;
 use warren_core::limits::QUEUES_DELETED_AT_ONCE;
 use warren_core::queue::{DeleteConditions, DeleteError, Deleted, ShardInput, ShardSummary};
 use warren_core::session::{MetadataAnswer, MetadataRequest};
@@ -32,7 +34,7 @@ use crate::mailbox::inbox::{InboxSender, ShardMessage, ShardStopped};
 use crate::mailbox::metadata::{Message, MetadataInbox, MetadataResult, PendingRequest};
 use crate::mailbox::signal::{Contribution, RaftReport, ShardReport, ShardSignal, ShardState};
 use crate::node_log::log::CheckpointTrigger;
-use crate::node_log::recovery::create;
+use crate::node_log::recovery::{create, topology_limits};
 use crate::observability::audit_log::PendingChange;
 use crate::observability::metrics::{Metrics, Traffic};
 use crate::overload::vhost_quotas::VhostQuotas;
@@ -67,6 +69,7 @@ pub(crate) struct MetadataTask {
     pub(crate) last_delete: u64,
     pub(crate) metrics: Metrics,
     pub(crate) alarms: Arc<Alarms>,
+    pub(crate) limits: LimitsConfig,
     /// Changes of policies whose queues do not have all new settings yet.
     pub(crate) reconfigurations: VecDeque<Reconfiguration>,
     pub(crate) pending_deletions: PendingDeletions,
@@ -153,6 +156,9 @@ impl MetadataTask {
 
     async fn handle_batch(&mut self, messages: &mut Vec<Message>) -> Result<(), Stopped> {
         let mut batch = Batch::default();
+        // The memory limit changes when the pod is resized.
+        let limits = topology_limits(&self.limits, self.alarms.memory().limit);
+        self.working.set_limits(limits);
         let before = self.working.clone();
         for message in messages.drain(..) {
             self.handle_message(message, &mut batch).await?;
@@ -348,10 +354,17 @@ impl MetadataTask {
     fn check(&mut self, request: &Request) -> Result<Prepared, Exception> {
         self.pending_deletions.check(request)?;
         let prepared = self.working.prepare(request)?;
-        if prepared.changes.iter().any(is_growth)
+        let level = self.alarms.memory();
+        if level.committed() >= level.hard_stop()
+            && prepared.changes.iter().any(is_growth)
             && let Some(vhost) = self.working.vhost(&request.vhost)
-            && let Err(reason) = self.alarms.check_topology_memory(vhost.memory_bytes())
+            && vhost.memory_bytes() >= SMALL_OWNER_BYTES
         {
+            let reason = format!(
+                "the node is near its memory limit, and this virtual host's exchanges, queues and bindings already take {} bytes; \
+                 consume messages, delete unused objects, or increase the memory limit",
+                vhost.memory_bytes()
+            );
             return Err(Exception::channel(ReplyCode::PreconditionFailed, reason));
         }
         Ok(prepared)

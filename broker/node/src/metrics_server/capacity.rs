@@ -1,6 +1,7 @@
 //! Metrics of resources that bound one leader, each with its limit. `docs/reference/metrics.md` lists them.
 
 use rustix::time::{ClockId, clock_gettime};
+use warren_budget::Class;
 use warren_core::limits::GLOBAL_PARAMETERS;
 use warren_core::topology::Topology;
 
@@ -13,13 +14,13 @@ const CPUS: Family = Family::gauge(
     "process_cpus",
     "CPUs available to the process; a CPU limit is rounded down, with a minimum of 1",
 );
-const CONNECTION_MEMORY: Family = Family::gauge(
-    "connection_memory_bytes",
-    "Estimated memory used by client connections, including TLS buffers, in bytes",
+const BUDGET_USED: Family = Family::gauge(
+    "memory_budget_used_bytes",
+    "Memory charged to a class of the memory budget, in bytes",
 );
-const CONNECTION_MEMORY_LIMIT: Family = Family::gauge(
-    "connection_memory_limit_bytes",
-    "Memory limit for client connections in bytes; logins are refused above it",
+const BUDGET_LIMIT: Family = Family::gauge(
+    "memory_budget_limit_bytes",
+    "Memory that a class of the memory budget may currently use, in bytes",
 );
 const PARAMETERS: Family = Family::gauge(
     "global_parameters",
@@ -39,12 +40,15 @@ pub(super) fn write(text: &mut TextWriter, topology: &Topology, alarms: &Alarms)
     let mut own = TextWriter::new("warren_");
     own.one(&CPU_SECONDS, &[], cpu_seconds);
     own.one(&CPUS, &[], cpus as f64);
-    own.one(&CONNECTION_MEMORY, &[], alarms.connection_bytes() as f64);
-    own.one(
-        &CONNECTION_MEMORY_LIMIT,
-        &[],
-        alarms.connection_share() as f64,
-    );
+    let usages = Class::ALL.map(|class| ([("class", class.name())], alarms.budget.usage(class)));
+    own.family(&BUDGET_USED);
+    for (labels, usage) in &usages {
+        own.sample(BUDGET_USED.name, labels, usage.charged as f64);
+    }
+    own.family(&BUDGET_LIMIT);
+    for (labels, usage) in &usages {
+        own.sample(BUDGET_LIMIT.name, labels, usage.capacity as f64);
+    }
     own.one(&PARAMETERS, &[], parameters as f64);
     own.one(&PARAMETERS_MAX, &[], GLOBAL_PARAMETERS as f64);
     text.append(&own.take());

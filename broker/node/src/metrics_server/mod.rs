@@ -28,6 +28,7 @@ use axum::{Extension, Router};
 use parking_lot::Mutex;
 use tower::ServiceExt;
 use tracing::error;
+use warren_budget::Class;
 use warren_core::topology::Topology;
 
 use crate::alarms::Alarms;
@@ -204,8 +205,8 @@ fn objects(
     let Ok(permit) = Arc::clone(&handles.metrics.scrapes).try_acquire_owned() else {
         return unavailable("too many metrics requests at once; try again later\n");
     };
-    let alarms = &handles.alarms;
-    let Some(memory) = alarms.try_reserve_response(alarms.client_bytes()) else {
+    let bytes = handles.connections.object_bytes();
+    let Some(memory) = handles.alarms.budget.try_charge(Class::Tasks, bytes) else {
         return unavailable("not enough memory to report per-object metrics; try again later\n");
     };
     (TEXT, pages::objects(handles, selection, (permit, memory))).into_response()

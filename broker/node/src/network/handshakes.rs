@@ -1,12 +1,12 @@
 //! Limits connections before login: their number, the bytes that each may send, and the time that each may take.
 //!
-//! A connection beyond [`HANDSHAKES`] replaces the oldest one after that one has had [`HANDSHAKE_TURN`].
-//! Until then, new connections wait to be accepted.
+//! A connection beyond [`HANDSHAKES`] replaces one that has had [`HANDSHAKE_TURN`]: the oldest of the source with the
+//! most. Until there is one, new connections wait to be accepted.
 //!
 //! If memory is short, the node closes the newest connections of the sources with the most. Closing the oldest would abort
 //! the logins that wait for a password hash, so that none in a storm of reconnects might finish.
 
-use std::collections::{BTreeMap, BinaryHeap, HashMap};
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::net::IpAddr;
@@ -22,6 +22,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
 use tracing::warn;
+use warren_budget::{Candidate, select_victims};
 use warren_core::ConnectionId;
 
 use crate::limits::{
@@ -108,8 +109,14 @@ impl Handshakes {
             if turn_ends > handshake.began {
                 return Err(turn_ends);
             }
-            metrics.accepting.shed.inc();
-            oldest.remove().set_state(SHED);
+            let replaceable = connections
+                .iter()
+                .filter(|(_, other)| other.began + HANDSHAKE_TURN <= handshake.began)
+                .map(|(id, other)| other.candidate(*id, 1));
+            for victim in select_victims(replaceable, 1) {
+                shed(&mut connections, victim.item);
+                metrics.accepting.shed.inc();
+            }
         }
         connections.insert(connection, Arc::clone(&handshake));
         Ok(handshake)
@@ -119,19 +126,18 @@ impl Handshakes {
     pub(crate) fn limit_memory(&self, room: u64, metrics: &Metrics) {
         let limit = room.max(HANDSHAKE_MEMORY_MIN);
         let mut connections = self.connections();
-        let mut bytes: u64 = connections.values().map(|handshake| handshake.bytes).sum();
+        let bytes: u64 = connections.values().map(|handshake| handshake.bytes).sum();
         if bytes <= limit {
             return;
         }
-        let mut order = shedding_order(&connections);
-        while bytes > limit
-            && let Some((_, connection)) = order.pop()
-            && let Some(handshake) = connections.remove(&connection)
-        {
-            bytes -= handshake.bytes;
-            handshake.set_state(SHED);
+        let newest_first = connections
+            .iter()
+            .rev()
+            .map(|(id, handshake)| handshake.candidate(*id, handshake.bytes));
+        for victim in select_victims(newest_first, bytes - limit) {
+            shed(&mut connections, victim.item);
             metrics.accepting.shed_for_memory.inc();
-            self.warn_of_memory(handshake.source);
+            self.warn_of_memory(victim.group);
         }
     }
 
@@ -160,19 +166,10 @@ impl Handshakes {
     }
 }
 
-/// Returns each connection with the number of older ones from its source. The greatest entry is always the newest connection
-/// of the sources that have the most.
-fn shedding_order(
-    connections: &BTreeMap<ConnectionId, Arc<Handshake>>,
-) -> BinaryHeap<(usize, ConnectionId)> {
-    let mut counts = HashMap::new();
-    let mut entries = Vec::with_capacity(connections.len());
-    for (connection, handshake) in connections {
-        let older = counts.entry(handshake.source).or_default();
-        entries.push((*older, *connection));
-        *older += 1;
+fn shed(connections: &mut BTreeMap<ConnectionId, Arc<Handshake>>, victim: ConnectionId) {
+    if let Some(handshake) = connections.remove(&victim) {
+        handshake.set_state(SHED);
     }
-    entries.into()
 }
 
 impl Handshake {
@@ -183,6 +180,14 @@ impl Handshake {
             began: Instant::now(),
             state: AtomicU8::new(UNDER_WAY),
             task: AtomicWaker::new(),
+        }
+    }
+
+    fn candidate(&self, id: ConnectionId, weight: u64) -> Candidate<IpAddr, ConnectionId> {
+        Candidate {
+            group: self.source,
+            weight,
+            item: id,
         }
     }
 

@@ -6,11 +6,11 @@
 //!
 //! Followers do this, too, because they forward clients.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
@@ -19,8 +19,9 @@ use parking_lot::Mutex;
 use prometheus::IntGauge;
 use tokio::net::TcpStream;
 use tracing::warn;
+use warren_budget::{Candidate, MemoryLevel, select_victims};
 
-use crate::alarms::memory::{resident_bytes, usable_memory};
+use crate::alarms::memory::resident_bytes;
 use crate::alarms::memory_limit::{SocketCounter, process_memory_limit};
 use crate::limits::{
     MEASUREMENTS_PER_LIMIT_READ, MEMORY_INTERVAL, MEMORY_INTERVAL_MIN, RECEIVE_BUFFER_BYTES_MIN,
@@ -38,6 +39,8 @@ pub(crate) static SOCKET_MEMORY: SocketMemory = SocketMemory::new();
 #[derive(Debug)]
 pub(crate) struct SocketMemory {
     by_inode: Mutex<BTreeMap<u64, KnownSocket>>,
+    /// The last measurement, in bytes.
+    pub(crate) used: AtomicU64,
     /// Maximum size of one receive buffer.
     receive_buffer_bytes: AtomicUsize,
     /// True if the last measurement was above the limit.
@@ -58,17 +61,14 @@ pub(super) struct Registration {
     inode: u64,
 }
 
-/// A socket with the bytes in both of its buffers.
-#[derive(Debug)]
-struct FilledSocket {
-    socket: KnownSocket,
-    bytes: u64,
-}
+/// A socket, weighted by the bytes in both of its buffers.
+type FilledSocket = Candidate<IpAddr, Weak<Mutex<TcpStream>>>;
 
 impl SocketMemory {
     pub(super) const fn new() -> Self {
         Self {
             by_inode: Mutex::new(BTreeMap::new()),
+            used: AtomicU64::new(0),
             receive_buffer_bytes: AtomicUsize::new(usize::MAX),
             is_exceeded: AtomicBool::new(false),
         }
@@ -152,6 +152,7 @@ impl SocketMemory {
         gauge: &IntGauge,
     ) -> io::Result<()> {
         let used = counter.bytes()?;
+        self.used.store(used, Ordering::Relaxed);
         gauge.set(used.cast_signed());
         let limit = socket_limit(memory_limit, resident_bytes()?);
         self.is_exceeded.store(used > limit, Ordering::Relaxed);
@@ -168,19 +169,19 @@ impl SocketMemory {
     /// Resets connections until `excess` bytes are free, or until all buffers have at most `kept` bytes.
     fn reset_largest(&self, excess: u64, kept: u64) -> io::Result<()> {
         let filled = self.filled_sockets()?;
-        let total: u64 = filled.iter().map(|socket| socket.bytes).sum();
-        let largest = largest(filled, excess.min(total.saturating_sub(kept)));
+        let total: u64 = filled.iter().map(|socket| socket.weight).sum();
+        let largest = select_victims(filled, excess.min(total.saturating_sub(kept)));
         for filled in &largest {
-            if let Some(stream) = filled.socket.stream.upgrade() {
+            if let Some(stream) = filled.item.upgrade() {
                 // This frees both buffers at once, also if the task of the connection is waiting: connect(2).
                 rustix::net::connect_unspec(&*stream.lock())?;
             }
         }
         if let Some(first) = largest.first() {
             warn!(
-                source = %first.socket.source,
+                source = %first.group,
                 connections = largest.len(),
-                bytes = largest.iter().map(|socket| socket.bytes).sum::<u64>(),
+                bytes = largest.iter().map(|socket| socket.weight).sum::<u64>(),
                 "resetting connections: the socket buffers of blocked publishers and stalled clients are using too much \
                  memory; use fewer connections, or raise the memory limit"
             );
@@ -202,7 +203,11 @@ impl SocketMemory {
                     && bytes > 0
                     && let Some(socket) = self.by_inode.lock().get(&inode).cloned()
                 {
-                    filled.push(FilledSocket { socket, bytes });
+                    filled.push(Candidate {
+                        group: socket.source,
+                        weight: bytes,
+                        item: socket.stream,
+                    });
                 }
             }
         }
@@ -231,34 +236,12 @@ impl Drop for Registration {
 
 /// Returns the bytes that all buffers may have beside the `resident` bytes of the process.
 fn socket_limit(memory_limit: u64, resident: u64) -> u64 {
-    let free = usable_memory(memory_limit).saturating_sub(resident);
+    let free = MemoryLevel::empty(memory_limit)
+        .full()
+        .saturating_sub(resident);
     // A follower needs little memory itself, and two sockets for each client.
     let share = (memory_limit / SOCKET_MEMORY_SHARE).max(free / 2);
     share.min(free).max(memory_limit / SOCKET_MEMORY_SHARE_MIN)
-}
-
-/// Returns sockets with at least `excess` bytes. The source with the most bytes loses its largest ones first.
-fn largest(mut sockets: Vec<FilledSocket>, excess: u64) -> Vec<FilledSocket> {
-    // The rank of a socket is the bytes that its source has until it loses this socket.
-    sockets.sort_unstable_by_key(|socket| socket.bytes);
-    let mut by_source: HashMap<IpAddr, u64> = HashMap::new();
-    let mut ranked = Vec::with_capacity(sockets.len());
-    for filled in sockets {
-        let of_source = by_source.entry(filled.socket.source).or_default();
-        *of_source += filled.bytes;
-        ranked.push((*of_source, filled));
-    }
-    ranked.sort_unstable_by_key(|(rank, _)| *rank);
-
-    let mut largest = Vec::new();
-    let mut freed = 0;
-    while freed < excess
-        && let Some((_, filled)) = ranked.pop()
-    {
-        freed += filled.bytes;
-        largest.push(filled);
-    }
-    largest
 }
 
 /// Returns the inode of a line in [`SOCKET_TABLES`], and the sum of `tx_queue` and `rx_queue`. `None`: the heading.
@@ -285,28 +268,7 @@ mod tests {
     #[test]
     fn sockets_get_half_of_the_free_memory_or_a_quarter_of_all() {
         let limit = |resident| socket_limit(256 * MIB, resident * MIB) / MIB;
-        assert_eq!([20, 150, 200, 250].map(limit), [110, 64, 40, 8]);
-    }
-
-    #[test]
-    fn source_with_the_most_bytes_loses_its_largest_sockets() {
-        let chosen = |excess| {
-            let sockets = [(1, 30), (1, 40), (2, 60), (1, 20), (1, 10), (3, 5)];
-            let sockets = sockets.map(|(source, bytes)| FilledSocket {
-                socket: KnownSocket {
-                    stream: Weak::new(),
-                    source: Ipv4Addr::new(192, 0, 2, source).into(),
-                },
-                bytes,
-            });
-            let largest = largest(sockets.into(), excess);
-            let mut bytes: Vec<_> = largest.iter().map(|socket| socket.bytes).collect();
-            bytes.sort_unstable();
-            bytes
-        };
-        assert_eq!(chosen(0), [0; 0]);
-        assert_eq!(chosen(40), [40]);
-        assert_eq!(chosen(130), [30, 40, 60]);
+        assert_eq!([20, 150, 200, 250].map(limit), [107, 64, 35, 8]);
     }
 
     #[tokio::test]

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc::WeakUnboundedSender;
 use tokio::task::block_in_place;
 use tracing::error;
+use warren_budget::Budget;
 use warren_core::{BodyReader, Location, MemoryPurpose, Message, Place, QueueId};
 use warren_platform::logging;
 use warren_storage::{FileDisk, LogPoint, LogReader, ReadError, StampedRange};
@@ -90,7 +91,7 @@ pub(crate) struct SharedReads(Arc<ReadLimit>);
 struct ReadLimit {
     /// The strong count is the number of buffers plus one.
     reads: Arc<()>,
-    limit: usize,
+    budget: Arc<Budget>,
 }
 
 /// A read buffer that counts towards [`SharedReads`] until it is dropped.
@@ -106,12 +107,11 @@ impl AsRef<[u8]> for CountedRead {
 }
 
 impl SharedReads {
-    /// Creates a counter whose limit is derived from the node's `memory_limit` in bytes.
-    pub(crate) fn new(memory_limit: u64) -> Self {
-        let limit = memory_limit / SHARED_READS_SHARE / u64::from(READ_AHEAD_BYTES);
+    /// Creates a counter whose limit follows the node's memory limit.
+    pub(crate) fn new(budget: Arc<Budget>) -> Self {
         Self(Arc::new(ReadLimit {
             reads: Arc::default(),
-            limit: usize::try_from(limit).unwrap_or(usize::MAX),
+            budget,
         }))
     }
 
@@ -124,7 +124,8 @@ impl SharedReads {
 
     /// Returns whether the buffer limit has been reached.
     fn is_full(&self) -> bool {
-        Arc::strong_count(&self.0.reads) > self.0.limit
+        let limit = self.0.budget.level().limit / SHARED_READS_SHARE / u64::from(READ_AHEAD_BYTES);
+        Arc::strong_count(&self.0.reads) as u64 > limit
     }
 
     /// Returns `part` as is, or a copy if the limit has been reached, so that it doesn't pin its buffer.
@@ -404,7 +405,9 @@ mod tests {
 
     #[test]
     fn messages_of_all_shards_keep_only_a_few_reads_in_memory() {
-        let reads = SharedReads::new(128 << 20);
+        let budget = Arc::<Budget>::default();
+        budget.set_level(warren_budget::MemoryLevel::empty(128 << 20));
+        let reads = SharedReads::new(budget);
         let shards = vec![reads.clone(); 32];
         let messages: Vec<_> = (0..1_000)
             .map(|number| &shards[number % shards.len()])

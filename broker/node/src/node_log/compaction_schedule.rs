@@ -11,6 +11,7 @@ use std::time::Instant;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 use tracing::error;
+use warren_budget::{Charge, Class};
 use warren_core::Location;
 use warren_core::queue::{
     CompactionLimits, CompactionPlan, CompactionPlanner, RunLimits, Snapshot,
@@ -18,7 +19,6 @@ use warren_core::queue::{
 use warren_storage::Retained;
 
 use crate::alarms::Alarms;
-use crate::alarms::memory_shares::MemoryReservation;
 use crate::limits::{COMPACTION_MEMORY_SHARE, COMPACTION_REFERENCES, COMPACTION_REFERENCES_MIN};
 use crate::node_log::compactor::Compactor;
 
@@ -61,7 +61,7 @@ pub(crate) struct LogUsage<'a> {
 /// A compaction plan and its memory reservation.
 pub(crate) struct ReservedPlan {
     plan: CompactionPlan,
-    memory: Option<MemoryReservation>,
+    memory: Option<Charge>,
 }
 
 /// Plans and starts compactions on the leader.
@@ -183,11 +183,11 @@ impl CompactionSchedule {
 }
 
 /// Returns how many references a plan may hold, and the memory reserved for them. The minimum needs no reservation.
-fn reserve_references(alarms: &Arc<Alarms>) -> (usize, Option<MemoryReservation>) {
+fn reserve_references(alarms: &Arc<Alarms>) -> (usize, Option<Charge>) {
     let each = CompactionPlan::REFERENCE_MEMORY as u64;
     let fitting = alarms.memory().limit / COMPACTION_MEMORY_SHARE / each;
     let references = fitting.clamp(COMPACTION_REFERENCES_MIN, COMPACTION_REFERENCES);
-    match alarms.try_reserve_response(references * each) {
+    match alarms.budget.try_charge(Class::Tasks, references * each) {
         Some(memory) => (references as usize, Some(memory)),
         None => (COMPACTION_REFERENCES_MIN as usize, None),
     }

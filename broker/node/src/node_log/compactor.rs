@@ -14,6 +14,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc::{self, UnboundedSender};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::{debug, error};
+use warren_budget::{Charge, Class};
 use warren_core::Location;
 use warren_core::command::{MovedMessage, Moves, REFERENCE_LEN, encode_compaction};
 use warren_core::queue::{CompactionPlan, LiveRecord};
@@ -21,7 +22,6 @@ use warren_platform::{blocking, logging};
 use warren_storage::{LogHandle, ReadError};
 
 use crate::alarms::Alarms;
-use crate::alarms::memory_shares::MemoryReservation;
 use crate::limits::{COMPACTION_BYTES, COMPACTION_RECORDS};
 use crate::mailbox::signal::{Compaction, ShardSignal};
 use crate::node_log::loader::start_reads;
@@ -78,13 +78,13 @@ impl Compactor {
     }
 
     /// Reserves memory for a record of `bytes`: the payload, plus a second copy of the messages while they are read or placed.
-    fn reserve(&self, bytes: usize) -> Option<MemoryReservation> {
+    fn reserve(&self, bytes: usize) -> Option<Charge> {
         let memory = 2 * bytes as u64;
         // Small records may use the safety margin. Otherwise a node that is low on memory could never free disk space.
         if bytes <= 2 * COMPACTION_BYTES {
-            self.alarms.try_reserve(memory)
+            self.alarms.budget.try_charge(Class::Essential, memory)
         } else {
-            self.alarms.try_reserve_response(memory)
+            self.alarms.budget.try_charge(Class::Tasks, memory)
         }
     }
 
@@ -94,7 +94,7 @@ impl Compactor {
         messages: &[LiveRecord],
         applied: UnboundedSender<Location>,
         permit: OwnedSemaphorePermit,
-        memory: MemoryReservation,
+        memory: Charge,
     ) -> anyhow::Result<()> {
         let Some(payload) = self.payload(messages)? else {
             return Ok(());

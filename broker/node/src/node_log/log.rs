@@ -425,7 +425,7 @@ impl OpenedLog {
     /// Returns a message body reader for use during recovery, before the log thread starts.
     pub(crate) fn bodies(&self) -> LogBodyReader {
         // No limit is needed, because recovery sends no messages to clients.
-        let shared_reads = SharedReads::new(u64::MAX);
+        let shared_reads = SharedReads::new(Arc::default());
         LogBodyReader::new(self.repair.clone(), SyncedEnd::default(), shared_reads)
     }
 }
@@ -451,7 +451,7 @@ impl NodeLog {
         let retention = log.retention();
         let synced = SyncedEnd::default();
         synced.set(log.end().point);
-        let shared_reads = SharedReads::new(alarms.memory().limit);
+        let shared_reads = SharedReads::new(Arc::clone(&alarms.budget));
         let loader = Loader::new(repair.reader().clone(), metrics.clone());
         let checkpoint =
             CheckpointTrigger::new(log.bytes_since_checkpoint(), bounds.checkpoint_bytes);

@@ -155,7 +155,7 @@ pub(crate) fn create(queue: &QueueRecord, topology: &Topology) -> ShardInput {
 }
 
 /// Returns the limits that the topology enforces. `memory_limit` is the process limit in bytes.
-fn topology_limits(config: &LimitsConfig, memory_limit: u64) -> TopologyLimits {
+pub(crate) fn topology_limits(config: &LimitsConfig, memory_limit: u64) -> TopologyLimits {
     TopologyLimits {
         memory_bytes: config.topology_bytes.unwrap_or(memory_limit / 4),
         queues: config.vhost_queues,

@@ -20,8 +20,8 @@ use warren_core::topology::Topology;
 use warren_core::{ConnectionId, ShardId};
 use warren_platform::random::random;
 
+use super::dead_letter_memory::{DeadLetterAllowance, dead_letter_allowance, has_list_memory};
 use crate::alarms::Alarms;
-use crate::alarms::memory::{DeadLetterAllowance, has_list_memory};
 use crate::connections::{ConnectionMessage, Connections};
 use crate::limits::{
     DEAD_LETTER_BATCH_BYTES, DEAD_LETTER_BATCHES_AT_ONCE, DEAD_LETTER_MEMORY_INTERVAL,
@@ -50,7 +50,7 @@ pub(crate) struct DeadLetterTask {
     handles: DeadLetterHandles,
     /// The bytes that may be routed until the next measurement of the free disk space.
     space: watch::Receiver<Option<u64>>,
-    budget: RoutingBudget,
+    budget: DiskAllowance,
     memory: MemoryBudget,
     /// The space of messages that have not reached their next queues, by their numbers in the router.
     reservations: Vec<(u64, Reservation)>,
@@ -64,12 +64,12 @@ pub(crate) struct DeadLetterTask {
 
 /// The bytes that may be routed until the next measurement of the free disk space.
 #[derive(Debug, Default)]
-struct RoutingBudget {
+struct DiskAllowance {
     /// Remaining bytes. `None`: no limit, because there is enough disk space.
     left: Option<u64>,
 }
 
-impl RoutingBudget {
+impl DiskAllowance {
     /// Returns whether a message of `bytes` may be routed. The last one may exceed the budget, but not the space of which the
     /// budget is a share.
     fn allows(&self, bytes: u64) -> bool {
@@ -164,7 +164,7 @@ impl DeadLetterTask {
             .connections
             .insert(ConnectionId::NODE, None)
             .messages;
-        let budget = RoutingBudget {
+        let budget = DiskAllowance {
             left: *space.borrow(),
         };
         Self {
@@ -282,7 +282,9 @@ impl DeadLetterTask {
             _ => None,
         };
         let quota = source.and_then(|queue| self.handles.quotas.get(&queue.vhost));
-        let allowance = self.handles.alarms.dead_letter_allowance();
+        let alarms = &self.handles.alarms;
+        let memory_alarm = alarms.current().memory();
+        let allowance = memory_alarm.map(|_| dead_letter_allowance(alarms.memory()));
         let mut reserve = |growth: &Growth| {
             let free = self.handles.alarms.free_memory();
             let now = Instant::now();
@@ -344,7 +346,7 @@ mod tests {
 
     #[test]
     fn large_message_waits_until_the_volume_has_space_for_it() {
-        let budget = RoutingBudget {
+        let budget = DiskAllowance {
             left: Some(1 << 20),
         };
         assert!(budget.allows(8 << 20) && !budget.allows(15 << 20));
@@ -411,12 +413,12 @@ mod tests {
 
     #[test]
     fn last_message_may_exceed_the_budget() {
-        let mut budget = RoutingBudget { left: Some(100) };
+        let mut budget = DiskAllowance { left: Some(100) };
         budget.spend(99);
         assert!(budget.allows(1));
         budget.spend(1_000);
         assert!(!budget.allows(1));
-        let mut budget = RoutingBudget::default();
+        let mut budget = DiskAllowance::default();
         budget.spend(u64::MAX);
         assert!(budget.allows(1), "no limit while there is enough space");
     }

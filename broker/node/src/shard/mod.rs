@@ -1,6 +1,7 @@
 //! The task of a shard. It passes inputs to the shard's state machine, entries to the log, and
 //! events to connections.
 
+mod dead_letter_memory;
 pub(crate) mod dead_letters;
 pub mod drains;
 pub(crate) mod entries;
@@ -40,7 +41,7 @@ use crate::node_log::body_reader::LogBodyReader;
 use crate::node_log::damage_report::DamageReport;
 use crate::node_log::log::{NodeLog, location};
 use crate::observability::metrics::Metrics;
-use crate::overload::large_messages::{LargeMessages, Reservations};
+use crate::overload::large_messages::Reservations;
 use crate::overload::vhost_quotas::VhostQuotas;
 use crate::paging::{Paging, PagingState};
 use crate::shard::entries::{Entries, SendError, WaitingEntry};
@@ -67,7 +68,8 @@ pub(crate) struct ShardTask {
     waiting_bytes: usize,
     /// During a disk alarm, the task receives all inputs, because they include acknowledgements
     /// that free disk space.
-    alarms: watch::Receiver<AlarmSet>,
+    alarm_set: watch::Receiver<AlarmSet>,
+    alarms: Arc<Alarms>,
     /// Requesters that wait until the log contains all earlier inputs.
     draining: Vec<oneshot::Sender<()>>,
     /// Requesters that wait for the dead letters of a queue, by the number of their flush.
@@ -92,7 +94,7 @@ pub(crate) struct ShardTask {
     quotas: Arc<VhostQuotas>,
     paging: Arc<Paging>,
     paging_state: PagingState,
-    /// This shard's part of [`Metrics::backlog_reserve`].
+    /// This shard's part of the node's backlog reserve.
     backlog_reserve: u64,
 }
 
@@ -114,8 +116,6 @@ pub(crate) struct ShardHandles {
     pub(crate) metadata: MetadataHandle,
     pub(crate) connections: Arc<Connections>,
     pub(crate) alarms: Arc<Alarms>,
-    /// Memory of large messages that leave their queues.
-    pub(crate) large_messages: Arc<LargeMessages>,
     pub(crate) clock: Clock,
     pub(crate) downtime: Downtime,
     pub(crate) statistics: Arc<Statistics>,
@@ -138,21 +138,14 @@ impl ShardTask {
             deletions,
             paging,
         } = parts;
-        let memory_limit = handles.alarms.memory().limit;
-        let waiting = memory_limit / MEMORY_PER_WAITING_DEAD_LETTER;
-        shard.set_waiting_dead_letters(usize::try_from(waiting).unwrap_or(usize::MAX));
-        shard.set_key_memory(memory_limit / KEY_MEMORY_SHARE / u64::from(SHARDS.get()));
         shard.set_claim_timeout(handles.claim_timeout_ms);
         Self {
             id,
             shard,
             entries,
-            bodies: log.bodies(id).with_reservations(Reservations::new(
-                handles.large_messages.clone(),
-                handles.connections.clone(),
-                handles.alarms.clone(),
-                handles.topology.clone(),
-            )),
+            bodies: log
+                .bodies(id)
+                .with_reservations(Reservations::new(&handles.alarms.budget)),
             inputs,
             signals,
             clock: handles.clock.clone(),
@@ -164,7 +157,8 @@ impl ShardTask {
             statistics: handles.statistics.clone(),
             metrics: handles.metrics.clone(),
             waiting_bytes: log.bounds.waiting_bytes,
-            alarms: handles.alarms.subscribe(),
+            alarm_set: handles.alarms.subscribe(),
+            alarms: handles.alarms.clone(),
             draining: Vec::new(),
             flushes: BTreeMap::new(),
             last_flush: 0,
@@ -208,7 +202,7 @@ impl ShardTask {
                     0 => return,
                     _ => self.handle_messages(&mut messages, &mut output),
                 },
-                _ = self.alarms.changed(), if !accepts_inputs => {}
+                _ = self.alarm_set.changed(), if !accepts_inputs => {}
                 () = self.timer.wait_until(wake_at) => self.tick(&mut output),
             }
             self.send_output(&mut output);
@@ -230,7 +224,7 @@ impl ShardTask {
         let waiting_bytes = self.shard.waiting_bytes() + self.shard.deferred_bytes();
         let is_behind =
             waiting_bytes >= self.waiting_bytes || self.paging_state == PagingState::WaitsForDisk;
-        !is_behind || self.alarms.borrow().disk().is_some()
+        !is_behind || self.alarm_set.borrow().disk().is_some()
     }
 
     /// Updates the node's sum, which the memory alarm reads.
@@ -238,8 +232,7 @@ impl ShardTask {
         let reserve = self.shard.backlog_reserve();
         let before = mem::replace(&mut self.backlog_reserve, reserve);
         if reserve != before {
-            let change = reserve.cast_signed() - before.cast_signed();
-            self.metrics.backlog_reserve.add(change);
+            self.alarms.replace_backlog_reserve(before, reserve);
         }
     }
 
@@ -269,7 +262,14 @@ impl ShardTask {
     fn tick(&mut self, output: &mut ShardOutput) {
         let output_memory = &self.connections.output_memory;
         self.shard.set_delivery_room(output_memory.room());
-        let alarms = *self.alarms.borrow();
+        // The memory limit changes when the pod is resized.
+        let memory_limit = self.alarms.memory().limit;
+        let waiting = memory_limit / MEMORY_PER_WAITING_DEAD_LETTER;
+        self.shard
+            .set_waiting_dead_letters(usize::try_from(waiting).unwrap_or(usize::MAX));
+        self.shard
+            .set_key_memory(memory_limit / KEY_MEMORY_SHARE / u64::from(SHARDS.get()));
+        let alarms = *self.alarm_set.borrow();
         self.shard.set_memory_alarm(alarms.memory().is_some());
         self.shard.set_disk_alarm(alarms.disk().is_some());
         // In this order, a stall between the two readings can't be in the clock but missing from the downtime.

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use warren_amqp::Frame;
-use warren_node::alarms::MemoryLevel;
 use warren_node::limits::INPUT_MEMORY_PAUSE;
 use warren_platform::socket::SocketEvent;
 use warren_platform::socket::peer::Peer;
@@ -172,18 +171,18 @@ impl Link {
         Ok(consumed > 0)
     }
 
-    /// Waits for and handles one event. `level` is the node's latest memory reading. Cancel safe.
+    /// Waits for and handles one event. Cancel safe.
     ///
     /// # Errors
     /// Fails if either connection ends.
-    pub(super) async fn step(&mut self, level: MemoryLevel) -> Result<(), LinkError> {
+    pub(super) async fn step(&mut self) -> Result<(), LinkError> {
         let invalid = |error: ClientError| LinkError::Source(format!("source: {error}"));
         self.handle_timers()?;
         if self.destination.is_some() {
             self.transfer.publish().map_err(invalid)?;
         }
         self.transfer.write_acks();
-        self.transfer.release_memory(level);
+        self.transfer.release_memory();
         if self.read_held_frames().map_err(invalid)? {
             return Ok(());
         }

@@ -50,7 +50,7 @@ use warren_node::mailbox::stopping::Stopping;
 use warren_node::observability::problems::{ProblemKind, Problems};
 
 use crate::limits::SHOVEL_FAILURE_TIME;
-use memory::SharedMemory;
+use memory::ShovelCount;
 use status::Quarantined;
 use worker::Worker;
 
@@ -86,7 +86,7 @@ pub struct ShovelHandles {
 pub struct Shovels {
     handles: Arc<ShovelHandles>,
     running: Mutex<BTreeMap<Key, RunningShovel>>,
-    memory: Arc<SharedMemory>,
+    memory: Arc<ShovelCount>,
 }
 
 /// The virtual host and the name of a shovel.

@@ -249,7 +249,7 @@ proptest! {
             settle(&mut transfer, &mut unsettled, &destination.accepted);
         }
         prop_assert!(unsettled.is_empty() && transfer.is_finished());
-        transfer.release_memory(reservation(&Arc::default(), "/").level);
+        transfer.release_memory();
         prop_assert_eq!(transfer.memory_bytes(), 0);
     }
 }
@@ -339,14 +339,13 @@ const LARGE_BYTES: usize = 9 << 20;
 fn large_message_is_reserved_before_its_body_and_until_its_last_frame() {
     for ack_mode in [AckMode::OnConfirm, AckMode::OnPublish, AckMode::NoAck] {
         let all = Arc::default();
-        let level = reservation(&all, "/").level;
         let [mut first, mut second] =
             [(); 2].map(|()| transfer_with(ack_mode, None, LARGE_BYTES, reservation(&all, "/")));
         let bytes = delivery(1, LARGE_BYTES);
         assert_eq!(first.read_source(&bytes), Ok(bytes.len()));
         let mut destination = Destination::default();
         destination.receive_part(&mut first);
-        first.release_memory(level);
+        first.release_memory();
         assert!(first.memory_bytes() < LARGE_BYTES + 4 * WRITE_BYTES);
 
         let consumed = second.read_source(&bytes).expect("the frames are valid");
@@ -358,7 +357,7 @@ fn large_message_is_reserved_before_its_body_and_until_its_last_frame() {
         if ack_mode == AckMode::OnConfirm {
             answer(&mut first, 1, false, true);
         }
-        first.release_memory(level);
+        first.release_memory();
         let rest = &bytes[consumed..];
         assert_eq!(second.read_source(rest), Ok(rest.len()));
         assert_eq!((second.shortage(), second.pending()), (None, 1));

@@ -13,7 +13,6 @@
 use std::collections::VecDeque;
 
 use warren_amqp::{Frame, Header, ReplyCode, ToClient, ToServer, basic, connection, decode_frame};
-use warren_node::alarms::MemoryLevel;
 
 use super::definition::AckMode;
 use super::memory::{Reservation, Shortage};
@@ -162,8 +161,8 @@ impl Transfer {
         self.complete_bytes + incoming + output
     }
 
-    /// Frees unused buffers and shrinks the reservation to match. `level` is the node's latest memory reading.
-    pub(super) fn release_memory(&mut self, level: MemoryLevel) {
+    /// Frees unused buffers and shrinks the reservation to match.
+    pub(super) fn release_memory(&mut self) {
         // Most shovels are idle, so don't keep buffers around.
         if self.pending() == 0 && self.to_destination.is_empty() {
             self.to_destination = Vec::new();
@@ -173,7 +172,6 @@ impl Transfer {
         }
         self.publisher.shrink();
         shrink(&mut self.acks);
-        self.memory.level = level;
         self.memory.shrink_to(self.memory_bytes());
     }
 

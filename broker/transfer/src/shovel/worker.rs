@@ -13,7 +13,7 @@ use warren_node::cluster_name::cluster_name;
 use super::connect::{Connected, connect};
 use super::definition::{AckMode, Definition, DeleteAfter, Place};
 use super::link::{Link, LinkError};
-use super::memory::{Reservation, SharedMemory};
+use super::memory::{Reservation, ShovelCount};
 use super::progress::Progress;
 use super::publishing::{Publishing, ShovelNames};
 use super::quarantine::Quarantine;
@@ -34,7 +34,7 @@ const QUARANTINE_PAUSE: Duration = Duration::from_millis(200);
 /// Runs one shovel.
 pub(super) struct Worker {
     pub(super) handles: Arc<ShovelHandles>,
-    pub(super) memory: Arc<SharedMemory>,
+    pub(super) memory: Arc<ShovelCount>,
     pub(super) shovel: Arc<Shovel>,
     pub(super) definition: Definition,
     pub(super) status: Arc<Status>,
@@ -107,7 +107,7 @@ impl Worker {
                 Some(reason) => State::Terminated(reason),
                 None => State::Running(running.progress(&link.transfer, blockage)),
             });
-            let mut result = link.step(self.handles.alarms.memory()).await;
+            let mut result = link.step().await;
             if let Err(LinkError::Destination(reason)) = &result
                 && link.transfer.has_invalid_message()
             {
@@ -247,7 +247,7 @@ impl Worker {
     /// Services the source connection until it fails, and returns the reason.
     async fn serve_source(&self, link: &mut Link) -> String {
         loop {
-            if let Err(LinkError::Source(reason)) = link.step(self.handles.alarms.memory()).await {
+            if let Err(LinkError::Source(reason)) = link.step().await {
                 return reason;
             }
         }
@@ -288,7 +288,7 @@ impl Worker {
         link.transfer.close();
         while !(link.transfer.source_is_closed && link.transfer.destination_is_closed) {
             if let Err(LinkError::Source(reason) | LinkError::Destination(reason)) =
-                link.step(self.handles.alarms.memory()).await
+                link.step().await
             {
                 return Err(reason);
             }
@@ -356,8 +356,11 @@ impl Worker {
             source_frame_max: from.client.frame_max(),
             stream: progress.stream,
         };
-        let level = self.handles.alarms.memory();
-        let memory = Reservation::new(&self.memory, &self.shovel.vhost, level);
+        let memory = Reservation::new(
+            &self.memory,
+            &self.handles.alarms.budget,
+            &self.shovel.vhost,
+        );
         let mut transfer = Transfer::new(self.publishing(&from, &to), ack_mode, limits, memory);
         if matches!(source.delete_after, DeleteAfter::QueueLength) {
             transfer.end_when_empty(queue);

@@ -8,6 +8,7 @@ pub(super) mod diagnosed_queues;
 pub(super) mod drains;
 pub(super) mod history;
 pub(super) mod members;
+pub(super) mod memory;
 pub(super) mod migration;
 mod missing_definitions;
 mod mover;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use serde_json::Value as Json;
+use warren_budget::Class;
 use warren_core::queue::{Delivery, PeekRange};
 use warren_core::topology::QueueRecord;
 use warren_json::tables::cost_of_table;
 use warren_json::typed_fields::typed_fields;
-use warren_node::overload::input_memory::InputMemory;
 use warren_platform::blocking;
 use warren_transfer::message::Message;
 
@@ -105,7 +105,7 @@ pub(super) async fn read_messages(
         .amqp
         .message_limits
         .body_bytes
-        .min(InputMemory::limit(limit));
+        .min(handles.alarms.budget.usage(Class::IncompleteInput).ceiling);
     let before = memory.charged();
     memory.charge(bytes + largest).await?;
     let range = PeekRange {

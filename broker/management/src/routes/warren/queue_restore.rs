@@ -17,13 +17,13 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use warren_amqp::{Table, TableBuilder, queue};
 use warren_backup::{Backup, StoredQueues, StoredRecoveryPoint};
+use warren_budget::{Charge, Class};
 use warren_config::parse_time;
 use warren_contract::queue_restore::{PATH, Report, RestoredQueue, Selection, State};
 use warren_core::QueueId;
 use warren_core::queue::{QueueStatistics, StoredMessage};
 use warren_core::session::{ALL_REDELIVERED, KEEP_ADDRESSES};
 use warren_core::topology::{Identity, QueueRecord};
-use warren_node::alarms::memory_shares::MemoryReservation;
 use warren_node::observability::audit_log;
 use warren_platform::blocking;
 use warren_platform::random::random;
@@ -128,7 +128,7 @@ struct Restore {
 #[derive(Default)]
 struct Batch {
     messages: Vec<Message>,
-    memory: Vec<MemoryReservation>,
+    memory: Vec<Charge>,
     /// Messages skipped because their records are corrupt.
     corrupt: u64,
 }
@@ -495,7 +495,12 @@ impl Restore {
             && let Some(&next) = messages.peek()
         {
             let record_bytes = u64::from(next.location.len);
-            let memory = match self.handles.alarms.try_reserve_response(record_bytes) {
+            let memory = match self
+                .handles
+                .alarms
+                .budget
+                .try_charge(Class::Tasks, record_bytes)
+            {
                 Some(memory) => memory,
                 None if batch.messages.is_empty() => self.reserve(record_bytes)?,
                 // Publishing this batch may free the memory.
@@ -561,10 +566,10 @@ impl Restore {
     }
 
     /// Waits until the node has the memory for a message.
-    fn reserve(&self, bytes: u64) -> anyhow::Result<MemoryReservation> {
+    fn reserve(&self, bytes: u64) -> anyhow::Result<Charge> {
         self.unless_memory_stays_full(async {
             loop {
-                if let Some(reservation) = self.handles.alarms.try_reserve_response(bytes) {
+                if let Some(reservation) = self.handles.alarms.budget.try_charge(Class::Tasks, bytes) {
                     return Ok(reservation);
                 }
                 if self.handles.stopping.is_set() {

@@ -4,9 +4,11 @@
 mod accounting;
 mod liveness;
 mod login;
+mod memory;
 mod output;
 mod publisher_pause;
 mod rates;
+mod read_gate;
 mod read_turn;
 mod space;
 mod unacked_memory;
@@ -43,21 +45,19 @@ use crate::amqp_server::listener::HandshakeGuard;
 use crate::authentication::{Authenticated, LoginError};
 use crate::clock::lease::Lease;
 use crate::connections::info::ConnectionInfo;
-use crate::connections::{
-    ConnectionCommand, ConnectionInbox, ConnectionMessage, UnreadOutput, reply_size,
-};
+use crate::connections::{ConnectionCommand, ConnectionInbox, ConnectionMessage, UnreadOutput};
 use crate::limits::{
-    ALARM_READ_BYTES, INPUT_MEMORY_PAUSE, KEPT_OUTPUT_BYTES, PARTIAL_FRAME_PAUSE,
-    PARTIAL_SLACK_BYTES, STALL, UNSENT_BYTES_MIN,
+    INPUT_MEMORY_PAUSE, PARTIAL_FRAME_PAUSE, PARTIAL_SLACK_BYTES, STALL, UNSENT_BYTES_MIN,
 };
 use crate::mailbox::inbox::ShardMessage;
 use crate::mailbox::metadata::MetadataResult;
 use crate::network::client_stream::ClientStream;
 use crate::observability::traces::Tracer;
-use crate::overload::vhost_quotas::VhostQuota;
 use crate::paging::PageOutError;
 use accounting::ConnectionAccounting;
 use publisher_pause::{OutrunMessages, OutrunQueue};
+pub use read_gate::HoldReason;
+use read_gate::Pause;
 use read_turn::ReadTurn;
 use unacked_memory::UnackedMemory;
 use unread::{PagedOutput, next_output};
@@ -142,9 +142,8 @@ struct Connection<S> {
     /// True if the session has stopped reading. `partial` may then contain whole frames.
     held: bool,
     read_turn: ReadTurn,
-    /// The node does not read until then, because the user or the virtual host exceeds its byte rate, or the user its
-    /// share of routing.
-    paused_until: Option<Instant>,
+    /// The last timed hold, which may have ended.
+    pause: Option<Pause>,
     /// The queue for whose consumers the connection waits.
     outrun: Option<OutrunQueue>,
     outrun_messages: OutrunMessages,
@@ -159,8 +158,6 @@ struct Connection<S> {
     is_shut_down: bool,
     /// The time at which the publish arrived whose confirm latency is measured.
     watched_at: Instant,
-    /// The time at which the session began to handle its last input.
-    input_at: Instant,
     accounting: ConnectionAccounting,
     /// Spans of sampled messages. `None` if traces are disabled.
     tracer: Option<Box<Tracer>>,
@@ -248,7 +245,7 @@ impl<S: ClientStream> Connection<S> {
             taken: 0,
             held: false,
             read_turn: ReadTurn::default(),
-            paused_until: None,
+            pause: None,
             outrun: None,
             outrun_messages: OutrunMessages::default(),
             unacked: UnackedMemory::default(),
@@ -258,7 +255,6 @@ impl<S: ClientStream> Connection<S> {
             timer: Timer::new(),
             is_shut_down: false,
             watched_at: Instant::now(),
-            input_at: Instant::now(),
         }
     }
 
@@ -340,32 +336,6 @@ impl<S: ClientStream> Connection<S> {
         self.unsent() > 0
     }
 
-    /// Passes the alarms to the session. A memory alarm does not concern users with few publishes.
-    fn apply_alarms(&mut self) {
-        let alarms = *self.alarms.borrow_and_update();
-        // A mover checks the alarms before each batch. If it were blocked, it could not acknowledge the messages that have moved.
-        let is_spared =
-            self.facts.is_mover || (alarms.spares_light_users() && self.accounting.is_light_user());
-        let quota = self.accounting.quota.as_deref();
-        let reason = match alarms.reason() {
-            Some(reason) if !is_spared => Some(reason),
-            _ => quota.and_then(VhostQuota::rate_alarm),
-        };
-        let routing_alarm = self.accounting.routing_alarm();
-        self.session
-            .set_alarm(reason.or(routing_alarm), &mut self.output);
-        self.session
-            .set_vhost_full(quota.is_some_and(VhostQuota::is_full));
-        let is_publisher = self.publishes || self.session.publish_bytes() > 0;
-        // An alarm stops only new publishes, but the rest of a message or transaction has a route, too.
-        let would_route = routing_alarm.is_some() && self.session.publish_bytes() > 0;
-        if alarms.is_hard_stop() && is_publisher || would_route {
-            self.session.block(&mut self.output);
-        }
-        self.session.set_memory_scarce(alarms.is_hard_stop());
-        self.return_delivery_credit();
-    }
-
     fn return_delivery_credit(&mut self) {
         if self.unsent() == 0 {
             self.session.handle_flush(&mut self.output);
@@ -385,7 +355,10 @@ impl<S: ClientStream> Connection<S> {
                     self.apply_alarms();
                 }
                 self.read(len);
-                self.paused_until = self.consume_rates(len);
+                self.pause = None;
+                if let Some(until) = self.consume_rates(len) {
+                    self.pause_until(HoldReason::RateLimit, until);
+                }
                 if self.has_alarm() {
                     self.return_delivery_credit();
                 }
@@ -420,31 +393,22 @@ impl<S: ClientStream> Connection<S> {
         }
         self.check_at = None;
         self.session.close_if_expired(now, &mut self.output);
-        if self.is_paused() {
-            self.session.extend_deadline(now);
-        } else {
-            // Another connection may have used up a rate in the meantime.
-            self.paused_until = self.rates_exhausted_until();
-            if self.accounting.waits_for_input_memory() {
-                self.pause(PARTIAL_FRAME_PAUSE);
-            }
-            self.wait_for_consumers();
+        if self.active_pause().is_none() {
+            self.renew_pause();
         }
         // The client may have sent its heartbeat in time while this task was delayed. Read the
         // socket before the session checks its deadline.
         let max_bytes = self.read_bytes();
-        if max_bytes.is_none() && self.has_alarm() && self.has_client_died() {
-            info!("closing the connection: the client disconnected while it was blocked");
-            return false;
+        if max_bytes.is_none() {
+            if self.has_alarm() && self.has_client_died() {
+                info!("closing the connection: the client disconnected while it was blocked");
+                return false;
+            }
+            // The client's heartbeats are waiting in the socket.
+            self.session.extend_deadline(now);
         }
         if self.session.is_blocked() {
-            // The client's heartbeats wait in the socket.
-            self.session.extend_deadline(now);
             self.apply_alarms();
-        }
-        if !self.accepts_requests() {
-            // The same is true here, and the deadline of the socket applies instead.
-            self.session.extend_deadline(now);
         }
         let Self {
             socket,
@@ -475,6 +439,20 @@ impl<S: ClientStream> Connection<S> {
         true
     }
 
+    /// Ends an expired pause, and starts another if one of its causes persists.
+    fn renew_pause(&mut self) {
+        // Another connection may have used up a rate in the meantime.
+        let rate_until = self.rates_exhausted_until();
+        self.pause = None;
+        if let Some(until) = rate_until {
+            self.pause_until(HoldReason::RateLimit, until);
+        }
+        if self.accounting.waits_for_input_memory() {
+            self.pause(HoldReason::InputMemory, PARTIAL_FRAME_PAUSE);
+        }
+        self.wait_for_consumers();
+    }
+
     /// Returns the bytes that the socket has not accepted, in memory and on disk.
     fn unsent(&self) -> usize {
         let paged = self
@@ -502,7 +480,7 @@ impl<S: ClientStream> Connection<S> {
         }
         self.read_turn.yield_if_over().await;
         if self.accounting.waits_for_publishes() {
-            self.pause(INPUT_MEMORY_PAUSE);
+            self.pause(HoldReason::BusyQueues, INPUT_MEMORY_PAUSE);
         }
         let has_room = self.has_room();
         let max_bytes = self.read_bytes();
@@ -558,6 +536,7 @@ impl<S: ClientStream> Connection<S> {
     /// Pauses the connection while the leader waits for a majority. The task reads no requests and takes no messages from the
     /// queues meanwhile, so its memory does not grow.
     async fn wait_for_lease(&mut self) -> WakeReason {
+        self.facts.set_hold_reason(Some(HoldReason::NoQuorum));
         self.record_unsent();
         tokio::select! {
             is_renewed = self.lease.clone().wait() => {
@@ -616,7 +595,9 @@ impl<S: ClientStream> Connection<S> {
             self.output.frames.capacity()
         };
         let part = self.paged.as_ref().map_or(0, |paged| paged.part.capacity());
-        self.accounting.record_unsent((frames + part) as u64);
+        if let Some(memory) = &mut self.accounting.memory {
+            memory.unsent.set((frames + part) as u64);
+        }
     }
 
     /// Returns the earliest deadline of session, socket and byte rate, or the time of the next check for a
@@ -629,22 +610,9 @@ impl<S: ClientStream> Connection<S> {
         session
             .into_iter()
             .chain(self.socket.deadline())
-            .chain(self.paused_until)
+            .chain(self.pause.map(|pause| pause.until))
             .chain(self.check_at)
             .min()
-    }
-
-    fn has_alarm(&self) -> bool {
-        // A commit can wait for space before the virtual host is full.
-        self.alarms.borrow().reason().is_some()
-            || self.quota_alarm().is_some()
-            || self.accounting.routing_alarm().is_some()
-            || self.session.is_blocked()
-    }
-
-    /// Returns the reason for which the virtual host blocks its publishers.
-    fn quota_alarm(&self) -> Option<&'static str> {
-        self.accounting.quota.as_ref()?.alarm()
     }
 
     /// Returns whether the unsent output is short enough for more.
@@ -653,39 +621,11 @@ impl<S: ClientStream> Connection<S> {
         output_memory.accepts(self.unsent_frames())
     }
 
-    /// Returns whether the unsent output is short enough for the answers to more requests.
-    fn accepts_requests(&self) -> bool {
-        let output_memory = &self.server.connections.output_memory;
-        let unsent = self.unsent_frames();
-        // The heartbeats of a busy consumer are the only sign that it is alive.
-        (self.consumes && unsent <= KEPT_OUTPUT_BYTES) || output_memory.accepts_requests(unsent)
-    }
-
-    /// Returns the maximum number of bytes to read now, or `None` if the task must not read. During
-    /// an alarm, the maximum is small, because a blocked publisher keeps what it has received.
-    fn read_bytes(&self) -> Option<usize> {
-        let mut max_bytes = self.accounting.read_bytes();
-        if self.has_alarm() {
-            max_bytes = max_bytes.min(ALARM_READ_BYTES);
-        }
-        let may_read = self.accepts_requests()
-            && self.session.is_reading()
-            && !self.is_paused()
-            && !self.accounting.waits_for_publishes();
-        may_read.then(|| self.limit_to_rates(max_bytes))
-    }
-
-    fn is_paused(&self) -> bool {
-        self.paused_until
-            .is_some_and(|until| until > Instant::now())
-    }
-
     /// Passes `len` new bytes in the read buffer, behind the partial ones, to the session.
     fn read(&mut self, len: usize) {
-        self.input_at = Instant::now();
         // The confirm latency is measured for one publish at a time.
         if !self.session.is_watching_confirm() {
-            self.watched_at = self.input_at;
+            self.watched_at = Instant::now();
             self.session.watch_confirm();
         }
         let Self {
@@ -711,12 +651,13 @@ impl<S: ClientStream> Connection<S> {
     /// connections.
     fn record_held(&mut self) {
         let bytes = if self.held { self.partial.len() } else { 0 };
-        self.accounting.record_held(bytes as u64);
+        if let Some(memory) = &mut self.accounting.memory {
+            memory.unprocessed.set(bytes as u64);
+        }
     }
 
     /// Passes the unconsumed bytes to the session again.
     fn resume(&mut self) {
-        self.input_at = Instant::now();
         let Self {
             server,
             accounting,
@@ -763,25 +704,26 @@ impl<S: ClientStream> Connection<S> {
                 ConnectionMessage::Events {
                     shard,
                     events,
-                    bytes,
+                    charge,
                 } => {
                     for event in events {
                         self.session
                             .handle_shard_event(shard, event, &mut self.output);
                     }
-                    if bytes > UNSENT_BYTES_MIN as u64 {
+                    if charge
+                        .as_ref()
+                        .is_some_and(|it| it.bytes() > UNSENT_BYTES_MIN as u64)
+                    {
                         // Shards wait with other large messages until this one is sent.
                         self.record_unsent();
                         self.accounting
                             .record_deferred(self.session.deferred_bytes());
                     }
-                    self.accounting.remove_output(bytes);
                 }
-                ConnectionMessage::Reply(reply) => {
+                ConnectionMessage::Reply(reply, _charge) => {
                     self.consumes = true;
                     self.mailbox.waiting.remove(&reply);
                     self.session.deliver_direct_reply(&reply, &mut self.output);
-                    self.accounting.remove_output(reply_size(&reply) as u64);
                 }
             }
             next = if self.has_room() {
@@ -828,10 +770,6 @@ impl<S: ClientStream> Connection<S> {
         true
     }
 
-    fn pause(&mut self, time: Duration) {
-        self.paused_until = self.paused_until.max(Some(Instant::now() + time));
-    }
-
     /// Returns the bytes of partly received and unacknowledged messages, and of open transactions. A blocked publisher may
     /// have received more, which it reads after the alarm.
     fn input_bytes(&self) -> u64 {
@@ -856,11 +794,11 @@ impl<S: ClientStream> Connection<S> {
         }
         self.count();
         // A client that does not read may delay the end of the socket.
-        self.server
-            .connections
-            .output_memory
-            .release(&self.facts.meter);
         drop((self.output, self.paged, self.mailbox));
+        if let Some(memory) = &mut self.accounting.memory {
+            memory.unsent.set(0);
+            memory.deferred.set(0);
+        }
         self.socket.close(client_closes).await;
     }
 }

@@ -1,38 +1,36 @@
 //! Carries out the output of a session: inputs for shards, replies, logins, requests and counters.
 
-use tokio::time::Instant;
+use std::pin::pin;
+
+use futures::FutureExt;
 use tracing::{info, warn};
 use warren_amqp::ReplyCode;
-use warren_core::limits::ROUTING_COST_OF_TURN;
+use warren_budget::Class;
 use warren_core::session::{Misrouted, Notice, Session};
 use warren_platform::limits::{CLOSE_TIMEOUT, SEND_TIMEOUT};
 
-use super::Connection;
 use super::publisher_pause::OutrunQueue;
+use super::{Connection, HoldReason};
 use crate::limits::INPUT_MEMORY_PAUSE;
 use crate::mailbox::inbox::ShardMessage;
 use crate::network::client_stream::ClientStream;
 use crate::observability::audit_log::{self, Object};
-use crate::overload::routing_budget::RoutingTurn;
 
 impl<S: ClientStream> Connection<S> {
     /// Carries out the session's output: shard inputs, replies, logins and requests.
     pub(super) async fn perform_output(&mut self) {
-        let mut routed = 0;
         loop {
             self.resume_reading();
             self.trace();
             self.send_replies();
             let was_full = self.output.is_full();
-            let copies = self.output.counts.routed - routed;
-            routed += copies;
-            self.pause_after_expensive_routes(copies);
+            self.output.routing_cost = 0;
             if self.output.has_shard_inputs() {
                 // Thousands of connections may wait for a busy shard, each with a large buffer.
                 self.release_or_record_output();
             }
             self.send_shard_inputs().await;
-            if !was_full || self.is_paused() {
+            if !was_full || self.active_pause().is_some() {
                 break;
             }
             // The session stopped in the middle of its input. Other connections have their turn first.
@@ -49,25 +47,6 @@ impl<S: ClientStream> Connection<S> {
             self.answer = Some(self.server.metadata.request(request));
         }
         self.count();
-    }
-
-    /// Pauses the connection if expensive routes have used up the user's share. `copies`: messages for queues since the
-    /// last call.
-    fn pause_after_expensive_routes(&mut self, copies: u64) {
-        if std::mem::take(&mut self.output.routing_cost) < ROUTING_COST_OF_TURN {
-            return;
-        }
-        // The session has stopped its input at this cost.
-        let turn = RoutingTurn {
-            time: self.input_at.elapsed(),
-            copies,
-        };
-        let Some(opened) = self.facts.opened.get() else {
-            return;
-        };
-        let budget = &self.server.routing_budget;
-        let until = budget.spend(&opened.user, turn, Instant::now());
-        self.paused_until = self.paused_until.max(until);
     }
 
     /// Records trace spans of the session's messages.
@@ -97,7 +76,10 @@ impl<S: ClientStream> Connection<S> {
             if self.session.take_watched_confirm() {
                 self.server.metrics.confirmed(self.watched_at.elapsed());
             }
-            if !self.held || !self.session.is_reading() || self.output.is_full() || self.is_paused()
+            if !self.held
+                || !self.session.is_reading()
+                || self.output.is_full()
+                || self.active_pause().is_some()
             {
                 return;
             }
@@ -109,6 +91,7 @@ impl<S: ClientStream> Connection<S> {
     pub(super) async fn send_shard_inputs(&mut self) {
         let Self {
             server,
+            facts,
             output,
             partial,
             session,
@@ -122,7 +105,10 @@ impl<S: ClientStream> Connection<S> {
             0 => 0,
             bytes => bytes + partial.len(),
         };
-        let in_transit = server.input_memory.publish(bytes);
+        let in_transit = match facts.memory() {
+            Some(account) if bytes > 0 => Some(account.charge(Class::Publishes, bytes as u64)),
+            _ => None,
+        };
         let mut outrun = None;
         while let Some((shard, inputs)) = output.next_shard_inputs() {
             if let Some(sender) = server.shards.get(usize::from(shard.0)) {
@@ -132,8 +118,12 @@ impl<S: ClientStream> Connection<S> {
                 {
                     outrun = Some(OutrunQueue::new(shard, queue));
                 }
-                // Shards stop only when the node stops.
-                let _ = sender.send(ShardMessage::Inputs(inputs)).await;
+                // Sending fails only when the node stops.
+                let mut send = pin!(sender.send(ShardMessage::Inputs(inputs)));
+                if send.as_mut().now_or_never().is_none() {
+                    facts.set_hold_reason(Some(HoldReason::BusyQueues));
+                    let _ = send.await;
+                }
             }
         }
         drop(in_transit);
@@ -173,16 +163,11 @@ impl<S: ClientStream> Connection<S> {
         if self.session.is_open() {
             self.accounting.end_handshake();
         }
-        self.accounting
-            .update(self.session.channel_count(), self.session.publisher_count());
-        self.accounting
-            .record_consumers(self.session.consumer_count());
-        self.accounting
-            .record_tables(self.session.client_table_bytes());
+        self.accounting.record_objects(&self.session);
         self.accounting
             .record_deferred(self.session.deferred_bytes());
         if self.accounting.record_input(self.input_bytes()) {
-            self.pause(INPUT_MEMORY_PAUSE);
+            self.pause(HoldReason::InputMemory, INPUT_MEMORY_PAUSE);
         }
         if self.session.is_closed() {
             // A client that closes the connection gets more time to read the reply, for slow links.

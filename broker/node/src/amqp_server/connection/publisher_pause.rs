@@ -4,7 +4,7 @@ use tokio::time::Instant;
 use warren_core::session::{ConnectionState, SessionStatistics};
 use warren_core::{QueueId, ShardId};
 
-use super::Connection;
+use super::{Connection, HoldReason};
 use crate::limits::{OUTRUN_MESSAGES, OUTRUN_PAUSE, OUTRUN_TIME};
 use crate::network::client_stream::ClientStream;
 
@@ -52,7 +52,7 @@ impl<S: ClientStream> Connection<S> {
                 && inbox.is_some_and(|inbox| inbox.outrun.contains(outrun.queue))
         });
         if self.outrun.is_some() {
-            self.pause(OUTRUN_PAUSE);
+            self.pause(HoldReason::ConsumersBehind, OUTRUN_PAUSE);
         }
     }
 

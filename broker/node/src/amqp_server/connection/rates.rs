@@ -25,7 +25,7 @@ impl<S: ClientStream> Connection<S> {
 
     /// Returns the time until which other connections have used up a rate.
     pub(super) fn rates_exhausted_until(&self) -> Option<Instant> {
-        let of_vhost = if self.paused_until.is_some() {
+        let of_vhost = if self.pause.is_some() {
             self.vhost_rate()
         } else {
             None

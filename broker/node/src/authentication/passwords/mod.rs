@@ -10,6 +10,7 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep, sleep_until};
+use warren_budget::{Charge, Class};
 use warren_config::{Config, DefaultCredentials, DefaultUserConfig, FirstUser};
 use warren_core::Secret;
 use warren_core::session::Login;
@@ -23,7 +24,6 @@ use super::hashing::{self, ExpectedPassword, PLAIN_PASSWORDS, constant_time_eq};
 use super::secret_files::{SecretFile, SecretFiles, read_secret};
 use crate::alarms::Alarms;
 use crate::alarms::memory::anonymous_bytes;
-use crate::alarms::memory_shares::MemoryReservation;
 use crate::authentication::login_throttle::{LoginThrottle, Priority};
 use crate::limits::{
     HASH_BYTES, HASH_MEMORY_INTERVAL, HASH_MEMORY_TIMEOUT, HASHES_AT_ONCE, REFUSED_PASSWORDS,
@@ -108,7 +108,7 @@ struct ExpectedLogin {
 
 /// A permit to compute one hash, and the memory reserved for it.
 struct HashPermit {
-    _memory: MemoryReservation,
+    _memory: Charge,
     _turn: HashTurn,
 }
 
@@ -265,12 +265,19 @@ impl Passwords {
         let turn = self.acquire_permits(priority, source).await;
         let began = Instant::now();
         loop {
-            let memory = self.alarms.try_reserve(HASH_BYTES).or_else(|| {
+            let budget = &self.alarms.budget;
+            let memory = budget.try_charge(Class::Essential, HASH_BYTES).or_else(|| {
                 if began.elapsed() < HASH_MEMORY_TIMEOUT {
                     return None;
                 }
                 let anonymous = anonymous_bytes().unwrap_or_default();
-                self.alarms.reserve_alone(HASH_BYTES, anonymous)
+                let level = budget.level();
+                // It fits if the kernel reclaims the pages that are backed by files.
+                let fits = anonymous + level.sockets + HASH_BYTES <= level.full();
+                let mut charge = budget.node().charge(Class::Essential, 0);
+                budget
+                    .try_grow_if(&mut charge, HASH_BYTES, |usage| fits && usage.charged == 0)
+                    .then_some(charge)
             });
             if let Some(memory) = memory {
                 return HashPermit {

@@ -64,10 +64,6 @@ pub struct Metrics {
     pub(crate) memory_alarm: IntGauge,
     /// Estimated memory of exchanges, queues and bindings.
     pub(crate) topology_memory: IntGauge,
-    /// Memory of partly received messages and open transactions.
-    pub input_memory: IntGauge,
-    /// Memory of output that clients have not read.
-    pub output_memory: IntGauge,
     /// Memory of socket buffers that counts towards the memory limit.
     pub(crate) socket_memory: IntGauge,
     /// Bytes by which consumers can increase the memory of messages in queues. The memory alarm counts them.
@@ -246,16 +242,6 @@ impl Metrics {
                 &registry,
                 "warren_topology_memory_bytes",
                 "Estimated memory used by exchanges, queues and bindings, in bytes",
-            )?,
-            input_memory: gauge(
-                &registry,
-                "warren_incomplete_input_memory_bytes",
-                "Memory used by partially received messages and open transactions, in bytes",
-            )?,
-            output_memory: gauge(
-                &registry,
-                "warren_unread_output_memory_bytes",
-                "Memory used by messages and replies that clients have not read yet, in bytes",
             )?,
             socket_memory: gauge(
                 &registry,

@@ -19,9 +19,22 @@ const CONSUMER_STATES = {
   waiting: 'Standby',
 };
 
+/** Why the broker isn't reading from a client. Waiting for the reply to a request is normal, so it isn't listed. */
+const HOLD_REASONS = {
+  memory_alarm: 'Blocked: memory alarm',
+  disk_alarm: 'Blocked: disk alarm',
+  vhost_full: 'Blocked: virtual host is full',
+  rate_limit: 'Throttled: rate limit',
+  input_memory: 'Throttled: too much incomplete input',
+  busy_queues: 'Throttled: queues cannot keep up',
+  consumers_behind: 'Throttled: consumers are catching up',
+  unread_output: 'Stalled: client is not reading',
+  no_quorum: 'Stalled: cluster has no quorum',
+};
+
 /** The state of a connection or a channel. */
-export function stateText({ state }) {
-  return STATES[state] ?? state;
+export function stateText({ state, hold_reason: reason }) {
+  return HOLD_REASONS[reason] ?? STATES[state] ?? state;
 }
 
 /** Shows a connection's client-provided name and its address. Clients can send values of any type. */

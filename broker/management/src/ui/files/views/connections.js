@@ -30,7 +30,7 @@ export const END_OF_CONNECTION = [
 /** The fields that the filter searches. */
 const NAMES = 'name,user_provided_name,client_properties.product,user';
 
-const COLUMNS = `${NAMES},vhost,state,channels,peer_host,peer_port,recv_oct_details.rate,send_oct_details.rate`;
+const COLUMNS = `${NAMES},vhost,state,hold_reason,channels,peer_host,peer_port,recv_oct_details.rate,send_oct_details.rate`;
 
 export const connections = {
   title: 'Connections',

@@ -5,7 +5,7 @@ import { ask } from '../dialog.js';
 import { element } from '../elements.js';
 import { textField } from '../fields.js';
 import { bytes, count, counted, duration } from '../format.js';
-import { actions, button, heading, hint, marked, section, table } from '../layout.js';
+import { actions, button, heading, hint, link, marked, section, table } from '../layout.js';
 import { END_OF_CONNECTION } from './connections.js';
 import { loadNodeProblems, problemList } from './problems.js';
 
@@ -13,15 +13,16 @@ export const nodes = {
   title: 'Nodes',
   needs: 'monitoring',
   async load(_, signal) {
-    const [all, members, overview, problems] = await Promise.all([
+    const [all, members, overview, problems, memory] = await Promise.all([
       get('nodes', {}, signal),
       get('warren/members', {}, signal),
       get('overview', {}, signal),
       loadNodeProblems(signal),
+      get('warren/memory', {}, signal),
     ]);
-    return { list: withRoles(all, members, overview.product_version), listeners: overview.listeners, problems };
+    return { list: withRoles(all, members, overview.product_version), listeners: overview.listeners, problems, memory };
   },
-  render: ({ list, listeners, problems }, { user, cluster, alarms }) => [
+  render: ({ list, listeners, problems, memory }, { user, cluster, alarms }) => [
     heading(
       'Nodes',
       user.has('administrator') &&
@@ -40,6 +41,7 @@ export const nodes = {
         ? 'The leader serves all queues. Followers replicate the message log and forward clients to the leader. A leader restarts when it steps down, which resets its uptime.'
         : 'This broker has no replicas.',
     ),
+    memorySection(memory, list[0].name),
     section(
       `Ports on ${list[0].name}`,
       table(
@@ -49,6 +51,46 @@ export const nodes = {
     ),
   ],
 };
+
+const MEMORY_CLASSES = {
+  connections: 'Connections, channels and consumers',
+  incomplete_input: 'Incomplete messages and transactions',
+  unprocessed_input: 'Input from waiting clients',
+  publishes: 'Publishes on their way to queues',
+  output: 'Unread deliveries',
+  dead_letters: 'Dead letters in flight',
+  shovels: 'Shovels',
+  tasks: 'API requests and background tasks',
+  essential: 'Logins and compaction',
+};
+
+function memorySection(memory, node) {
+  return section(
+    `Memory on ${node}`,
+    hint(
+      `${bytes(memory.in_use)} of ${bytes(memory.limit)} in use, and ${bytes(memory.backlog_reserve)} reserved for the backlog. ` +
+        `Publishers are blocked at ${bytes(memory.watermark)}.`,
+    ),
+    table(
+      ['Virtual host', '#Messages', '#Queues and bindings', '#Clients'],
+      memory.vhosts.map((vhost) => [vhost.name, bytes(vhost.messages), bytes(vhost.topology), bytes(vhost.clients)]),
+    ),
+    memory.connections.length > 0 &&
+      table(
+        ['Largest connections', 'User', 'Virtual host', '#Memory'],
+        memory.connections.map(({ name, user, vhost, used }) => [
+          link(['connections', name], name),
+          user,
+          vhost,
+          bytes(used),
+        ]),
+      ),
+    table(
+      ['Budget', '#Used', '#Available'],
+      memory.classes.map(({ name, used, limit }) => [MEMORY_CLASSES[name] ?? name, bytes(used), bytes(limit)]),
+    ),
+  );
+}
 
 /** Joins nodes with cluster members by position, because followers that share a host can have the same name. */
 function withRoles([leader, ...others], members, release) {
